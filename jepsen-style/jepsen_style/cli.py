@@ -24,8 +24,6 @@ import msgspec
 
 from jepsen_style import report, undo
 from jepsen_style.arguments import Parser, available, run_parser
-from jepsen_style.checker.result import Result, worst
-from jepsen_style.client import tls_from_environment
 from jepsen_style.cluster import Cluster, GivenCluster, OwnCluster
 from jepsen_style.equipment_registry import AGENTS, all_missing
 from jepsen_style.judge import analyze
@@ -38,7 +36,6 @@ from jepsen_style.runner import (
     agents_for,
     enough_s,
     own_cluster,
-    remove_written,
     workload_of,
 )
 from jepsen_style.serve import Store
@@ -56,6 +53,9 @@ from jepsen_style.suites import (
 )
 from jepsen_style.workload.registry import WORKLOADS
 from nomadpy import __version__
+from nomadpy.chaos.checker.result import Result, worst
+from nomadpy.chaos.client import tls_from_environment
+from nomadpy.chaos.workers import remove_written
 from nomadpy.clock import SystemClock
 
 SECONDS = 30.0

@@ -1,4 +1,4 @@
-"""What is done when, decided by the seed alone: the phases of a run, the clients' pace, faults that overlap.
+"""What is done when, decided by the seed alone: the phases of a run, faults that overlap.
 
 Pure: the same seed gives the same requests and the same faults. Who leads when a fault strikes is not in the seed. Faults one after another are in nomadpy/chaos/schedule.py.
 """
@@ -19,7 +19,6 @@ from nomadpy.chaos.schedule import (
     chance,
     one_of_each,
 )
-from nomadpy.entropy import SeededEntropy
 
 PhaseName = Literal["safety", "heal", "liveness", "final"]
 
@@ -80,8 +79,3 @@ def overlapping(
             # A time without any fault, so that not all of a run is without a majority.
             now = max(now, *(step.end_s for step in steps)) + source.uniform(*CALM_S)
     return steps
-
-
-def pause_s(source: SeededEntropy, rate: float, concurrency: int) -> float:
-    """How long a client waits before its next request, so that all together make `rate` a second; 0 is no limit."""
-    return source.uniform(0.0, 2.0 * concurrency / rate) if rate > 0 else 0.0

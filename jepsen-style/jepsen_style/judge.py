@@ -10,11 +10,11 @@ from jepsen_style import overview, report
 from jepsen_style.checker.logs import check_logs
 from jepsen_style.checker.perf import check_liveness, check_perf, failures
 from jepsen_style.checker.recovery import check_recovery
-from jepsen_style.checker.result import Result, worst
 from jepsen_style.checker.struck import TOO_SHORT, check_struck
 from jepsen_style.runner import Run, Say, enough_s
 from jepsen_style.suites import proof_of
 from jepsen_style.workload.registry import WORKLOADS
+from nomadpy.chaos.checker.result import Result, worst
 from nomadpy.chaos.figures import faults
 from nomadpy.chaos.history import History, read_history
 

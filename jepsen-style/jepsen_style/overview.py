@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from html import escape
 
 from jepsen_style.checker.perf import Failures
-from jepsen_style.checker.result import Result
+from nomadpy.chaos.checker.result import Result
 
 PROMISES = {
     "register": "Reads and check-and-set writes are linearizable, key by key",

@@ -13,7 +13,7 @@ from html import escape
 from typing import Any
 
 from jepsen_style.checker.perf import AWAY, is_write, longest_outage
-from jepsen_style.checker.result import Result
+from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.history import OBSERVER, SCALES, Call, History
 from nomadpy.chaos.pictures import (
     CHARACTER,

@@ -16,9 +16,9 @@ import msgspec
 from jepsen_style import overview, pictures
 from jepsen_style.checker.perf import failures, is_write
 from jepsen_style.checker.recovery import Longest, by_nemesis, outages
-from jepsen_style.checker.result import Result, worst
 from jepsen_style.nemesis.combined import COMBINED
 from jepsen_style.runner import CLOCK, Run
+from nomadpy.chaos.checker.result import Result, worst
 from nomadpy.chaos.figures import faults
 from nomadpy.chaos.history import SCALES, History
 from nomadpy.chaos.page import page

@@ -15,17 +15,19 @@ import psutil
 from jepsen_style import generator
 from jepsen_style.checker.recovery import UNHEALED
 from jepsen_style.checker.struck import meets
-from jepsen_style.client import NodeClient, NotDoneError, OutcomeUnknownError
 from jepsen_style.cluster import Cluster, OwnCluster
 from jepsen_style.equipment_registry import AGENTS, equipment_for, missing
 from jepsen_style.nemesis.base import Nemesis
 from jepsen_style.nemesis.combined import Strikes
 from jepsen_style.nemesis.registry import NEMESES, family_of
 from jepsen_style.undo import UndoList
-from jepsen_style.workload.base import Outcome, Reads, Request, Workload
+from jepsen_style.workload.on_agents import OnAgents
 from jepsen_style.workload.registry import WORKLOADS
+from nomadpy.chaos.client import NodeClient, NotDoneError, OutcomeUnknownError
 from nomadpy.chaos.history import NEMESIS, OBSERVER, SCALES, Kind, Op, Recorder
-from nomadpy.chaos.schedule import GRACE_S, Step, chance, schedule
+from nomadpy.chaos.schedule import GRACE_S, Step, schedule
+from nomadpy.chaos.workers import Pace, Workers, ready_path, remove_written
+from nomadpy.chaos.workload.base import Reads, Workload
 from nomadpy.clock import SystemClock
 from nomadpy.demo.client import until
 
@@ -33,8 +35,6 @@ READY_S = 90.0
 OBSERVE_S = 0.2
 WEIGH_S = 1.0
 CLOCK = "clock"
-CLEAN_S = 40.0
-"""Longer than a lock lives, for what is locked cannot be removed."""
 
 Say = Callable[[str], None]
 
@@ -166,35 +166,9 @@ def own_cluster(options: Options, say: Say, logs: Path) -> Iterator[OwnCluster]:
         undo.undo_all()
 
 
-def _ready_path(workload: Workload) -> str:
-    return f"/v1/var/{workload.prefix}/ready"
-
-
 def workload_of(name: str, run_id: str, reads: Reads = "default") -> Workload:
     """A run's workload: what it writes is named after the run."""
     return WORKLOADS[name](f"jepsen/{run_id}", reads)
-
-
-def remove_written(cluster: Cluster, workload: Workload) -> None:
-    """Remove what a run wrote, also what is locked or still under way. Raises TimeoutError when something stays."""
-    nothing_left = 0
-
-    def removed() -> bool:
-        nonlocal nothing_left
-        for name in cluster.names:
-            client = cluster.client(name, 10.0)
-            try:
-                client.send("DELETE", _ready_path(workload))
-                nothing_left = 0 if workload.clean(client) else nothing_left + 1
-                # A request that was cut off may take effect after the first look.
-                return nothing_left > 1
-            except (NotDoneError, OutcomeUnknownError):
-                continue
-            finally:
-                client.close()
-        return False
-
-    until(removed, seconds=CLEAN_S, what=f"the end of all that is below {workload.prefix}", every_s=0.5)  # fmt: skip
 
 
 class Runner:
@@ -205,11 +179,21 @@ class Runner:
         self.cluster = cluster
         self.folder = folder
         self.workload = workload_of(options.workload, run_id, options.reads)
-        if isinstance(cluster, OwnCluster):
+        if options.mutation:
+            self.workload.hurry()
+        if isinstance(cluster, OwnCluster) and isinstance(self.workload, OnAgents):
             self.workload.attach(cluster)
         self._time = _Time()
         self._recorder = Recorder(folder / "history.jsonl")
-        self._lock = threading.Lock()
+        pace = Pace(
+            seed=options.seed,
+            concurrency=options.concurrency,
+            rate=options.rate,
+            timeout_s=options.timeout_s,
+        )
+        self._workers = Workers(
+            self.workload, cluster, pace, lambda: self._time.ns(), self._recorder.write
+        )
         self._phase = ""
         self._phase_over = threading.Event()
         self._over = threading.Event()
@@ -240,7 +224,7 @@ class Runner:
                 if phase.name == "heal":
                     self._heal()
                 elif phase.name == "final":
-                    self._finals()
+                    self._workers.read_finals()
                 else:
                     self._work(phase, say)
         finally:
@@ -256,14 +240,10 @@ class Runner:
         """Remove what this run wrote. Raises TimeoutError when something stays."""
         remove_written(self.cluster, self.workload)
 
-    @property
-    def _ready_path(self) -> str:
-        return _ready_path(self.workload)
-
     def _await_writes(self) -> None:
         """A new cluster has a leader before it has the keys that variables need."""
         client = self.cluster.client(self.cluster.names[0], 30.0)
-        path = self._ready_path
+        path = ready_path(self.workload)
         try:
             until(lambda: _accepted(client, path), seconds=READY_S, what="the first write")
             client.send("DELETE", path)
@@ -332,17 +312,6 @@ class Runner:
             # The cluster's failure, not the kit's: the checkers shall say so, and the history go on to its end.
             self._record(NEMESIS, "info", UNHEALED, error=str(error))
 
-    def _finals(self) -> None:
-        for number, name in enumerate(self.cluster.names):
-            # Processes of their own; patient, for the faults are over.
-            process = 1_000_000 + number
-            client = self.cluster.client(name, 30.0)
-            try:
-                for request in self.workload.finals():
-                    self._do(process, client, request)
-            finally:
-                client.close()
-
     # -- threads ----------------------------------------------------------------------------------------------
 
     def _guarded(self, work: Callable[[object], None], argument: object) -> None:
@@ -354,62 +323,8 @@ class Runner:
             self._phase_over.set()
 
     def _serve(self, worker: object) -> None:
-        """One client: request after request at its node; after an unknown outcome it is a new process."""
         assert isinstance(worker, int)
-        options = self.options
-        source = chance(options.seed, f"{self._phase}/client-{worker}")
-        name = self.cluster.names[worker % len(self.cluster.names)]
-        base = worker if self._phase == "safety" else worker + 500_000
-        process = base
-        client = self.cluster.client(name, options.timeout_s)
-        try:
-            while not self._phase_over.wait(
-                self.workload.rest_s(worker)
-                + generator.pause_s(source, options.rate, options.concurrency)
-            ):
-                with self._lock:
-                    request = self.workload.request(worker, source)
-                outcome = self._do(process, client, request)
-                with self._lock:
-                    self.workload.learn(worker, request, outcome)
-                if outcome.type == "info":
-                    process += options.concurrency
-                elif outcome.type == "fail" and outcome.version is None:
-                    # Nobody answers: not as fast as the loop can turn.
-                    self._phase_over.wait(0.05)
-        finally:
-            client.close()
-
-    def _do(self, process: int, client: NodeClient, request: Request) -> Outcome:
-        self._record(
-            process,
-            "invoke",
-            request.f,
-            key=request.key,
-            value=request.value,
-            cas=request.cas,
-            node=client.name,
-        )
-        try:
-            outcome = self.workload.perform(client, request)
-        except NotDoneError as error:
-            outcome = Outcome(type="fail", error=str(error))
-        except OutcomeUnknownError as error:
-            outcome = Outcome(type="info", error=str(error))
-        value = outcome.value
-        if outcome.type == "ok" and value is None and request.f != "read":
-            value = request.value
-        self._record(
-            process,
-            outcome.type,
-            request.f,
-            key=request.key,
-            value=value,
-            version=outcome.version,
-            node=client.name,
-            error=outcome.error[:300],
-        )
-        return outcome
+        self._workers.serve(worker, self._phase, self._phase_over)
 
     def _observe(self, name: object) -> None:
         """Who leads, as a node says, whenever that changes."""
@@ -456,8 +371,6 @@ class Runner:
         *,
         key: str = "",
         value: object = None,
-        version: int | None = None,
-        cas: int | None = None,
         node: str = "",
         error: str = "",
         time: int | None = None,
@@ -470,8 +383,6 @@ class Runner:
                 f=f,
                 key=key,
                 value=value,
-                version=version,
-                cas=cas,
                 node=node,
                 error=error,
                 phase=self._phase,

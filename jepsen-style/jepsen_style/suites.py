@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 
 from jepsen_style.checker.recovery import Longest
-from jepsen_style.checker.result import Result
 from jepsen_style.report import Verdicts
-from jepsen_style.workload.base import Reads
+from nomadpy.chaos.checker.result import Result
+from nomadpy.chaos.workload.base import Reads
 
 VALID, INVALID, UNKNOWN, FAILED = 0, 1, 2, 3
 WORDS = {VALID: "valid", INVALID: "INVALID", UNKNOWN: "unknown", FAILED: "FAILED"}

@@ -12,8 +12,7 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from jepsen_style.checker.result import Result
-
+from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.history import NEMESIS, History, Op
 
 MS = 1_000_000

@@ -5,10 +5,10 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 
-from jepsen_style.checker.lock import check_lock
-from jepsen_style.checker.result import Result
 from random_histories import Entry, Subject, pick
 
+from nomadpy.chaos.checker.lock import check_lock
+from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.history import History
 
 TTL_MS, DELAY_MS = 10_000, 1_000

@@ -6,11 +6,6 @@ import dataclasses
 import random
 from collections.abc import Sequence
 
-from jepsen_style.checker.append import check_append
-from jepsen_style.checker.counter import check_counter
-from jepsen_style.checker.monotonic import check_monotonic
-from jepsen_style.checker.register import check_register
-from jepsen_style.checker.set_full import check_set
 from random_histories import (
     Entry,
     Moments,
@@ -21,6 +16,12 @@ from random_histories import (
     shown,
     unsure,
 )
+
+from nomadpy.chaos.checker.append import check_append
+from nomadpy.chaos.checker.counter import check_counter
+from nomadpy.chaos.checker.monotonic import check_monotonic
+from nomadpy.chaos.checker.register import check_register
+from nomadpy.chaos.checker.set_full import check_set
 
 # -- registers ----------------------------------------------------------------------------------------------------
 

@@ -10,9 +10,9 @@ from jepsen_style.checker.deployments import ENDED, check_deployments
 from jepsen_style.checker.leaks import MORE_FILES, Remains, check_leaks
 from jepsen_style.checker.logs import CANARY, SIGNS, check_logs
 from jepsen_style.checker.perf import check_liveness
-from jepsen_style.checker.result import Result
 from random_histories import Entry, Moments, Subject, pick
 
+from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.history import History
 
 # -- capacity -------------------------------------------------------------------------------------------------------

@@ -6,8 +6,9 @@ import bisect
 import random
 from typing import Any
 
-from jepsen_style.checker.blocking import check_blocking
 from random_histories import Entry, Subject, contradicted, pick
+
+from nomadpy.chaos.checker.blocking import check_blocking
 
 WAIT_MS = 4_000
 

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import pytest
 from histories import MS, call, event, history
-from jepsen_style.checker.append import check_append
-from jepsen_style.checker.counter import check_counter
 from jepsen_style.checker.logs import check_logs
 from jepsen_style.checker.perf import (
     check_liveness,
     check_perf,
     longest_outage,
 )
-from jepsen_style.checker.result import Result, worst
-from jepsen_style.checker.set_full import check_set
 
+from nomadpy.chaos.checker.append import check_append
+from nomadpy.chaos.checker.counter import check_counter
+from nomadpy.chaos.checker.result import Result, worst
+from nomadpy.chaos.checker.set_full import check_set
 from nomadpy.chaos.figures import faults, quantile
 
 ADDED = (

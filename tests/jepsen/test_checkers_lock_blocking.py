@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 from histories import MS, call, event, history
-from jepsen_style.checker.blocking import check_blocking
-from jepsen_style.checker.lock import check_lock
 from jepsen_style.checker.logs import CANARY, check_logs
-from jepsen_style.checker.result import Result
 
+from nomadpy.chaos.checker.blocking import check_blocking
+from nomadpy.chaos.checker.lock import check_lock
+from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.history import OBSERVER, Op
 
 TTL_S, DELAY_S = 10.0, 1.0

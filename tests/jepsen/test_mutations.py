@@ -15,10 +15,10 @@ from pathlib import Path
 import msgspec
 import pytest
 from jepsen_style import launch, mutations
-from jepsen_style.checker.logs import CANARY
-from jepsen_style.checker.result import Result
 from jepsen_style.report import Verdicts
 
+from nomadpy.chaos.checker.result import Result
+from nomadpy.chaos.workload.base import CANARY
 from nomadpy.config.load import load_text
 from nomadpy.errors import ConfigError
 from nomadpy.pki.ca import create_ca

@@ -9,9 +9,9 @@ import rotation
 from histories import call, event, history, read, refused, write
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from jepsen_style.checker.monotonic import check_monotonic
-from jepsen_style.checker.register import check_register
 
+from nomadpy.chaos.checker.monotonic import check_monotonic
+from nomadpy.chaos.checker.register import check_register
 from nomadpy.chaos.history import Op
 
 

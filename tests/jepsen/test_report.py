@@ -15,13 +15,13 @@ import pytest
 from histories import MS, call, event, history, read, write
 from jepsen_style import pictures
 from jepsen_style.checker.perf import failures
-from jepsen_style.checker.register import check_register
-from jepsen_style.checker.result import Result
 from jepsen_style.judge import judge
 from jepsen_style.report import write_index, write_report
 from jepsen_style.runner import Options, Run
 from jepsen_style.serve import MOST_AT_ONCE, Store
 
+from nomadpy.chaos.checker.register import check_register
+from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.history import OBSERVER, Op
 from nomadpy.chaos.pictures import Axis, fault_lanes
 from nomadpy.demo.client import until

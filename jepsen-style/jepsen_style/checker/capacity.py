@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from jepsen_style.checker import timeline
-from jepsen_style.checker.result import Result, refuted
+from nomadpy.chaos.checker import timeline
+from nomadpy.chaos.checker.result import Result, refuted
 from nomadpy.chaos.history import Call, History
 
 

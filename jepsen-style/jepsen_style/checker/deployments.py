@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from jepsen_style.checker.result import Result
+from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.history import Call, History
 
 ENDED = ("successful", "failed", "cancelled")

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from jepsen_style.checker.result import Result
-
-CANARY = "canary-5e1f7a90-kept-secret"
-"""Part of every secret that workloads hand to the cluster."""
+from nomadpy.chaos.checker.result import Result
+from nomadpy.chaos.workload.base import CANARY
 
 TRACEBACK = "Traceback (most recent call last)"
 SIGNS = (

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from jepsen_style.checker.result import Result
+from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.figures import faults, quantile
 from nomadpy.chaos.history import NEMESIS, OBSERVER, OUTCOMES, Call, History, Op
 

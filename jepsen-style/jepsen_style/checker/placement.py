@@ -15,8 +15,8 @@ from typing import Any
 
 import msgspec
 
-from jepsen_style.checker.result import Result
 from jepsen_style.processes import Live
+from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.history import Call, History, by_key
 
 S = 1_000_000_000

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 import msgspec
 
 from jepsen_style.checker.perf import is_write
-from jepsen_style.checker.result import Result
+from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.figures import faults
 from nomadpy.chaos.history import NEMESIS, OBSERVER, History
 

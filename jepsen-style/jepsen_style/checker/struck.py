@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 from collections.abc import Mapping, Sequence
 
-from jepsen_style.checker.result import Result
+from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.history import NEMESIS, History
 
 ANY = ("any fault", "combined")

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from jepsen_style.checker.placement import Seen, at, looks
-from jepsen_style.checker.result import Result
+from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.figures import faults
 from nomadpy.chaos.history import Call, History, by_key
 

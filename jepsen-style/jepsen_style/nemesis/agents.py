@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from abc import abstractmethod
 
-from jepsen_style.checker.monotonic import RESTARTS
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.nemesis.base import Nemesis, Note
+from nomadpy.chaos.checker.monotonic import RESTARTS
 from nomadpy.entropy import Entropy
 
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from jepsen_style.checker.monotonic import RESTARTS
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.nemesis.base import Nemesis, Note, NothingToStrikeError, Target, targets
 from jepsen_style.nemesis.voters import JOIN_S, Voters, raft_folder
+from nomadpy.chaos.checker.monotonic import RESTARTS
 from nomadpy.demo.client import until
 from nomadpy.entropy import Entropy
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from jepsen_style.checker.monotonic import RESTARTS
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.disk.mount import Disks, Mount
 from jepsen_style.nemesis.base import Nemesis, Note, Target, targets
+from nomadpy.chaos.checker.monotonic import RESTARTS
 from nomadpy.entropy import Entropy
 
 SYNCS = ["fsync", "fsyncdir"]

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from jepsen_style.checker.monotonic import RESTARTS
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.nemesis.base import Nemesis, Note, targets
 from jepsen_style.nemesis.disk import SYNCS, disks
 from jepsen_style.nemesis.process import Kill
+from nomadpy.chaos.checker.monotonic import RESTARTS
 from nomadpy.entropy import Entropy
 
 TORN = (0.0, 0.3, 0.7)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import threading
 
-from jepsen_style.checker.monotonic import RESTARTS
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.nemesis.base import Nemesis, Note, Target, targets
+from nomadpy.chaos.checker.monotonic import RESTARTS
 from nomadpy.clock import SystemClock
 from nomadpy.entropy import Entropy
 

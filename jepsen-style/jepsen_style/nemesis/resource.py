@@ -7,11 +7,11 @@ import subprocess
 from abc import abstractmethod
 from pathlib import Path
 
-from jepsen_style.checker.monotonic import RESTARTS
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.nemesis.base import Nemesis, Note, Target, targets
 from jepsen_style.res.cgroup import Group
 from jepsen_style.res.groups import Groups
+from nomadpy.chaos.checker.monotonic import RESTARTS
 from nomadpy.demo.client import until
 from nomadpy.entropy import Entropy
 

@@ -6,8 +6,8 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from jepsen_style.client import NotDoneError, OutcomeUnknownError
 from jepsen_style.cluster import OwnCluster
+from nomadpy.chaos.client import NotDoneError, OutcomeUnknownError
 from nomadpy.demo.client import until
 
 JOIN_S = 60.0

@@ -8,11 +8,11 @@ from typing import Any, ClassVar
 import msgspec
 
 from jepsen_style.checker.capacity import Has, State, Takes, check_capacity
-from jepsen_style.checker.result import Result
-from jepsen_style.client import NodeClient, NotDoneError
-from jepsen_style.workload.base import Outcome, Reads, Request
 from jepsen_style.workload.on_agents import QUICK_NODES, OnAgents, is_over
+from nomadpy.chaos.checker.result import Result
+from nomadpy.chaos.client import NodeClient, NotDoneError
 from nomadpy.chaos.history import History
+from nomadpy.chaos.workload.base import Outcome, Reads, Request
 from nomadpy.entropy import Entropy
 
 WAIT_S = 2.0

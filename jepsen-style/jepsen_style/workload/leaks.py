@@ -10,15 +10,15 @@ from typing import Any, ClassVar
 import msgspec
 
 from jepsen_style.checker.leaks import Remains, check_leaks
-from jepsen_style.checker.result import Result
-from jepsen_style.client import NodeClient, NotDoneError, OutcomeUnknownError
 from jepsen_style.host_objects import objects_of
 from jepsen_style.network import Hosts
 from jepsen_style.processes import open_files
-from jepsen_style.workload.base import Outcome, Reads, Request
 from jepsen_style.workload.on_agents import QUICK_NODES, OnAgents
 from nomadpy.agent.network.settings import PACKAGED
+from nomadpy.chaos.checker.result import Result
+from nomadpy.chaos.client import NodeClient, NotDoneError, OutcomeUnknownError
 from nomadpy.chaos.history import History
+from nomadpy.chaos.workload.base import Outcome, Reads, Request
 from nomadpy.clock import SystemClock
 from nomadpy.demo.leftovers import processes_of
 from nomadpy.entropy import Entropy

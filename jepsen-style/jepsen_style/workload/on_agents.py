@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
-from jepsen_style.checker.logs import CANARY
 from jepsen_style.checker.placement import Look, Row
-from jepsen_style.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.docker import PrivateDaemon
 from jepsen_style.processes import live_tasks
-from jepsen_style.workload.base import Outcome, Reads, Workload
-from jepsen_style.workload.jobs_set import remove_jobs
+from nomadpy.chaos.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
+from nomadpy.chaos.workload.base import CANARY, Outcome, Reads, Workload
+from nomadpy.chaos.workload.jobs_set import remove_jobs
 
 QUICK_NODES = 'server {\n  min_heartbeat_ttl      = "1s"\n  heartbeat_grace        = "2s"\n  failover_heartbeat_ttl = "4s"\n}\n'
 """Servers give up an agent within the time of a fault."""
@@ -39,7 +38,7 @@ class OnAgents(Workload):
         self._cluster: OwnCluster | None = None
 
     def attach(self, cluster: OwnCluster) -> None:
-        super().attach(cluster)
+        """Give it the cluster whose machine it looks at, before the first request."""
         self._cluster = cluster
 
     @property

@@ -9,11 +9,11 @@ from typing import Any, ClassVar
 import msgspec
 
 from jepsen_style.checker.placement import Look, check_placement
-from jepsen_style.checker.result import Result
-from jepsen_style.client import NodeClient, NotDoneError
-from jepsen_style.workload.base import Outcome, Reads, Request
 from jepsen_style.workload.on_agents import PROXY_PORTS, QUICK_NODES, OnAgents
+from nomadpy.chaos.checker.result import Result
+from nomadpy.chaos.client import NodeClient, NotDoneError
 from nomadpy.chaos.history import History
+from nomadpy.chaos.workload.base import Outcome, Reads, Request
 from nomadpy.clock import SystemClock
 from nomadpy.entropy import Entropy
 

@@ -8,13 +8,13 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from jepsen_style.checker.result import Result
 from jepsen_style.checker.survive import LAST, End, check_survive
-from jepsen_style.client import NodeClient, NotDoneError, OutcomeUnknownError
 from jepsen_style.docker import PrivateDaemon
-from jepsen_style.workload.base import Outcome, Reads, Request
 from jepsen_style.workload.on_agents import PROXY_PORTS, TERMINAL, OnAgents
+from nomadpy.chaos.checker.result import Result
+from nomadpy.chaos.client import NodeClient, NotDoneError, OutcomeUnknownError
 from nomadpy.chaos.history import History
+from nomadpy.chaos.workload.base import Outcome, Reads, Request
 from nomadpy.clock import SystemClock
 from nomadpy.entropy import Entropy
 

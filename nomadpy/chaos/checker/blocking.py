@@ -15,8 +15,8 @@ import bisect
 
 import msgspec
 
-from jepsen_style.checker import timeline
-from jepsen_style.checker.result import Fault, Result, refuted
+from nomadpy.chaos.checker import timeline
+from nomadpy.chaos.checker.result import Fault, Result, refuted
 from nomadpy.chaos.figures import faults
 from nomadpy.chaos.history import OBSERVER, Call, History, by_key
 

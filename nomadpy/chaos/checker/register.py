@@ -12,8 +12,8 @@ from typing import Any
 
 import msgspec
 
-from jepsen_style.checker import timeline
-from jepsen_style.checker.result import Fault, Result, refuted
+from nomadpy.chaos.checker import timeline
+from nomadpy.chaos.checker.result import Fault, Result, refuted
 from nomadpy.chaos.history import Call, History, by_key
 
 NOTHING = "null"

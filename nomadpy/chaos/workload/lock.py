@@ -7,12 +7,11 @@ from typing import ClassVar
 
 import msgspec
 
-from jepsen_style.checker.lock import check_lock
-from jepsen_style.checker.logs import CANARY
-from jepsen_style.checker.result import Result
-from jepsen_style.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
-from jepsen_style.workload.base import Outcome, Reads, Request, Workload
+from nomadpy.chaos.checker.lock import check_lock
+from nomadpy.chaos.checker.result import Result
+from nomadpy.chaos.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
 from nomadpy.chaos.history import History
+from nomadpy.chaos.workload.base import CANARY, Outcome, Reads, Request, Workload
 from nomadpy.clock import SystemClock
 from nomadpy.entropy import Entropy
 

@@ -4,22 +4,20 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, Literal
+from typing import Any, ClassVar, Literal
 
 import msgspec
 
-from jepsen_style.checker.logs import CANARY
-from jepsen_style.checker.result import Result
-from jepsen_style.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
+from nomadpy.chaos.checker.result import Result
+from nomadpy.chaos.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
 from nomadpy.chaos.history import History
 from nomadpy.entropy import Entropy
-
-if TYPE_CHECKING:
-    from jepsen_style.cluster import OwnCluster
 
 Reads = Literal["default", "stale"]
 
 HASTE_S = 6.0
+CANARY = "canary-5e1f7a90-kept-secret"
+"""Part of every secret that workloads hand to the cluster."""
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,9 +44,9 @@ class Workload(ABC):
     name: ClassVar[str]
     about: ClassVar[str]
     needs: ClassVar[frozenset[str]] = frozenset()
+    """The equipment of the fault-injection kit that it cannot do without."""
     wants: ClassVar[frozenset[str]] = frozenset()
     """Equipment that it uses where this machine can have it."""
-    """What it cannot do without, see equipment_registry.py."""
     configuration: ClassVar[Mapping[str, str]] = {}
     """Lines that the configuration of each role needs for it, "server" and "client"."""
     pace_s: ClassVar[float] = 0.0
@@ -60,10 +58,9 @@ class Workload(ABC):
         self.reads = reads
         self._hasty = False
 
-    def attach(self, cluster: OwnCluster) -> None:
-        """Before the first request, when the cluster is the kit's own: for workloads that look at its machine."""
-        # What is broken on purpose need not be waited for.
-        self._hasty = bool(cluster.mutation)
+    def hurry(self) -> None:
+        """Wait only briefly at the end: the cluster is broken on purpose, and may never recover."""
+        self._hasty = True
 
     def patience(self, usual_s: float) -> float:
         """How long to wait at the end for what should come about."""

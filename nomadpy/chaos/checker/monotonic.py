@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import bisect
 
-from jepsen_style.checker import timeline
-from jepsen_style.checker.result import Result, refuted
+from nomadpy.chaos.checker import timeline
+from nomadpy.chaos.checker.result import Result, refuted
 from nomadpy.chaos.history import NEMESIS, Call, History
 
 RESTARTS = "restarted"

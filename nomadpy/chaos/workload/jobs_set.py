@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from jepsen_style.checker.result import Result
-from jepsen_style.checker.set_full import check_set
-from jepsen_style.client import NodeClient, NotDoneError, OutcomeUnknownError
-from jepsen_style.workload.base import Outcome, Reads, Request, Workload
+from nomadpy.chaos.checker.result import Result
+from nomadpy.chaos.checker.set_full import check_set
+from nomadpy.chaos.client import NodeClient, NotDoneError, OutcomeUnknownError
 from nomadpy.chaos.history import History
+from nomadpy.chaos.workload.base import Outcome, Reads, Request, Workload
 from nomadpy.entropy import Entropy
 
 MOST = 150

@@ -18,8 +18,8 @@ from collections.abc import Iterable
 
 import msgspec
 
-from jepsen_style.checker import timeline
-from jepsen_style.checker.result import Fault, Result, refuted
+from nomadpy.chaos.checker import timeline
+from nomadpy.chaos.checker.result import Fault, Result, refuted
 from nomadpy.chaos.history import FOREVER, NEMESIS, OBSERVER, Call, History, by_key
 
 S = 1_000_000_000

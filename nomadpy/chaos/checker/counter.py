@@ -10,8 +10,8 @@ import bisect
 import itertools
 from itertools import accumulate
 
-from jepsen_style.checker import timeline
-from jepsen_style.checker.result import Fault, Result, refuted
+from nomadpy.chaos.checker import timeline
+from nomadpy.chaos.checker.result import Fault, Result, refuted
 from nomadpy.chaos.history import Call, History
 
 

@@ -38,6 +38,7 @@ class NodeClient:
         self.address = address
         self._tls = tls
         self.timeout_s = timeout_s
+        self.headers: dict[str, str] = {}
         self._connection: http.client.HTTPConnection | None = None
 
     def send(
@@ -50,11 +51,10 @@ class NodeClient:
         timeout_s: float | None = None,
     ) -> Answer:
         """One request. Raises NotDoneError when nothing was sent, OutcomeUnknownError when no answer came or it was 5xx."""
-        target = urllib.parse.quote(path) + (f"?{urllib.parse.urlencode(query)}" if query else "")
         connection = self._connect(timeout_s or self.timeout_s)
         try:
             payload = None if body is None else json.dumps(body).encode()
-            connection.request(method, target, payload)
+            connection.request(method, self._target(path, query), payload, self.headers)
             response = connection.getresponse()
             raw = response.read()
         except (OSError, http.client.HTTPException) as error:
@@ -71,11 +71,19 @@ class NodeClient:
             parsed = text
         return Answer(response.status, parsed, int(response.headers.get("X-Nomad-Index") or 0))
 
+    def _target(self, path: str, query: dict[str, str] | None) -> str:
+        return urllib.parse.quote(path) + (f"?{urllib.parse.urlencode(query)}" if query else "")
+
     def _connect(self, timeout_s: float) -> http.client.HTTPConnection:
         kept = self._connection
         if kept is not None and kept.sock is not None:
             kept.sock.settimeout(timeout_s)
             return kept
+        self._connection = self._open(timeout_s)
+        return self._connection
+
+    def _open(self, timeout_s: float) -> http.client.HTTPConnection:
+        """A new connection. Raises NotDoneError."""
         host, _, port = self.address.rpartition(":")
         connection: http.client.HTTPConnection
         if self._tls is None:
@@ -90,7 +98,6 @@ class NodeClient:
         except (OSError, http.client.HTTPException) as error:
             connection.close()
             raise NotDoneError(f"not connected: {type(error).__name__} {error}".strip()) from error
-        self._connection = connection
         return connection
 
     def close(self) -> None:

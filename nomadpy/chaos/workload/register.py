@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from jepsen_style.checker.monotonic import check_monotonic
-from jepsen_style.checker.register import check_register
-from jepsen_style.checker.result import Result
-from jepsen_style.client import NodeClient
-from jepsen_style.workload.base import Outcome, Reads, Request, Workload
+from nomadpy.chaos.checker.monotonic import check_monotonic
+from nomadpy.chaos.checker.register import check_register
+from nomadpy.chaos.checker.result import Result
+from nomadpy.chaos.client import NodeClient
 from nomadpy.chaos.history import History
+from nomadpy.chaos.workload.base import Outcome, Reads, Request, Workload
 from nomadpy.entropy import Entropy
 
 KEYS = 8

@@ -6,13 +6,12 @@ from typing import ClassVar
 
 import msgspec
 
-from jepsen_style.checker.blocking import Wait, check_blocking
-from jepsen_style.checker.logs import CANARY
-from jepsen_style.checker.result import Result
-from jepsen_style.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
-from jepsen_style.workload.base import Outcome, Reads, Request, Workload
-from jepsen_style.workload.jobs_set import empty_job, remove_jobs
+from nomadpy.chaos.checker.blocking import Wait, check_blocking
+from nomadpy.chaos.checker.result import Result
+from nomadpy.chaos.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
 from nomadpy.chaos.history import History
+from nomadpy.chaos.workload.base import CANARY, Outcome, Reads, Request, Workload
+from nomadpy.chaos.workload.jobs_set import empty_job, remove_jobs
 from nomadpy.entropy import Entropy
 
 KEYS = ("var-0", "var-1", "var-2", "job-0", "job-1")

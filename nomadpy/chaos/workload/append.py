@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from jepsen_style.checker.append import check_append
-from jepsen_style.checker.result import Result
-from jepsen_style.client import NodeClient
-from jepsen_style.workload.base import Outcome, Reads, Request, Workload
+from nomadpy.chaos.checker.append import check_append
+from nomadpy.chaos.checker.result import Result
+from nomadpy.chaos.client import NodeClient
 from nomadpy.chaos.history import History
+from nomadpy.chaos.workload.base import Outcome, Reads, Request, Workload
 from nomadpy.entropy import Entropy
 
 TRIES = 8

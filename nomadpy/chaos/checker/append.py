@@ -6,8 +6,8 @@ reads are then operations in a known order, and their times must allow it: what 
 
 from __future__ import annotations
 
-from jepsen_style.checker import timeline
-from jepsen_style.checker.result import Fault, Result, refuted
+from nomadpy.chaos.checker import timeline
+from nomadpy.chaos.checker.result import Fault, Result, refuted
 from nomadpy.chaos.history import Call, History, by_key
 
 

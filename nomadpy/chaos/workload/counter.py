@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from jepsen_style.checker.counter import check_counter
-from jepsen_style.checker.result import Result
-from jepsen_style.client import NodeClient
-from jepsen_style.workload.base import Outcome, Request, Workload
+from nomadpy.chaos.checker.counter import check_counter
+from nomadpy.chaos.checker.result import Result
+from nomadpy.chaos.client import NodeClient
 from nomadpy.chaos.history import History
+from nomadpy.chaos.workload.base import Outcome, Request, Workload
 from nomadpy.entropy import Entropy
 
 TRIES = 8
