@@ -75,6 +75,14 @@ COMMANDS: dict[str, Entry] = {
     "eval status": Entry("evaluation", "status", "Show an evaluation"),
     "event stream": Entry("events", "stream", "Show what changes in the cluster, as it happens"),
     "fmt": Entry("job_source", "format_files", "Format HCL files"),
+    "framework list": Entry("framework", "list_", "List frameworks"),
+    "framework role apply": Entry(
+        "framework", "role_apply", "Set the weight and the reservations of a role"
+    ),
+    "framework role delete": Entry("framework", "role_delete", "Delete a role"),
+    "framework role list": Entry("framework", "role_list", "List roles and their shares"),
+    "framework status": Entry("framework", "status", "Show a framework and its tasks"),
+    "framework teardown": Entry("framework", "teardown", "Remove a framework and stop its tasks"),
     "job action": Entry("alloc_exec", "action", "Run an action of a job's task"),
     "job allocs": Entry("job_status", "allocs", "List a job's allocations"),
     "job deployments": Entry("deployment", "of_job", "List a job's deployments"),

@@ -76,6 +76,14 @@ _FSM: dict[type[Command], str] = {
     commands.JoinTokenUpsert: "apply_join_token_upsert",
     commands.JoinTokenDelete: "apply_join_token_delete",
     commands.JoinTokenUse: "apply_join_token_use",
+    commands.FrameworkUpsert: "apply_framework_upsert",
+    commands.FrameworkDelete: "apply_framework_delete",
+    commands.FrameworkRoleUpsert: "apply_framework_role_upsert",
+    commands.FrameworkRoleDelete: "apply_framework_role_delete",
+    commands.FrameworkKill: "apply_framework_kill",
+    commands.FrameworkAcknowledge: "apply_framework_acknowledge",
+    commands.ExecutorLaunch: "apply_executor_launch",
+    commands.ExecutorReport: "apply_executor_report",
 }
 TIMERS = {command: f"nomad.nomad.fsm.{name}" for command, name in _FSM.items()}
 

@@ -33,6 +33,8 @@ from nomadpy.state import (
     auth_methods,
     deployments,
     evals,
+    framework_tasks,
+    frameworks,
     host_volumes,
     jobs,
     joining,
@@ -556,6 +558,38 @@ def _join_token_use(tx: Transaction, c: commands.JoinTokenUse) -> None:
     joining.use_join_token(tx, c.id, c.role, c.machine)
 
 
+def _framework_upsert(tx: Transaction, c: commands.FrameworkUpsert) -> None:
+    frameworks.upsert(tx, c.framework)
+
+
+def _framework_delete(tx: Transaction, c: commands.FrameworkDelete) -> None:
+    frameworks.delete(tx, c.key, c.reason)
+
+
+def _framework_role_upsert(tx: Transaction, c: commands.FrameworkRoleUpsert) -> None:
+    frameworks.upsert_role(tx, c.role)
+
+
+def _framework_role_delete(tx: Transaction, c: commands.FrameworkRoleDelete) -> None:
+    frameworks.delete_role(tx, c.name)
+
+
+def _framework_kill(tx: Transaction, c: commands.FrameworkKill) -> None:
+    framework_tasks.kill(tx, c.key, c.task_id)
+
+
+def _framework_acknowledge(tx: Transaction, c: commands.FrameworkAcknowledge) -> None:
+    framework_tasks.acknowledge(tx, c.key, c.sequences)
+
+
+def _executor_launch(tx: Transaction, c: commands.ExecutorLaunch) -> None:
+    framework_tasks.launch_in_executor(tx, c.key, c.executor_id, c.tasks)
+
+
+def _executor_report(tx: Transaction, c: commands.ExecutorReport) -> None:
+    framework_tasks.report(tx, c.key, c.status)
+
+
 def _noop(_tx: Transaction, _: commands.Noop) -> None:
     """Nothing."""
 
@@ -624,6 +658,14 @@ _HANDLERS: dict[type[Command], Callable[[Transaction, Any], object]] = {
     commands.JoinTokenUpsert: _join_token_upsert,
     commands.JoinTokenDelete: _join_token_delete,
     commands.JoinTokenUse: _join_token_use,
+    commands.FrameworkUpsert: _framework_upsert,
+    commands.FrameworkDelete: _framework_delete,
+    commands.FrameworkRoleUpsert: _framework_role_upsert,
+    commands.FrameworkRoleDelete: _framework_role_delete,
+    commands.FrameworkKill: _framework_kill,
+    commands.FrameworkAcknowledge: _framework_acknowledge,
+    commands.ExecutorLaunch: _executor_launch,
+    commands.ExecutorReport: _executor_report,
 }
 
 _WHOLE_STATE: dict[type[Command], Callable[[StateMachine, int, Any], Applied | NomadError]] = {

@@ -21,6 +21,7 @@ from nomadpy.models.acl import OneTimeToken, Policy, Role, Token
 from nomadpy.models.allocation import Allocation, DesiredTransition
 from nomadpy.models.auth_method import AuthMethod, BindingRule
 from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.framework import Framework, FrameworkKey, FrameworkRole, TaskStatus
 from nomadpy.models.host_volume import HostVolume
 from nomadpy.models.job import Job, JobSubmission
 from nomadpy.models.joining import JoinRole, JoinToken
@@ -550,6 +551,60 @@ class JoinTokenUse(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     machine: str
 
 
+class FrameworkUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=67):
+    """Register a framework, or replace its settings."""
+
+    framework: Framework
+
+
+class FrameworkDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=68):
+    """Remove a framework and stop its tasks. reason: shown on their allocations."""
+
+    key: FrameworkKey
+    reason: str
+
+
+class FrameworkRoleUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=69):
+    """Make or replace a role."""
+
+    role: FrameworkRole
+
+
+class FrameworkRoleDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=70):
+    """Remove a role."""
+
+    name: str
+
+
+class FrameworkKill(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=71):
+    """Stop a task of a framework."""
+
+    key: FrameworkKey
+    task_id: str
+
+
+class FrameworkAcknowledge(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=72):
+    """Drop delivered updates. sequences: the newest one, by task id."""
+
+    key: FrameworkKey
+    sequences: dict[str, int]
+
+
+class ExecutorLaunch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=73):
+    """Give tasks to an executor. tasks: their data, by id."""
+
+    key: FrameworkKey
+    executor_id: str
+    tasks: dict[str, str]
+
+
+class ExecutorReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=74):
+    """What an executor says of one of its tasks."""
+
+    key: FrameworkKey
+    status: TaskStatus
+
+
 Command = (
     JobRegister
     | JobDeregister
@@ -617,6 +672,14 @@ Command = (
     | JoinTokenUpsert
     | JoinTokenDelete
     | JoinTokenUse
+    | FrameworkUpsert
+    | FrameworkDelete
+    | FrameworkRoleUpsert
+    | FrameworkRoleDelete
+    | FrameworkKill
+    | FrameworkAcknowledge
+    | ExecutorLaunch
+    | ExecutorReport
 )
 
 

@@ -7,6 +7,7 @@ import msgspec
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.deployment import Deployment
 from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.framework import FrameworkTask
 
 
 class JobRef(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,6 +50,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     stops: allocations to stop. deployment: created or updated with the plan.
     evaluations: written in the same transaction, and only when the whole plan holds: the evaluation itself
     (complete), blocked and follow-up evaluations.
+    tasks: what a framework launches, one for each placement. Each placement then brings a new job, and `job` is None.
     """
 
     eval_id: str
@@ -62,6 +64,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     deployment: Deployment | None = None
     deployment_updates: list[DeploymentStatusUpdate] = []
     evaluations: list[Evaluation] = []
+    tasks: list[FrameworkTask] = []
 
 
 class PlanOutcome(msgspec.Struct, frozen=True, kw_only=True):

@@ -25,6 +25,7 @@ from nomadpy.models.allocation import Allocation
 from nomadpy.models.deployment import Deployment
 from nomadpy.models.envelope import ALL_NAMESPACES, DEFAULT_NAMESPACE
 from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.framework_calls import AcceptCall
 from nomadpy.models.host_volume import TaskGroupHostVolumeClaim
 
 Q = TypeVar("Q", bound=msgspec.Struct)
@@ -348,11 +349,24 @@ def of_registered_job(
 ) -> calls.JobWrite:
     """The same, and every host volume that its groups ask for."""
     of_job(needs, rights, request, objects)
-    for source, read_only in _host_volumes(request.job):
+    _require_mounts(rights, request.job)
+    return request
+
+
+def of_launched_tasks(
+    needs: Needs, rights: Rights, request: AcceptCall, _objects: Objects
+) -> AcceptCall:
+    """The framework's namespace, and every host volume that its tasks ask for."""
+    require(needs, rights, namespace_of(request))
+    _require_mounts(rights, {"TaskGroups": [task.get("Group") for task in request.tasks]})
+    return request
+
+
+def _require_mounts(rights: Rights, job: dict[str, Any]) -> None:
+    for source, read_only in _host_volumes(job):
         mount = "host_volume:mount-readonly" if read_only else "host_volume:mount-readwrite"
         if not rights.allows(mount, source):
             raise refusal((mount,), source)
-    return request
 
 
 def of_deregistered_job(

@@ -6,7 +6,8 @@ the plan, or writes the evaluations when there is none.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import functools
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -15,6 +16,7 @@ from nomadpy.errors import InvalidRequestError, NomadError
 from nomadpy.models.annotations import PlanAnnotations
 from nomadpy.models.evaluation import Evaluation
 from nomadpy.scheduler.decision import Decision
+from nomadpy.scheduler.offers.job_share import Contention
 from nomadpy.scheduler.placement.node_table import NodeTable
 from nomadpy.scheduler.service import schedule_groups
 from nomadpy.scheduler.snapshot import Snapshot
@@ -34,7 +36,7 @@ MOST_ALLOCATIONS = 1_000_000
 """More of one job are not scheduled. Registration refuses such a job, but the state of an earlier release may hold one, and
 its names alone would fill the memory."""
 
-_SCHEDULERS = {
+_SCHEDULERS: dict[str, Callable[..., Decision]] = {
     "service": schedule_groups,
     "batch": schedule_groups,
     "system": schedule_nodes,
@@ -50,12 +52,14 @@ def schedule(
     entropy: Entropy,
     table: NodeTable | None = None,
     dry_run: bool = False,
+    contention: Contention | None = None,
 ) -> Decision:
     """Return what to do about the evaluation's job.
 
     now_ns: wall clock, ns since 1970. entropy: makes ids and picks dynamic ports. table: the nodes as the caller
     keeps them between passes; it changes the speed and nothing else. dry_run: for Job.Plan, on a snapshot that has the
-    proposed job. Raises InvalidRequestError for a type that has no scheduler.
+    proposed job. contention: the frameworks with which service and batch jobs share what is free.
+    Raises InvalidRequestError for a type that has no scheduler.
     """
     scheduler = _SCHEDULERS.get(evaluation.type)
     if scheduler is None:
@@ -66,6 +70,8 @@ def schedule(
     if table is None or not table.catch_up(snapshot):
         table = NodeTable()
         table.catch_up(snapshot)
+    if contention is not None and scheduler is schedule_groups:
+        scheduler = functools.partial(schedule_groups, contention=contention)
     return scheduler(
         evaluation,
         snapshot,
@@ -109,6 +115,7 @@ def schedule_batch(
     now_ns: int,
     entropy: Entropy,
     table: NodeTable,
+    contention: Contention | None = None,
 ) -> list[Decision | Exception]:
     """Return what to do about evaluations of different jobs, each as if the plans before it had been applied.
 
@@ -122,7 +129,12 @@ def schedule_batch(
         for number, evaluation in enumerate(evaluations, 1):
             try:
                 decision = schedule(
-                    evaluation, snapshot, now_ns=now_ns, entropy=entropy, table=table
+                    evaluation,
+                    snapshot,
+                    now_ns=now_ns,
+                    entropy=entropy,
+                    table=table,
+                    contention=contention,
                 )
             except UNDECIDABLE as error:
                 decisions.append(error)

@@ -15,6 +15,7 @@ from nomadpy.models.allocation import (
     RescheduleTracker,
 )
 from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.framework import launched_by
 from nomadpy.models.host_volume import index_of
 from nomadpy.models.job import Job, TaskGroup, find_group
 from nomadpy.models.plan import AllocStop
@@ -23,6 +24,7 @@ from nomadpy.scheduler.conclude import conclude
 from nomadpy.scheduler.decision import Decision
 from nomadpy.scheduler.holds import holds, withhold
 from nomadpy.scheduler.job_nodes import in_datacenters, in_pool
+from nomadpy.scheduler.offers.job_share import FAIR_SHARE, Contention, allowance
 from nomadpy.scheduler.outcome import Outcome, spare_needless
 from nomadpy.scheduler.placement import volumes
 from nomadpy.scheduler.placement.ask import Grant
@@ -50,6 +52,7 @@ def schedule_groups(
     entropy: Entropy,
     table: NodeTable,
     dry_run: bool,
+    contention: Contention | None = None,
 ) -> Decision:
     """Return what to do about a service or batch job."""
     job = snapshot.job(evaluation.namespace, evaluation.job_id)
@@ -63,6 +66,9 @@ def schedule_groups(
         entropy=entropy,
     )
     wanted = reconciler.reconcile(allocs)
+    if launched_by(job):
+        # The task of a framework is stopped like any allocation, but only its framework launches another.
+        wanted.placements, wanted.destructive, wanted.in_place = [], [], []
     held = holds(job, allocs, snapshot)
     missing = withhold(wanted, held.groups) if held.groups else {}
     outcome = Outcome(
@@ -77,7 +83,9 @@ def schedule_groups(
     if missing:
         outcome.hold(held, missing)
     if job is not None and not job.stop:
-        _GroupPass(evaluation, snapshot, job, allocs, wanted, outcome, now_ns, entropy, table).run()
+        _GroupPass(
+            evaluation, snapshot, job, allocs, wanted, outcome, now_ns, entropy, table, contention
+        ).run()
     return conclude(
         evaluation, snapshot, job, outcome, now_ns=now_ns, entropy=entropy, dry_run=dry_run
     )
@@ -132,6 +140,7 @@ class _GroupPass:
         now_ns: int,
         entropy: Entropy,
         table: NodeTable,
+        contention: Contention | None,
     ) -> None:
         self._evaluation = evaluation
         self._snapshot = snapshot
@@ -142,6 +151,9 @@ class _GroupPass:
         self._now_ns = now_ns
         self._entropy = entropy
         self._table = table
+        self._contention = contention
+        # By group: how many more allocations are the job's fair part.
+        self._allowed: dict[str, int] = {}
         self._config = effective_config(snapshot, job)
         # By group, and by version: while canaries run, what is lost comes back in the version before. With per_alloc by
         # index too: each allocation asks for a volume of its own.
@@ -269,9 +281,19 @@ class _GroupPass:
                 cluster.restore(previous)
             return
         succeeds = previous is not None and cluster.give_way(previous)
-        if name in self._outcome.failed and not (place.replaces or succeeds or own):
+        if name in self._outcome.failed and not (
+            place.replaces or succeeds or own or self._allowed.get(name, 0) < 0
+        ):
             # The group has just been refused on every node, and nothing was freed since.
             self._refuse(name, placer)
+            return
+        if (
+            self._contention is not None
+            and previous is None
+            and not place.canary
+            and not self._take_share(self._contention, cluster, placer, name)
+        ):
+            self._refuse(name, placer, reason=FAIR_SHARE)
             return
         choice = placer.select(
             penalties=penalty_nodes(previous) if place.rescheduled and previous else (),
@@ -296,6 +318,16 @@ class _GroupPass:
         cluster.place(choice.state, alloc, choice.grant.amount)
         if own:
             self._claims_of(group).take(alloc, group, choice.state.node)
+
+    def _take_share(
+        self, contention: Contention, cluster: Cluster, placer: GroupPlacer, name: str
+    ) -> bool:
+        """Count one more allocation of a group against the job's fair part; False when that is used up."""
+        if name not in self._allowed:
+            planned = [*self._table.assumed, *((None, alloc) for alloc in self._placed)]
+            self._allowed[name] = allowance(contention, cluster, self._job, placer, planned)
+        self._allowed[name] -= 1
+        return self._allowed[name] >= 0
 
     def _withhold(self) -> None:
         """Place nothing of a gang (all_at_once) since not all of it can be; what it would have displaced stays."""
@@ -335,8 +367,13 @@ class _GroupPass:
             preemptor = self._preemptors[key] = Preemptor(cluster, version.job, placer)
         return preemptor.choose()
 
-    def _refuse(self, name: str, placer: GroupPlacer, beyond: list[str] | None = None) -> None:
-        """Note a place that stays empty. beyond: the limits of the quota that do not suffice; None: no node will do."""
+    def _refuse(
+        self, name: str, placer: GroupPlacer, beyond: list[str] | None = None, *, reason: str = ""
+    ) -> None:
+        """Note a place that stays empty. beyond: the limits of the quota that do not suffice; None: no node will do.
+
+        reason: why not, although nodes have room.
+        """
         if beyond is None:
             self._outcome.no_node.add(name)
         elif self._quota is not None:
@@ -344,7 +381,9 @@ class _GroupPass:
         failed: dict[str, AllocationMetric] = self._outcome.failed
         self._outcome.queued[name] = self._outcome.queued.get(name, 0) + 1
         known = failed.get(name)
-        if known is None:
+        if known is None and reason:
+            failed[name] = placer.withheld(reason)
+        elif known is None:
             failed[name] = placer.failure() if beyond is None else placer.over_quota(beyond)
         else:
             failed[name] = msgspec.structs.replace(

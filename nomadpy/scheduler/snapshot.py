@@ -8,6 +8,7 @@ from typing import Protocol
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.deployment import Deployment
 from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.framework import Framework, FrameworkRole
 from nomadpy.models.host_volume import HostVolume, TaskGroupHostVolumeClaim
 from nomadpy.models.job import Job, JobSummary
 from nomadpy.models.namespace import Namespace
@@ -122,6 +123,18 @@ class Snapshot(Protocol):
 
     def use_of_quota(self, name: str) -> dict[str, int]:
         """What they take together, by the names of models/quota_use.py."""
+        ...
+
+    def framework(self, namespace: str, framework_id: str) -> Framework | None:
+        """One framework."""
+        ...
+
+    def framework_role(self, name: str) -> FrameworkRole | None:
+        """One role."""
+        ...
+
+    def reserving_roles(self) -> Iterable[FrameworkRole]:
+        """The roles that have reservations."""
         ...
 
     def scheduler_config(self) -> SchedulerConfiguration:

@@ -64,6 +64,8 @@ TYPES = {
     "ServiceReport": "ServiceRegistration",
     "ServiceDelete": "ServiceDeregistration",
     # Not Nomad's: it is silent about these.
+    "FrameworkKill": "AllocationUpdateDesiredStatus",
+    "FrameworkDelete": "AllocationUpdateDesiredStatus",
     "JobStability": "JobStabilityUpdated",
     "JobTag": "JobVersionTagged",
     "VariableDelete": "VariableDeleted",

@@ -41,6 +41,8 @@ from nomadpy.server.endpoints.eval_delete import EvalDeletion
 from nomadpy.server.endpoints.evals import Deployments, Evals
 from nomadpy.server.endpoints.events import Events
 from nomadpy.server.endpoints.explain import Explain
+from nomadpy.server.endpoints.framework_streams import FrameworkStreams
+from nomadpy.server.endpoints.frameworks import Frameworks
 from nomadpy.server.endpoints.fuzzy_search import FuzzySearch
 from nomadpy.server.endpoints.host_volumes import HostVolumes
 from nomadpy.server.endpoints.job_children import JobChildren
@@ -201,12 +203,14 @@ class Server:
             AuthMethods,
             BindingRules,
             Quotas,
+            Frameworks,
             Monitor,
         ):
             endpoints(services)
         Access(services, self.authenticator)
         self.events = EventStream(store.index, max_events=settings.event_buffer_size)
         Events(services, self.events, self.authenticator)
+        FrameworkStreams(services, self.authenticator)
         Operators(services)
         Quorum(services, self.autopilot, self.state_check)
         Snapshots(services, run_blocking)

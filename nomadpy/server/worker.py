@@ -27,6 +27,7 @@ from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.plan import Plan, PlanOutcome
 from nomadpy.models.statuses import EVAL_TERMINAL
 from nomadpy.scheduler.decision import Decision, failed
+from nomadpy.scheduler.offers.job_share import Contention
 from nomadpy.scheduler.placement.node_table import NodeTable
 from nomadpy.scheduler.schedule import UNDECIDABLE, schedule_batch
 from nomadpy.server.core import Core
@@ -70,10 +71,11 @@ class Worker:
         run_blocking: RunBlocking,
         changed: Callable[[], None],
         rounds: Rounds,
+        contention: Callable[[], Contention | None],
     ) -> None:
         """ready: notified when there may be work. changed: called when the broker's deadlines may have moved.
 
-        rounds: counts each batch of evaluations.
+        rounds: counts each batch of evaluations. contention: what frameworks want, on the newest state.
         """
         self._core = core
         self._broker = broker
@@ -82,6 +84,7 @@ class Worker:
         self._run_blocking = run_blocking
         self._changed = changed
         self._rounds = rounds
+        self._contention = contention
         self._table = NodeTable()
         self._deciding = False
         self._started_ns = core.clock.now_ns()
@@ -187,6 +190,7 @@ class Worker:
             now_ns=core.clock.now_ns(),
             entropy=core.entropy,
             table=self._table,
+            contention=self._contention(),
         )
         self._deciding = False
         each_ms = (metrics.monotonic() - started_s) * 1000 / len(evaluations)

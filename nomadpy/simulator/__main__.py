@@ -34,6 +34,9 @@ def main() -> int:
         help="too little room: every type of job, and priorities that evict each other",
     )
     parser.add_argument(
+        "--frameworks", action="store_true", help="also frameworks that launch tasks on offers"
+    )
+    parser.add_argument(
         "--graphs",
         action="store_true",
         help="also jobs that wait for each other, and dispatches that wait for their turn",
@@ -63,6 +66,8 @@ def main() -> int:
         )
     if options.updates and (real or options.crowded):
         parser.error("--updates is a world of its own: leave --crowded and --agents out")
+    if options.frameworks and real:
+        parser.error("--frameworks needs --agents simulated")
     if options.graphs and real:
         parser.error("--graphs needs --agents simulated: what its tasks do is said to those")
     logs.configure(options.log or "error")
@@ -87,6 +92,7 @@ def main() -> int:
             options.updates,
             real,
             options.graphs,
+            options.frameworks,
         )
         for seed in seeds
     ]
@@ -130,7 +136,7 @@ def _world(options: argparse.Namespace) -> str:
     found += "" if options.clients is None else f" --clients {options.clients}"
     found += "" if options.seconds is None else f" --seconds {options.seconds:g}"
     found += " --agents real" if options.agents == "real" else ""
-    for name in ("crowded", "graphs", "updates"):
+    for name in ("crowded", "frameworks", "graphs", "updates"):
         found += f" --{name}" if getattr(options, name) else ""
     return found
 
@@ -154,8 +160,10 @@ def _seeds(text: str) -> range:
     return seeds
 
 
-def _one(arguments: tuple[int, int, int | None, float | None, bool, bool, bool, bool]) -> Verdict:
-    seed, servers, clients, seconds, crowded, updates, real, graphs = arguments
+def _one(
+    arguments: tuple[int, int, int | None, float | None, bool, bool, bool, bool, bool],
+) -> Verdict:
+    seed, servers, clients, seconds, crowded, updates, real, graphs, frameworks = arguments
     return run_seed(
         seed,
         servers=servers,
@@ -165,6 +173,7 @@ def _one(arguments: tuple[int, int, int | None, float | None, bool, bool, bool, 
         updates=updates,
         real_agents=real,
         graphs=graphs,
+        frameworks=frameworks,
     )
 
 

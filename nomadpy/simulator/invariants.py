@@ -18,6 +18,7 @@ from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.scheduler.capacity.fit import allocs_fit
 from nomadpy.server.state_check import Verdict
 from nomadpy.simulator.cluster import SimCluster, SimServer
+from nomadpy.simulator.frameworks import FrameworkWorkload
 from nomadpy.simulator.graphs import GraphWatch
 from nomadpy.simulator.quotas import QuotaWatch
 from nomadpy.simulator.update_watch import ROLLED_BACK, update_problem
@@ -58,6 +59,7 @@ class Watch:
         self.restores: Restores = {}
         self._quotas = QuotaWatch()
         self.graphs: GraphWatch | None = None
+        self.frameworks: FrameworkWorkload | None = None
         self._newest = 0
         self.entries = 0
         self.violations: list[str] = []
@@ -96,6 +98,8 @@ class Watch:
             problem = self._quotas.problem(snapshot, {c.table for c in changes.changes})
             if not problem and self.graphs is not None:
                 problem = self.graphs.problem(snapshot, changes)
+            if not problem and self.frameworks is not None:
+                problem = self.frameworks.problem(snapshot, changes)
             if problem:
                 self.violations.append(f"at entry {changes.index} {problem}")
             if self.updates and (problem := update_problem(snapshot, changes.changes)):

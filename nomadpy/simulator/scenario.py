@@ -20,6 +20,7 @@ from nomadpy.simulator.crowded import (
     waits_for_nothing,
 )
 from nomadpy.simulator.faults import Faults
+from nomadpy.simulator.frameworks import FrameworkWorkload
 from nomadpy.simulator.graphs import GraphUser, GraphWatch
 from nomadpy.simulator.invariants import (
     ViolationError,
@@ -71,6 +72,7 @@ def run_seed(
     updates: bool = False,
     real_agents: bool = False,
     graphs: bool = False,
+    frameworks: bool = False,
     wire: Callable[[SimServer], None] | None = None,
 ) -> Verdict:
     """Run one seed to its verdict. The same arguments give the same verdict, always.
@@ -79,7 +81,7 @@ def run_seed(
     updates: versions that fail, canaries and rollbacks, see updates.py. Every third seed begins with servers of an
     earlier version, which are upgraded one after another while all else goes on. real_agents: nodes run the real agent, and tasks
     that fail and hang, see real_agents/; not with crowded. graphs: also jobs that wait for others, and queued dispatches, see
-    graphs.py.
+    graphs.py. frameworks: also frameworks that launch tasks on offers, see frameworks.py.
     """
 
     async def main() -> Verdict:
@@ -93,6 +95,7 @@ def run_seed(
             updates=updates,
             real_agents=real_agents,
             graphs=graphs,
+            frameworks=frameworks,
             wire=wire,
         )
 
@@ -110,6 +113,7 @@ async def _run(
     updates: bool,
     real_agents: bool,
     graphs: bool,
+    frameworks: bool,
     wire: Callable[[SimServer], None] | None,
 ) -> Verdict:
     watches: list[Watch] = []
@@ -141,6 +145,7 @@ async def _run(
     dependents = GraphUser(cluster, SeededEntropy(f"{seed}-graphs")) if graphs else None
     if dependents is not None:
         watch.graphs = GraphWatch(dependents.graph)
+    offered = watch.frameworks = FrameworkWorkload(cluster, seed) if frameworks else None
     promises = [user.promise for user in users]
     verdict = Verdict(seed=seed)
     loop = asyncio.get_running_loop()
@@ -150,6 +155,8 @@ async def _run(
         if crowded:
             await configure(cluster)
         stop = asyncio.Event()
+        if offered is not None:
+            offered.start(stop)
         if agents is not None:
             cluster.tasks.start(agents.run(), name="agent-watch")
         async with asyncio.TaskGroup() as group:
@@ -174,6 +181,11 @@ async def _run(
             await asyncio.sleep(LATE_S)
         await _kept(cluster, promises, watch)
         await _undrain(faults)
+        if offered is not None:
+            restored_at = max(watch.restores, default=0)
+            await until(
+                lambda: offered.unsettled(restored_at), SETTLE_S, "the tasks of frameworks to end"
+            )
         if volumes is not None and not watch.restores:
             await volumes.settle()
         if operator is not None:
@@ -216,7 +228,9 @@ async def _run(
         # What was broken on the way explains what did not come true at the end.
         verdict.violation = first[0]
     verdict.entries = watch.entries
-    verdict.acknowledged = sum(p.acknowledged for p in promises)
+    verdict.acknowledged = sum(p.acknowledged for p in promises) + (
+        offered.launched if offered else 0
+    )
     verdict.faults = faults.done
     verdict.restores = len(watch.restores)
     return verdict

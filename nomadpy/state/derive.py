@@ -18,7 +18,7 @@ from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.fetching import fetch_of
 from nomadpy.models.job import Job, JobChildrenSummary, JobSummary, TaskGroupSummary
 from nomadpy.models.statuses import CLIENT_TERMINAL
-from nomadpy.state import child_queue, schema, services
+from nomadpy.state import child_queue, framework_tasks, schema, services
 from nomadpy.state.changes import Change
 from nomadpy.state.schema import JobKey
 from nomadpy.state.transaction import Transaction
@@ -41,6 +41,7 @@ def settle(tx: Transaction) -> None:
         return
     allocs = [c for c in changes if c.table == "allocs"]
     services.follow(tx, changes)
+    framework_tasks.follow(tx, allocs)
     _count_deployments(tx, allocs)
     _set_statuses(tx, changes)
     child_queue.follow(tx)

@@ -55,4 +55,6 @@ def _left_in(tx: Transaction, name: str) -> list[str]:
         found.append("has volumes associated with it in regions")
     if any(True for _ in tx.variables(name)):
         found.append("has variables associated with it in regions")
+    if any(True for _ in tx.frameworks(name)):
+        found.append("has frameworks in regions")
     return found

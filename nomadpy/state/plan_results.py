@@ -14,13 +14,36 @@ from nomadpy.models.allocation import Allocation, AllocDeploymentStatus
 from nomadpy.models.job import Job
 from nomadpy.models.plan import AllocStop, Plan
 from nomadpy.models.statuses import CLIENT_TERMINAL, DEPLOYMENT_TERMINAL, DESIRED_TERMINAL
-from nomadpy.state import deployments, evals, host_volumes, quotas, schema
+from nomadpy.state import deployments, evals, framework_tasks, host_volumes, jobs, quotas, schema
+from nomadpy.state.reads import Reads
 from nomadpy.state.transaction import Transaction
 
 
 def upsert(tx: Transaction, plans: Iterable[Plan]) -> list[str]:
     """Commit plans in order; return for each "" or why it was left out."""
-    return [_upsert(tx, plan) for plan in plans]
+    return [_launch(tx, plan) if plan.tasks else _upsert(tx, plan) for plan in plans]
+
+
+def launch_refusal(state: Reads, plan: Plan) -> str:
+    """Return why the tasks of a framework's plan cannot be launched, room on the node aside; or ""."""
+    for alloc in plan.placements:
+        if alloc.job is None or state.node_pool(alloc.job.node_pool) is None:
+            return "the framework's node pool does not exist"
+    task_ids = [task.status.task_id for task in plan.tasks]
+    refusal = framework_tasks.refusal(state, plan.tasks[0].framework, task_ids)
+    return refusal or quotas.over(state, plan)
+
+
+def _launch(tx: Transaction, plan: Plan) -> str:
+    """Store the tasks of a framework, each with its job and its allocation."""
+    if refusal := launch_refusal(tx, plan):
+        return refusal
+    for task, alloc in zip(plan.tasks, plan.placements, strict=True):
+        assert alloc.job is not None
+        tx.put(schema.ALLOCS, alloc.id, _new(tx, alloc, jobs.register(tx, alloc.job), None))
+        framework_tasks.add(tx, task)
+    evals.upsert(tx, plan.evaluations)
+    return ""
 
 
 def _upsert(tx: Transaction, plan: Plan) -> str:

@@ -61,7 +61,8 @@ def check(tx: Reads, namespace: str, more: Use, what: str) -> None:
 
 def over(tx: Reads, plan: Plan) -> str:
     """Return why the quota of a plan's job does not allow the plan, or ""."""
-    quota = tx.quota_of(plan.job.namespace) if plan.job is not None and plan.placements else None
+    owner = plan.tasks[0] if plan.tasks else plan.job
+    quota = tx.quota_of(owner.namespace) if owner is not None and plan.placements else None
     if quota is None:
         return ""
     members = {namespace.name for namespace in tx.namespaces_of_quota(quota.name)}

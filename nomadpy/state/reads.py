@@ -16,6 +16,7 @@ from nomadpy.models.allocation import Allocation
 from nomadpy.models.auth_method import AuthMethod, BindingRule
 from nomadpy.models.deployment import Deployment
 from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.framework import Framework, FrameworkKey, FrameworkRole, FrameworkTask
 from nomadpy.models.host_volume import HostVolume, TaskGroupHostVolumeClaim
 from nomadpy.models.job import (
     Job,
@@ -455,6 +456,45 @@ class Reads:
     def acl_binding_rules_by_method(self, name: str) -> list[BindingRule]:
         """What logins by one auth method may get."""
         return select(self.rows(schema.ACL_BINDING_RULES), "method", name)
+
+    # -- frameworks -----------------------------------------------------------------------------
+
+    def framework(self, namespace: str, framework_id: str) -> Framework | None:
+        """One framework."""
+        return self.rows(schema.FRAMEWORKS).get((namespace, framework_id))
+
+    def frameworks(self, namespace: str | None = None) -> Span[Framework]:
+        """The frameworks of one namespace, or all."""
+        rows = self.rows(schema.FRAMEWORKS)
+        return values(rows) if namespace is None else under(rows, namespace)
+
+    def framework_role(self, name: str) -> FrameworkRole | None:
+        """One role."""
+        return self.rows(schema.FRAMEWORK_ROLES).get(name)
+
+    def framework_roles(self) -> Span[FrameworkRole]:
+        """All roles that an operator has written."""
+        return values(self.rows(schema.FRAMEWORK_ROLES))
+
+    def reserving_roles(self) -> list[FrameworkRole]:
+        """The roles that have reservations."""
+        return select(self.rows(schema.FRAMEWORK_ROLES), "reserves", True)
+
+    def framework_task(self, key: FrameworkKey, task_id: str) -> FrameworkTask | None:
+        """One task of a framework."""
+        return self.rows(schema.FRAMEWORK_TASKS).get((*key, task_id))
+
+    def framework_tasks(self, key: FrameworkKey) -> list[FrameworkTask]:
+        """The tasks of a framework."""
+        return select(self.rows(schema.FRAMEWORK_TASKS), "framework", key)
+
+    def unacknowledged_tasks(self, key: FrameworkKey) -> list[FrameworkTask]:
+        """Those of them that have unacknowledged updates."""
+        return select(self.rows(schema.FRAMEWORK_TASKS), "unacknowledged", key)
+
+    def framework_tasks_of_alloc(self, alloc_id: str) -> list[FrameworkTask]:
+        """The task that an allocation stands for and those that run in it, unless they have ended."""
+        return select(self.rows(schema.FRAMEWORK_TASKS), "live_alloc", alloc_id)
 
     # -- the cluster ----------------------------------------------------------------------------
 

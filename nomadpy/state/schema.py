@@ -16,6 +16,7 @@ from nomadpy.models.allocation import Allocation
 from nomadpy.models.auth_method import AuthMethod, BindingRule
 from nomadpy.models.deployment import Deployment
 from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.framework import Framework, FrameworkKey, FrameworkRole, FrameworkTask
 from nomadpy.models.host_volume import HostVolume, TaskGroupHostVolumeClaim, size_of
 from nomadpy.models.job import (
     Job,
@@ -60,6 +61,9 @@ QueueKey = tuple[str, str, str]
 
 ServiceKey = tuple[str, str]
 """Namespace and registration id."""
+
+TaskKey = tuple[str, str, str]
+"""Namespace, framework id, task id."""
 
 SERVICES_FORMAT = 6
 """The log format from which on there are registrations of services."""
@@ -372,6 +376,26 @@ NODE_AUTHORITY: TableSpec[str, RootKey] = TableSpec(
 JOIN_TOKENS: TableSpec[str, JoinToken] = TableSpec(
     "join_tokens", key_type=str, row_type=JoinToken, first_index=1
 )
+FRAMEWORKS: TableSpec[FrameworkKey, Framework] = TableSpec(
+    "frameworks", key_type=FrameworkKey, row_type=Framework, first_index=1
+)
+FRAMEWORK_ROLES: TableSpec[str, FrameworkRole] = TableSpec(
+    "framework_roles",
+    key_type=str,
+    row_type=FrameworkRole,
+    indexes={"reserves": lambda role: bool(role.reservations) or None},
+    first_index=1,
+)
+FRAMEWORK_TASKS: TableSpec[TaskKey, FrameworkTask] = TableSpec(
+    "framework_tasks",
+    key_type=TaskKey,
+    row_type=FrameworkTask,
+    indexes={
+        "framework": lambda task: task.framework,
+        "live_alloc": lambda task: None if task.ended else task.status.alloc_id,
+        "unacknowledged": lambda task: task.framework if task.unacknowledged else None,
+    },
+)
 
 TABLES: dict[str, TableSpec[Any, Any]] = {
     spec.name: spec
@@ -406,6 +430,9 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         SERVICES,
         NODE_AUTHORITY,
         JOIN_TOKENS,
+        FRAMEWORKS,
+        FRAMEWORK_ROLES,
+        FRAMEWORK_TASKS,
     )
 }
 

@@ -20,7 +20,11 @@ from nomadpy.models.job import Job
 
 BLOCKS = [block for document in DOCUMENTS for block in blocks_of(document)]
 KNOWN = {"sh", "console", "hcl", "json", "yaml", "text"}
-EXAMPLES = sorted((ROOT / "docs" / "examples").iterdir())
+EXAMPLES = sorted(
+    path
+    for path in (ROOT / "docs" / "examples").iterdir()
+    if path.suffix in (".hcl", ".json", ".yaml")
+)
 
 
 def is_job_file(text: str) -> bool:

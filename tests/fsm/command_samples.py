@@ -22,6 +22,7 @@ from nomadpy.models.auth_method import (
     ClientAssertion,
 )
 from nomadpy.models.constraint import Constraint
+from nomadpy.models.framework import Framework, FrameworkRole, Reservation, Size, TaskStatus
 from nomadpy.models.host_volume import HostVolume, HostVolumeCapability
 from nomadpy.models.job import JobSubmission
 from nomadpy.models.joining import JoinToken
@@ -383,6 +384,27 @@ COMMANDS: list[c.Command] = [
     ),
     c.JoinTokenDelete(id="j1"),
     c.JoinTokenUse(id="j1", role="client", machine="m2"),
+    c.FrameworkUpsert(
+        framework=Framework(
+            id="spark", namespace="default", role="default", task_size=Size(1, 2, 3)
+        )
+    ),
+    c.FrameworkDelete(key=("default", "spark"), reason="torn down"),
+    c.FrameworkRoleUpsert(
+        role=FrameworkRole(
+            name="data",
+            weight=2.0,
+            namespaces=["*"],
+            reservations=[Reservation(node_id="n1", resources=Size(1, 2, 3))],
+        )
+    ),
+    c.FrameworkRoleDelete(name="data"),
+    c.FrameworkKill(key=("default", "spark"), task_id="t1"),
+    c.FrameworkAcknowledge(key=("default", "spark"), sequences={"t1": 7}),
+    c.ExecutorLaunch(key=("default", "spark"), executor_id="e1", tasks={"t1": "data"}),
+    c.ExecutorReport(
+        key=("default", "spark"), status=TaskStatus(task_id="t1", state="finished", alloc_id="a1")
+    ),
 ]
 
 

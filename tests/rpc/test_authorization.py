@@ -370,6 +370,9 @@ def test_every_method_that_users_may_call_names_a_capability_unless_it_is_open_t
         "ACL.ListRoles",
         "ACL.UpsertOneTimeToken",
         "ACL.WhoAmI",
+        "Executor.Message",  # these ask for the workload identity of an executor
+        "Executor.Stream",
+        "Executor.Update",
         "Keyring.JWKS",
         "Namespace.Get",  # shows what the caller may see
         "Namespace.List",

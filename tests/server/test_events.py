@@ -14,6 +14,7 @@ from nomadpy.fsm import commands as c
 from nomadpy.models.allocation import AllocDeploymentStatus, DesiredTransition
 from nomadpy.models.auth_method import AssertionKey, AuthMethod, AuthMethodConfig, ClientAssertion
 from nomadpy.models.deployment import DeploymentState
+from nomadpy.models.framework import FrameworkTask, TaskStatus
 from nomadpy.models.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.root_key import RootKey
 from nomadpy.models.scaling import ScalingEvent
@@ -70,6 +71,7 @@ BEFORE: list[c.Command] = [
     c.ACLAuthMethodUpsert(methods=[_METHOD]),
     of(c.ACLBindingRuleUpsert),
     of(c.QuotaUpsert),
+    of(c.FrameworkUpsert),
     of(c.NamespaceUpsert),
     c.ServiceReport(node_id="n1", services={"a1": [_SERVICE]}),
 ]
@@ -230,6 +232,14 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (of(c.JoinTokenUpsert), ""),
     (of(c.JoinTokenUse, role="server"), ""),
     (of(c.JoinTokenDelete), ""),
+    (of(c.FrameworkUpsert), ""),
+    (of(c.FrameworkRoleUpsert), ""),
+    (of(c.FrameworkRoleDelete), ""),
+    (of(c.FrameworkAcknowledge), ""),
+    (of(c.ExecutorLaunch), ""),
+    (of(c.ExecutorReport), ""),
+    (of(c.FrameworkKill), "AllocationUpdateDesiredStatus: Allocation/a7"),
+    (of(c.FrameworkDelete), "AllocationUpdateDesiredStatus: Allocation/a7"),
     (
         c.ServiceReport(
             node_id="n1", services={"a1": [msgspec.structs.replace(_SERVICE, id="svc2")]}
@@ -244,7 +254,15 @@ SECRETS = {"secret of n1", "s1", "other", _LOCK, "secret of the client", "privat
 """Values that no event shows."""
 
 
-FIRST = {c.DeploymentPromote: c.DeploymentAllocHealth(deployment_id="d1", healthy=["a1"])}
+_TASK = FrameworkTask(
+    namespace="default", framework_id="spark", status=TaskStatus(task_id="t1", alloc_id="a7")
+)
+_LAUNCH = c.PlanResults(plans=[plan(alloc("a7", job=job()), tasks=[_TASK])])
+FIRST = {
+    c.FrameworkKill: _LAUNCH,
+    c.FrameworkDelete: _LAUNCH,
+    c.DeploymentPromote: c.DeploymentAllocHealth(deployment_id="d1", healthy=["a1"]),
+}
 """What a command needs that would change what others cause."""
 
 

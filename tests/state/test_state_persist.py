@@ -18,6 +18,8 @@ from nomadpy.fsm.commands import (
     ACLPolicyUpsert,
     ACLRoleUpsert,
     ClusterMetadataSet,
+    FrameworkRoleUpsert,
+    FrameworkUpsert,
     HostVolumeUpsert,
     JobRegister,
     JobScale,
@@ -36,6 +38,7 @@ from nomadpy.fsm.commands import (
 from nomadpy.models.acl import JobACL, OneTimeToken, Policy, Role, RolePolicy, Token
 from nomadpy.models.allocation import AllocationMetric, NodeScoreMeta
 from nomadpy.models.auth_method import AuthMethod, AuthMethodConfig, BindingRule
+from nomadpy.models.framework import Framework, FrameworkRole, FrameworkTask, TaskStatus
 from nomadpy.models.host_volume import HostVolume
 from nomadpy.models.job import JobSubmission, PeriodicConfig, TaskGroup, VolumeRequest
 from nomadpy.models.joining import JoinToken
@@ -96,6 +99,7 @@ def full() -> Snapshot:
     m.run(LogFormatSet(version=8))
     m.run(NodeAuthoritySet(authority=RootKey(key_id="k2", ca_key_pem=b"\x00")))
     m.run(JoinTokenUpsert(token=JoinToken(id="j", role="client", secret_hash="", expires_ns=1)))
+    _add_framework(m)
     return m.state
 
 
@@ -109,6 +113,14 @@ def claimed(m: Machine) -> None:
     wanted = {"data": VolumeRequest(name="data", type="host", source="data", sticky=True)}
     m.run(JobRegister(job=job("db", task_groups=[TaskGroup(name="group", volumes=wanted)])))
     m.run(PlanResults(plans=[plan(alloc("b1", "db"), job_id="db")]))
+
+
+def _add_framework(m: Machine) -> None:
+    m.run(FrameworkRoleUpsert(role=FrameworkRole(name="default", weight=2.0)))
+    m.run(FrameworkUpsert(framework=Framework(id="spark", namespace="default", role="default")))
+    status = TaskStatus(task_id="t1", alloc_id="f1")
+    task = FrameworkTask(namespace="default", framework_id="spark", status=status)
+    m.run(PlanResults(plans=[plan(alloc("f1", "t1", job=job("t1")), tasks=[task])]))
 
 
 def assert_same(one: Snapshot, other: Snapshot) -> None:
@@ -145,8 +157,9 @@ def test_jobs_are_written_once_and_shared_again() -> None:
     assert a1.job is a2.job
     assert a3.job is restored.job_version("default", "web", 9)
     text = b"".join(persist.write(full()))
-    # Those of web, and db. What runs by the clock has another status than its version; the last is a launch.
-    assert text.count(b"mock_driver") == 6 + 1 + 1 + 2 + 2 + 1
+    # Those of web, and db. What runs by the clock has another status than its version; then come a launch
+    # and a framework's task.
+    assert text.count(b"mock_driver") == 6 + 1 + 1 + 2 + 2 + 1 + 2
 
 
 def test_equal_parts_of_allocations_are_one_object_after_a_restore() -> None:

@@ -141,6 +141,9 @@ def _short(schema: Any) -> Any:
 
 _NEEDS = {
     "/v1/event/stream": "the right to read what it tells",
+    "/v1/executor/stream": "the workload identity of an executor",
+    "/v1/executor/update": "the workload identity of an executor",
+    "/v1/executor/message": "the workload identity of an executor",
     "/v1/search": "the right to read what it finds",
     "/v1/search/fuzzy": "the right to read what it finds",
     "/v1/client/allocation/{alloc}/exec": "`alloc-exec`",

@@ -42,6 +42,7 @@ CALLS_ADDRESSES = (
 )
 ENDLESS = (
     "/v1/event/stream",
+    "/v1/framework/{id}/stream",
     "/v1/agent/monitor",
     "/v1/agent/monitor/export",
     "/v1/client/allocation/{alloc}/exec",

@@ -34,9 +34,11 @@ from nomadpy.scheduler.capacity.errors import GrantError
 from nomadpy.scheduler.capacity.fit import usage
 from nomadpy.scheduler.capacity.numa import APART
 from nomadpy.scheduler.capacity.readiness import not_ready
+from nomadpy.scheduler.capacity.reservations import RESERVED
 from nomadpy.scheduler.explain import suggestions
 from nomadpy.scheduler.holds import holds as held_back
 from nomadpy.scheduler.job_nodes import in_datacenters, in_pool
+from nomadpy.scheduler.offers import job_share
 from nomadpy.scheduler.operators import holds
 from nomadpy.scheduler.placement.cluster import Cluster, NodeState
 from nomadpy.scheduler.placement.feasibility import (
@@ -238,6 +240,8 @@ class _Looker:
                 else "no reschedule attempt is left"
             )
             return f"allocation {alloc.id} failed, and {when}"
+        if any(e.status == "blocked" and job_share.held_back(e) for e in self._evaluations()):
+            return suggestions.HAS_ITS_SHARE
         return ""
 
     def _held(self, group: TaskGroup, placer: GroupPlacer) -> list[str]:
@@ -291,7 +295,9 @@ class _Looker:
                 found.append(Obstacle(kind=_VOLUME, text=lacking))
         if not found and state is not None and state.index >= 0:
             problem = placer.forbidden(state)
-            if problem:
+            if problem.startswith(RESERVED):
+                found.append(Obstacle(kind="reservation", text=f"what is free is {problem}"))
+            elif problem:
                 kind = problem.partition(":")[0]
                 found.append(
                     Obstacle(kind=kind, text=suggestions.distinct_text(problem, node.name))

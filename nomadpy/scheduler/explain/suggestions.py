@@ -16,6 +16,7 @@ from nomadpy.scheduler.placement.ask import GroupAsk
 from nomadpy.scheduler.placement.feasibility import Requirements, has_driver, resolve
 from nomadpy.scheduler.placement.node_table import NodeRow
 
+HAS_ITS_SHARE = "the job has its fair share, so what is free is offered to frameworks first"
 STOPPING = "stopping"
 """What an obstacle `has` that goes away by itself: an allocation holds the thing, and has yet to exit."""
 _SHOWN = 6
@@ -319,6 +320,10 @@ def in_namespace(name: str) -> str:
 
 
 def _halted(facts: Facts) -> list[str]:
+    if facts.halted == HAS_ITS_SHARE:
+        return [
+            "wait until they have answered, or compare the weights: nomadpy framework role list"
+        ]
     if not facts.halted:
         return []
     job = shlex.quote(facts.job.id)

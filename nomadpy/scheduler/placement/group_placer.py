@@ -18,6 +18,7 @@ from nomadpy.models.operator import GPU_AWARE, SchedulerConfiguration
 from nomadpy.models.resources import Resources
 from nomadpy.scheduler.capacity.errors import GrantError
 from nomadpy.scheduler.capacity.fit import Amount
+from nomadpy.scheduler.capacity.reservations import Reservations, owner_of, size_of
 from nomadpy.scheduler.placement.ask import Grant, GroupAsk
 from nomadpy.scheduler.placement.cluster import Cluster, NodeState
 from nomadpy.scheduler.placement.distinct import DistinctRules, SpreadScore
@@ -75,7 +76,8 @@ class GroupPlacer:
         self._claims = claims or GroupClaims(cluster.snapshot, job, group.name)
         self.volumes = VolumeRules(cluster.snapshot, job, group, index, self._claims)
         self._sticky = sticky(group)
-        self._rules = self._distincts or bool(self.volumes)
+        self._reservations = Reservations(cluster.snapshot)
+        self._rules = self._distincts or bool(self.volumes) or bool(self._reservations.by_node)
         for node, name in cluster.job_allocs.values():
             self._distinct.count(node, name, 1)
             self._spread.count(node, name, 1)
@@ -247,7 +249,7 @@ class GroupPlacer:
         return self._exhausted.places()
 
     def forbidden(self, state: NodeState) -> str:
-        """Why the job's other allocations, or the volumes there, keep the group off a node, or ""."""
+        """Why the job's other allocations, or the volumes or reservations there, keep the group off a node, or ""."""
         return self._rule(state) if self._rules else ""
 
     def lacks(self, state: NodeState) -> tuple[Amount, bool]:
@@ -286,8 +288,13 @@ class GroupPlacer:
         return Choice(state, grant, metrics)
 
     def _rule(self, state: NodeState) -> str:
-        """Why the job's other allocations, or the volumes there, keep the group off a node, or ""."""
+        """Why the job's other allocations, or the volumes or reservations there, keep the group off a node, or ""."""
         found = self._distinct.problem(state.node, state.groups) if self._distincts else ""
+        if not found and state.node.id in self._reservations.by_node:
+            more, owner = size_of(self.ask.amount(state.have)), owner_of(self._job)
+            found = self._reservations.problem(
+                state.node.id, state.have, state.wanted(), owner, more
+            )
         return found or (self.volumes.problem(state) if self.volumes else "")
 
     def _select_best(self) -> Choice | None:

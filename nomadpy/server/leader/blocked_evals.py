@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from nomadpy.models.evaluation import Evaluation
+from nomadpy.scheduler.offers.job_share import held_back
 
 MAX_CLASSES = 100_000
 
@@ -103,6 +104,10 @@ class BlockedEvals:
     def unblock_failed(self) -> list[Evaluation]:
         """Evaluations that lost the race for plans too often: they are tried again after a while."""
         return self._take(lambda evaluation: evaluation.triggered_by == "max-plan-attempts")
+
+    def unblock_held_back(self) -> list[Evaluation]:
+        """Evaluations that left resources to frameworks, which may have declined them since."""
+        return self._take(held_back)
 
     def _take(self, chosen: Callable[[Evaluation], bool]) -> list[Evaluation]:
         woken = [evaluation for evaluation in self._by_job.values() if chosen(evaluation)]

@@ -12,6 +12,8 @@ import asyncio
 from nomadpy.models.operator import LeaderLoop
 from nomadpy.pki.keyring import Keyring
 from nomadpy.server.core import Core
+from nomadpy.server.frameworks.allocator import Allocator
+from nomadpy.server.frameworks.sessions import Sessions
 from nomadpy.server.leader.autoscaler import Autoscaler
 from nomadpy.server.leader.deployment_watcher import DeploymentWatcher
 from nomadpy.server.leader.drainer import Drainer
@@ -48,7 +50,11 @@ class LeaderDuties:
         self.broker, self.blocked = queue.broker, queue.blocked
         self.heartbeats = silent_nodes.heartbeats
         self.applier = PlanApplier(core)
-        self.workers = WorkerPool(core, queue, self.applier, run_blocking)
+        self.sessions = Sessions(core)
+        self.allocator = Allocator(core, self.sessions, self.applier, queue)
+        self.workers = WorkerPool(
+            core, queue, self.applier, run_blocking, self.allocator.contention
+        )
         self.garbage = Garbage(core, run_blocking)
         self.keys = KeyRotation(core, keyring, make_root_key)
         self.locks = VariableLocks(core)
@@ -67,6 +73,9 @@ class LeaderDuties:
             PeriodicJobs(core),
             queue,
             self.workers,
+            self.sessions,
+            # After the applier, whose node table it reads.
+            self.allocator,
         ]
         self.active = False
         core.store.subscribe(self._on_change)

@@ -223,6 +223,10 @@ class EvalBroker:
         """True when `dequeue` would return something."""
         return self._ready.has(types)
 
+    def busy(self) -> bool:
+        """True while an evaluation is ready or with a worker."""
+        return bool(self._unacked) or len(self._ready) > 0
+
     def stats(self) -> BrokerStats:
         """Counts for metrics."""
         return BrokerStats(

@@ -18,6 +18,7 @@ from nomadpy.models.host_volume import READY
 from nomadpy.models.node import Node, pressure_of
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.scheduler.decision import failed
+from nomadpy.scheduler.offers.job_share import held_back
 from nomadpy.server.core import Core
 from nomadpy.server.leader.blocked_evals import BlockedEvals
 from nomadpy.server.leader.duty import Duty
@@ -34,6 +35,7 @@ from nomadpy.state.snapshot import Snapshot
 log = logs.get(__name__)
 
 RETRY_BLOCKED_S = 60.0
+RETRY_HELD_BACK_S = 0.5
 
 
 class EvalQueue(Duty):
@@ -43,7 +45,7 @@ class EvalQueue(Duty):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._shares = Shares()
+        self._shares = Shares(lambda alloc: alloc.namespace)
         self.broker = EvalBroker(cost=_cost(core.settings, self._shares))
         self.blocked = BlockedEvals()
         self._quota_waits = QuotaWaits(self.blocked)
@@ -51,6 +53,7 @@ class EvalQueue(Duty):
         self.ready = asyncio.Condition()
         """Notified when workers may find an evaluation in the broker."""
         self._broker_changed = asyncio.Event()
+        self._held_back = asyncio.Event()
 
     def restore(self, snapshot: Snapshot) -> None:
         """Queue every evaluation that is not done, the oldest first."""
@@ -78,6 +81,7 @@ class EvalQueue(Duty):
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._tick_broker(), name="eval-broker")
             tasks.create_task(self._retry_blocked(), name="blocked-evals")
+            tasks.create_task(self._retry_held_back(), name="held-back-evals")
 
     # -- the feed -----------------------------------------------------------------------------------
 
@@ -105,7 +109,7 @@ class EvalQueue(Duty):
             self._alloc_changed(before, after, index)
         elif change.table == "nodes":
             self._node_changed(before, after, index)
-        elif change.table == "scheduler_config":
+        elif change.table in ("scheduler_config", "framework_roles"):
             # The broker may no longer be paused, and what was refused may be allowed now.
             self._broker_changed.set()
             self._wake_all(index)
@@ -131,6 +135,8 @@ class EvalQueue(Duty):
                     # Room is not what it lacks.
                     self.blocked.untrack(evaluation.namespace, evaluation.job_id)
                     return
+            if held_back(evaluation):
+                self._held_back.set()
             missed = self.blocked.block(evaluation)
             if missed is not None:
                 self._enqueue(missed)
@@ -154,9 +160,13 @@ class EvalQueue(Duty):
             )
         )
         if freed and before is not None:
-            node = self._core.snapshot().node(before.node_id)
-            if node is not None and node.status == "ready":
-                self._room(node, index)
+            self.room_on(before.node_id, index)
+
+    def room_on(self, node_id: str, index: int) -> None:
+        """Wake the evaluations that may use what the entry at `index` has freed on a node."""
+        node = self._core.snapshot().node(node_id)
+        if node is not None and node.status == "ready":
+            self._room(node, index)
 
     def _node_changed(self, before: Node | None, after: Node | None, index: int) -> None:
         if after is None:
@@ -227,6 +237,15 @@ class EvalQueue(Duty):
             )
             self._enqueue(evaluation)
 
+    async def _retry_held_back(self) -> None:
+        """A declined offer is no entry of the log, so jobs that left resources to frameworks try again by the clock."""
+        while True:
+            await self._held_back.wait()
+            await asyncio.sleep(RETRY_HELD_BACK_S)
+            self._held_back.clear()
+            for evaluation in self.blocked.unblock_held_back():
+                self._enqueue(evaluation)
+
     async def _retry_blocked(self) -> None:
         """Evaluations that lost too many races get another try now and then."""
         while True:
@@ -263,7 +282,7 @@ def _offer(node: Node) -> tuple[object, ...]:
     return (node.node_resources, node.reserved_resources, node.host_volumes, drivers)
 
 
-def _cost(settings: ServerSettings, shares: Shares) -> Cost | None:
+def _cost(settings: ServerSettings, shares: Shares[str]) -> Cost | None:
     """How namespaces share the workers, by the settings."""
     if settings.fair_share == "priority":
         return None

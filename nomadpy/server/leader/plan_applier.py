@@ -23,12 +23,15 @@ from nomadpy.fsm.commands import NodeEligibility, Noop, PlanResults
 from nomadpy.models import gotime
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.framework import ZERO
 from nomadpy.models.node import NodeEvent
 from nomadpy.models.plan import AllocStop, Plan, PlanOutcome
 from nomadpy.models.statuses import EVAL_TERMINAL
 from nomadpy.models.terminal import server_terminal, terminal
+from nomadpy.scheduler.capacity.fit import usage
 from nomadpy.scheduler.capacity.plan_fit import NodePlan, plan_by_node
 from nomadpy.scheduler.capacity.readiness import not_ready
+from nomadpy.scheduler.capacity.reservations import Reservations, owner_of, size_of
 from nomadpy.scheduler.placement.node_table import NodeTable
 from nomadpy.scheduler.placement.preemption import may_evict
 from nomadpy.scheduler.placement.volumes import PlanVolumes
@@ -160,7 +163,7 @@ class PlanApplier(Duty):
         entry: should the other be refused, the room would not be there.
         """
         metrics = self._core.metrics
-        snapshot = self._catch_up()
+        snapshot = self.catch_up()
         batch: list[tuple[_Queued, list[Plan], list[str]]] = []
         freed: set[str] = set()
         changes = 0
@@ -185,7 +188,7 @@ class PlanApplier(Duty):
                         self.table.assume(committed)
                 if rejected:
                     metrics.count("nomad.nomad.plan.node_rejected", len(rejected))
-                    if not _is_outdated(snapshot, plan):
+                    if not plan.tasks and not _is_outdated(snapshot, plan):
                         self._count_rejections(snapshot, rejected)
                 parts = [self._with_evaluations(snapshot, one) for one in split_plan(committed)]
                 batch.append((queued, parts, rejected))
@@ -243,9 +246,9 @@ class PlanApplier(Duty):
     def changed(self, changes: ChangeSet) -> None:
         """Keep the node table current, so that no plan waits until the table has seen many changes."""
         self.table.note(changes)
-        self._catch_up()
+        self.catch_up()
 
-    def _catch_up(self) -> Snapshot:
+    def catch_up(self) -> Snapshot:
         """Bring the table to the newest state; one that is past it saw another history, and begins anew."""
         snapshot = self._core.snapshot()
         if not self.table.catch_up(snapshot):
@@ -343,6 +346,7 @@ def check_plan(
         table.catch_up(snapshot)
     plan = _without_needless_evictions(plan, table)
     volumes = PlanVolumes(snapshot, plan)
+    reservations = Reservations(snapshot)
     rejected: list[str] = []
     # Who is new to its node, and that is nearly all, cannot have been evicted meanwhile.
     known = {one.id for one in plan.placements if table.alloc(one.node_id, one.id) is not None}
@@ -351,6 +355,8 @@ def check_plan(
         if not reason and (known or wanted.stops):
             reason = _stale(snapshot, plan, table, node_id, wanted)
         reason = reason or volumes.problem(node_id, table.allocs, wanted)
+        if not reason and node_id in reservations.by_node:
+            reason = _reserved(reservations, table, node_id, wanted)
         if not fits or reason:
             rejected.append(node_id)
             log.debug("plan rejected for a node", node_id=node_id, reason=reason)
@@ -372,6 +378,7 @@ def check_plan(
         stops=[s for s in plan.stops if s.alloc_id not in needless and not s.followup_eval_id],
         deployment=None if plan.all_at_once else plan.deployment,
         evaluations=[],
+        tasks=[],
     )
     return part, rejected
 
@@ -429,6 +436,20 @@ def _stale(snapshot: Snapshot, plan: Plan, table: NodeTable, node_id: str, wante
         if stop.desired_status == "evict" and not _may_evict(snapshot, plan, table, stop):
             return "allocation may not be evicted any more"
     return ""
+
+
+def _reserved(reservations: Reservations, table: NodeTable, node_id: str, wanted: NodePlan) -> str:
+    """Whose reservation the plan's new allocations on a node would take, or ""."""
+    row = table.row(node_id)
+    new = [alloc for alloc in wanted.placements if table.alloc(node_id, alloc.id) is None]
+    if row is None or not new:
+        return ""
+    stopped = {stop.alloc_id for stop in wanted.stops if stop.desired_status != "run"}
+    live = [one for one in table.allocs(node_id) if not terminal(one) and one.id not in stopped]
+    more = ZERO
+    for alloc in new:
+        more = more.plus(size_of(usage(alloc)))
+    return reservations.problem(node_id, row.have, live, owner_of(new[0]), more)
 
 
 def _may_evict(snapshot: Snapshot, plan: Plan, table: NodeTable, stop: AllocStop) -> bool:

@@ -1,11 +1,16 @@
-"""Compute the dominant share of each namespace: the largest of its shares of the cluster's cpu, memory and disk.
+"""Compute the dominant share of each owner: the largest of its shares of the cluster's cpu, memory and disk.
 
-Updated from the change feed; used only when evaluations are ordered by it (`fair_share { mode = "dominant" }`).
+Updated from the change feed; used only when evaluations are ordered by the shares of namespaces
+(`fair_share { mode = "dominant" }`), and while there are frameworks.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
 from nomadpy.models.allocation import Allocation
+from nomadpy.models.framework import Size
 from nomadpy.models.node import Node
 from nomadpy.models.terminal import terminal
 from nomadpy.scheduler.capacity.fit import Amount, capacity, usage
@@ -13,12 +18,15 @@ from nomadpy.state.changes import ChangeSet
 from nomadpy.state.schema import ALLOCS
 from nomadpy.state.snapshot import Snapshot
 
+K = TypeVar("K")
 
-class Shares:
-    """Sums over live allocations by namespace, and over all nodes."""
 
-    def __init__(self) -> None:
-        self._used: dict[str, list[int]] = {}
+class Shares(Generic[K]):
+    """Sums over live allocations by owner, and over all nodes."""
+
+    def __init__(self, owner_of: Callable[[Allocation], K]) -> None:
+        self._owner_of = owner_of
+        self._used: dict[K, list[int]] = {}
         self._have = [0, 0, 0]
 
     def restore(self, snapshot: Snapshot) -> None:
@@ -28,12 +36,14 @@ class Shares:
         for node in snapshot.nodes():
             self._node(node, 1)
         # Most allocations share their resources with others, so those are counted first and added up once.
-        alike: dict[tuple[str, int], list[Allocation]] = {}
+        alike: dict[tuple[K, int], list[Allocation]] = {}
         for _, alloc in snapshot.tables[ALLOCS.name].items():  # noqa: PERF102 - a table is no dict
             if not terminal(alloc):
-                alike.setdefault((alloc.namespace, id(alloc.allocated_resources)), []).append(alloc)
-        for (namespace, _), allocs in sorted(alike.items(), key=lambda item: item[0][0]):
-            self._add(namespace, usage(allocs[0]), len(allocs))
+                alike.setdefault((self._owner_of(alloc), id(alloc.allocated_resources)), []).append(
+                    alloc
+                )
+        for (owner, _), allocs in alike.items():
+            self._add(owner, usage(allocs[0]), len(allocs))
 
     def note(self, changes: ChangeSet) -> None:
         """Follow one entry."""
@@ -45,25 +55,33 @@ class Shares:
                 self._node(change.before, -1)
                 self._node(change.after, 1)
 
-    def dominant(self, namespace: str) -> float:
-        """Return the largest share that the namespace has of any resource, 0 to 1."""
-        used = self._used.get(namespace)
+    def dominant(self, owner: K) -> float:
+        """Return the largest share that the owner has of any resource, 0 to 1."""
+        used = self._used.get(owner)
         if used is None:
             return 0.0
         shares = [mine / all_ for mine, all_ in zip(used, self._have, strict=True) if all_ > 0]
         return min(1.0, max(shares, default=0.0))
 
+    def total(self) -> Size:
+        """What the nodes have that are not down."""
+        return Size(*self._have)
+
+    def used(self) -> dict[K, Size]:
+        """What each owner's live allocations take."""
+        return {owner: Size(*amounts) for owner, amounts in self._used.items()}
+
     def _alloc(self, alloc: Allocation | None, by: int) -> None:
         if alloc is None or terminal(alloc):
             return
-        self._add(alloc.namespace, usage(alloc), by)
+        self._add(self._owner_of(alloc), usage(alloc), by)
 
-    def _add(self, namespace: str, amount: Amount, by: int) -> None:
-        used = self._used.setdefault(namespace, [0, 0, 0])
+    def _add(self, owner: K, amount: Amount, by: int) -> None:
+        used = self._used.setdefault(owner, [0, 0, 0])
         for place, value in enumerate((amount.cpu, amount.memory_mb, amount.disk_mb)):
             used[place] += by * value
         if not any(used):
-            del self._used[namespace]
+            del self._used[owner]
 
     def _node(self, node: Node | None, by: int) -> None:
         if node is None or node.status == "down":

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import msgspec
 
 from nomadpy.models.agent import SchedulerWorker
+from nomadpy.scheduler.offers.job_share import Contention
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.eval_queue import EvalQueue
@@ -23,10 +24,16 @@ class WorkerPool(Duty):
     name = "workers"
 
     def __init__(
-        self, core: Core, queue: EvalQueue, applier: PlanApplier, run_blocking: RunBlocking
+        self,
+        core: Core,
+        queue: EvalQueue,
+        applier: PlanApplier,
+        run_blocking: RunBlocking,
+        contention: Callable[[], Contention | None],
     ) -> None:
         self._core = core
         self._queue = queue
+        self._contention = contention
         self._applier = applier
         self._run_blocking = run_blocking
         self._workers: list[Worker] = []
@@ -42,6 +49,7 @@ class WorkerPool(Duty):
                 run_blocking=self._run_blocking,
                 changed=self._queue.wake,
                 rounds=self.rounds,
+                contention=self._contention,
             )
             for _ in range(max(1, self._core.settings.schedulers))
         ]

@@ -1,0 +1,126 @@
+"""Offers: how many a second frameworks receive and answer, and how many tasks they launch.
+
+    ./run bench offers [--nodes 200] [--frameworks 4] [--seconds 5] [--servers 1]
+
+Real servers, simulated nodes, frameworks over HTTP. An offer counts when its answer has succeeded. First each offer is
+declined by a request of its own, then all that arrived together by one request; last, each is accepted with one task.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import tempfile
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import aiohttp
+
+from bench import interrupt
+from bench.placement import Api, Target, servers, simulated_nodes
+
+REQUESTS_AT_ONCE = 8
+"""Of each framework."""
+SIZE = {"CPU": 50, "MemoryMB": 32, "DiskMB": 110}
+
+Offers = asyncio.Queue[str]
+Answer = Callable[[Api, str, Offers], Awaitable[int]]
+"""Answers the next offers of the framework at a path; returns how many."""
+
+
+async def _decline(api: Api, path: str, offer_ids: list[str]) -> int:
+    await api.ask(
+        "PUT", f"{path}/decline", {"OfferIDs": offer_ids, "Filters": {"RefuseSeconds": 0}}
+    )
+    return len(offer_ids)
+
+
+async def decline_one(api: Api, path: str, offers: Offers) -> int:
+    return await _decline(api, path, [await offers.get()])
+
+
+async def decline_all(api: Api, path: str, offers: Offers) -> int:
+    first = await offers.get()
+    return await _decline(api, path, [first, *(offers.get_nowait() for _ in range(offers.qsize()))])
+
+
+async def accept_one(api: Api, path: str, offers: Offers) -> int:
+    offer_id = await offers.get()
+    task = {"ID": offer_id, "Task": {"Driver": "mock_driver"}}
+    await api.ask("PUT", f"{path}/accept", {"OfferIDs": [offer_id], "Tasks": [task]})
+    return 1
+
+
+async def rate(
+    session: aiohttp.ClientSession, target: Target, paths: list[str], answer: Answer, seconds: float
+) -> float:
+    """Subscribe, answer offers for a time, and return how many that were a second."""
+    api, answered = Api(session, target), []
+
+    async def read(path: str, offers: Offers) -> None:
+        async with session.get(
+            f"{target.base}{path}/stream", ssl=target.tls or True, raise_for_status=True
+        ) as stream:
+            async for line in stream.content:
+                if line.startswith(b"data: ") and (offer := json.loads(line[6:]).get("Offer")):
+                    offers.put_nowait(offer["ID"])
+
+    async def work(path: str, offers: Offers) -> None:
+        while True:
+            answered.append(await answer(api, path, offers))
+
+    began = time.monotonic()
+    async with asyncio.TaskGroup() as group:
+        tasks = []
+        for path in paths:
+            offers = Offers()
+            tasks += [
+                group.create_task(run(path, offers)) for run in [read, *[work] * REQUESTS_AT_ONCE]
+            ]
+        await asyncio.sleep(seconds)
+        for task in tasks:
+            task.cancel()
+    return sum(answered) / (time.monotonic() - began)
+
+
+async def measure(target: Target, options: argparse.Namespace) -> None:
+    """Print a line for each way to answer."""
+    names = [f"bench-{number}" for number in range(options.frameworks)]
+    async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as session:
+        for name in names:
+            await Api(session, target).ask("PUT", "/v1/frameworks", {"ID": name, "TaskSize": SIZE})
+        paths = [f"/v1/framework/{name}" for name in names]
+        for title, answer in (
+            ("declined one by one", decline_one),
+            ("declined in batches", decline_all),
+            ("accepted with one task", accept_one),
+        ):
+            cpu_s = target.cpu_s()
+            found = await rate(session, target, paths, answer, options.seconds)
+            used = (target.cpu_since(cpu_s) or 0.0) / options.seconds
+            print(
+                f"{title}: {found:,.0f} offers a second; servers: {used:.2f} processors", flush=True
+            )
+
+
+def main() -> None:
+    interrupt.orderly()
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--nodes", type=int, default=200)
+    parser.add_argument("--frameworks", type=int, default=4)
+    parser.add_argument("--seconds", type=float, default=5.0)
+    parser.add_argument("--servers", type=int, default=1)
+    parser.set_defaults(shape="big", mode="static")
+    options = parser.parse_args()
+    with (
+        tempfile.TemporaryDirectory(prefix="nomadpy-offers-") as folder,
+        servers(Path(folder), options.servers) as (target, addresses, flags),
+        simulated_nodes(options, addresses, flags),
+    ):
+        asyncio.run(measure(target, options))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,73 @@
+"""Whose an allocation is, and what the reservations of roles hold back on a node.
+
+Whatever a role runs on a node counts against its reservation there first. Only the unused rest is held back from others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from nomadpy.models.allocation import Allocation
+from nomadpy.models.framework import ZERO, Size, launched_by
+from nomadpy.models.job import Job
+from nomadpy.models.terminal import terminal
+from nomadpy.scheduler.capacity.fit import Amount, Capacity, usage
+from nomadpy.scheduler.snapshot import Snapshot
+
+RESERVED = "reserved for role"
+
+Owner = tuple[str, str]
+"""Namespace and framework id; with "" the jobs of the namespace."""
+
+
+def size_of(amount: Amount | Capacity) -> Size:
+    """Its cpu, memory and disk."""
+    return Size(amount.cpu, amount.memory_mb, amount.disk_mb)
+
+
+def owner_of(work: Allocation | Job) -> Owner:
+    """The framework that launched it, or its namespace."""
+    return work.namespace, launched_by(work if isinstance(work, Job) else work.job)
+
+
+def role_of(snapshot: Snapshot, owner: Owner) -> str:
+    """The role whose share an owner's allocations count for."""
+    framework = snapshot.framework(*owner) if owner[1] else None
+    return owner[0] if framework is None else framework.role
+
+
+class Reservations:
+    """The reservations of one state. by_node: node id, then role, to what is reserved."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        self.by_node: dict[str, dict[str, Size]] = {}
+        for role in snapshot.reserving_roles():
+            for one in role.reservations:
+                self.by_node.setdefault(one.node_id, {})[role.name] = one.resources
+
+    def unused(self, node_id: str, allocs: Iterable[Allocation]) -> dict[str, Size]:
+        """Return by role what is reserved on a node and not taken by these allocations of it."""
+        left = dict(self.by_node.get(node_id, ()))
+        for alloc in allocs:
+            role = role_of(self._snapshot, owner_of(alloc))
+            if role in left and not terminal(alloc):
+                left[role] = left[role].less(size_of(usage(alloc)))
+        return left
+
+    def problem(
+        self, node_id: str, have: Capacity, live: list[Allocation], owner: Owner, more: Size
+    ) -> str:
+        """Return whose reservation keeps an owner from taking `more` beside the `live` allocations of a node, or ""."""
+        own = role_of(self._snapshot, owner)
+        held = {
+            role: size
+            for role, size in self.unused(node_id, live).items()
+            if role != own and size != ZERO
+        }
+        if not held:
+            return ""
+        free = size_of(have)
+        for taken in (*held.values(), *(size_of(usage(alloc)) for alloc in live)):
+            free = free.less(taken)
+        return "" if free.covers(more) else f"{RESERVED} {', '.join(held)}"

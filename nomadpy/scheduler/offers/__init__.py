@@ -1,0 +1,1 @@
+"""Two-level scheduling: who is offered what, what jobs leave to frameworks, and plans for accepted offers."""

@@ -1,0 +1,154 @@
+"""Divide free resources by weighted dominant resource fairness: between roles, then between the members of a role.
+
+Progressive filling: the claimant with the lowest dominant share per weight gets room for one task, until no task fits.
+Source: Ghodsi and others, "Dominant Resource Fairness", NSDI 2011.
+"""
+
+from __future__ import annotations
+
+import heapq
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+
+import msgspec
+
+from nomadpy.models.framework import ZERO, Size
+from nomadpy.models.node import ALL_POOL, DEFAULT_POOL, Node
+from nomadpy.scheduler.capacity.reservations import Owner, role_of, size_of
+from nomadpy.scheduler.placement.ask import NodeUse
+from nomadpy.scheduler.snapshot import Snapshot
+
+SMALLEST_OFFER = Size(1, 10, 1)
+"""No task can ask for less."""
+UNLIMITED = sys.maxsize
+EVERYTHING = Size(UNLIMITED, UNLIMITED, UNLIMITED)
+"""As a value of `Claimant.refused`: nothing of that node."""
+_STEP = 0.001
+"""Tasks smaller than this share of the cluster are granted several at a time, which bounds the number of steps."""
+
+
+class Claimant(msgspec.Struct, frozen=True, kw_only=True):
+    """Who wants resources.
+
+    unit: one task; None takes all that a node has. refused: by node, amounts up to which it wants nothing there.
+    """
+
+    owner: Owner
+    role: str
+    unit: Size | None
+    weight: float = 1.0
+    node_pool: str = ALL_POOL
+    refused: Mapping[str, Size] = {}
+
+
+class Room(msgspec.Struct):
+    """What is free on one node. reserved: the parts of that which only one role may use."""
+
+    node: Node
+    free: Size
+    reserved: dict[str, Size] = {}
+
+    def open_to(self, role: str) -> Size:
+        """What a role may take."""
+        left = self.free
+        for name, size in self.reserved.items():
+            if name != role:
+                left = left.less(size)
+        return left
+
+    def take(self, role: str, size: Size) -> None:
+        """Give a part to a role, from its reservation first."""
+        self.free = self.free.less(size)
+        if role in self.reserved:
+            self.reserved[role] = self.reserved[role].less(size)
+
+
+def free_of(use: NodeUse) -> Size:
+    """What no live allocation takes of a node; nothing when it may have no further allocation."""
+    if use.have.max_allocs and use.count >= use.have.max_allocs:
+        return ZERO
+    return size_of(use.have).less(Size(use.cpu, use.memory_mb, use.disk_mb))
+
+
+def dominant_share(used: Size, total: Size) -> float:
+    """The largest share of any resource."""
+    return max((mine / whole for mine, whole in _pairs(used, total) if whole > 0), default=0.0)
+
+
+def units_in(size: Size, unit: Size) -> int:
+    """How many whole units an amount holds."""
+    return min((have // need for have, need in _pairs(size, unit) if need > 0), default=0)
+
+
+def _pairs(one: Size, other: Size) -> tuple[tuple[int, int], ...]:
+    return (one.cpu, other.cpu), (one.memory_mb, other.memory_mb), (one.disk_mb, other.disk_mb)
+
+
+class Usage:
+    """What owners and their roles have of a cluster."""
+
+    def __init__(self, snapshot: Snapshot, total: Size, used: Mapping[Owner, Size]) -> None:
+        self._snapshot = snapshot
+        self.total = total
+        self.by_owner: dict[Owner, Size] = {}
+        self.by_role: dict[str, Size] = {}
+        for owner, size in used.items():
+            self.add(owner, size)
+
+    def add(self, owner: Owner, size: Size, times: int = 1) -> None:
+        """Count an amount for an owner and its role."""
+        role = role_of(self._snapshot, owner)
+        self.by_owner[owner] = self.by_owner.get(owner, ZERO).plus(size, times)
+        self.by_role[role] = self.by_role.get(role, ZERO).plus(size, times)
+
+    def of_role(self, name: str) -> float:
+        """The dominant share of a role per weight."""
+        role = self._snapshot.framework_role(name)
+        share = dominant_share(self.by_role.get(name, ZERO), self.total)
+        return share if role is None else share / role.weight
+
+    def of_claimant(self, claimant: Claimant) -> float:
+        """The dominant share of a claimant per weight."""
+        return dominant_share(self.by_owner.get(claimant.owner, ZERO), self.total) / claimant.weight
+
+
+Grants = dict[tuple[Owner, str], Size]
+"""Owner and node id to what the owner gets there."""
+
+
+def fill(claimants: Iterable[Claimant], rooms: list[Room], usage: Usage) -> Grants:
+    """Divide the rooms, and count the grants in `rooms` and `usage`. Of equal members of a role, the earlier is first."""
+    members: dict[str, list[tuple[float, int, Claimant, Iterator[tuple[str, Size]]]]] = {}
+    for order, one in enumerate(claimants):
+        entry = (usage.of_claimant(one), order, one, _steps(one, rooms, usage.total))
+        heapq.heappush(members.setdefault(one.role, []), entry)
+    roles = sorted((usage.of_role(role), role) for role in members)
+    grants: Grants = {}
+    while roles:
+        _, role = heapq.heappop(roles)
+        _, order, one, steps = heapq.heappop(members[role])
+        if (step := next(steps, None)) is not None:
+            node_id, size = step
+            grants[one.owner, node_id] = grants.get((one.owner, node_id), ZERO).plus(size)
+            usage.add(one.owner, size)
+            heapq.heappush(members[role], (usage.of_claimant(one), order, one, steps))
+        if members[role]:
+            heapq.heappush(roles, (usage.of_role(role), role))
+    return grants
+
+
+def _steps(claimant: Claimant, rooms: list[Room], total: Size) -> Iterator[tuple[str, Size]]:
+    """Take the claimant's next grant each time it has its turn. Rooms only shrink, so none is visited twice."""
+    unit = claimant.unit
+    at_once = max(1, int(_STEP / (dominant_share(unit or total, total) or 1)))
+    for room in rooms:
+        if claimant.node_pool not in (ALL_POOL, room.node.node_pool or DEFAULT_POOL):
+            continue
+        refused = claimant.refused.get(room.node.id, ZERO)
+        while not refused.covers(size := room.open_to(claimant.role)):
+            count = min(units_in(size, unit or SMALLEST_OFFER), at_once)
+            if not count:
+                break
+            granted = size if unit is None else ZERO.plus(unit, count)
+            room.take(claimant.role, granted)
+            yield room.node.id, granted

@@ -1,0 +1,81 @@
+"""How many allocations a job may place while frameworks want the same free resources.
+
+The job takes part in the same filling that makes offers (drf.py), and places what it gets there. It is held back only
+for resources that a framework can be offered now. When the framework declines them, the job's next pass takes them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from nomadpy.models.allocation import Allocation
+from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.framework import Size
+from nomadpy.models.job import Job
+from nomadpy.models.terminal import terminal
+from nomadpy.scheduler.capacity.fit import usage
+from nomadpy.scheduler.capacity.reservations import Owner, Reservations, owner_of, size_of
+from nomadpy.scheduler.offers import drf
+from nomadpy.scheduler.placement.cluster import Cluster
+from nomadpy.scheduler.placement.group_placer import GroupPlacer
+
+FAIR_SHARE = "fair share: offered to frameworks first"
+"""The reason in the metrics of a group that is held back."""
+
+
+class Contention(msgspec.Struct, frozen=True):
+    """The frameworks that want offers, what the cluster has, and what each owner uses; as of one snapshot."""
+
+    frameworks: list[drf.Claimant]
+    total: Size
+    used: dict[Owner, Size]
+
+
+def held_back(evaluation: Evaluation) -> bool:
+    """Whether a blocked evaluation has left resources to frameworks."""
+    metrics = (evaluation.failed_tg_allocs or {}).values()
+    return any(FAIR_SHARE in (one.constraint_filtered or ()) for one in metrics)
+
+
+def allowance(
+    contention: Contention,
+    cluster: Cluster,
+    job: Job,
+    placer: GroupPlacer,
+    planned: Iterable[tuple[Allocation | None, Allocation | None]],
+) -> int:
+    """Return how many more allocations of the placer's group are the job's fair part; UNLIMITED when all that fit are.
+
+    planned: allocations before and after the changes that the snapshot does not have yet.
+    """
+    reservations = Reservations(cluster.snapshot)
+    states = [cluster.state(index) for index in range(len(cluster.view.rows))]
+    usable = {
+        state.node.id: state
+        for state in states
+        if not placer.ask.shortage(state) and not placer.feasibility.problem(state.node)
+    }
+    if not usable:
+        return drf.UNLIMITED
+    # Frameworks are served first from nodes that are of no use to the job.
+    states.sort(key=lambda state: state.node.id in usable)
+    rooms = [drf.Room(state.node, drf.free_of(state)) for state in states]
+    for room, state in zip(rooms, states, strict=True):
+        if room.node.id in reservations.by_node:
+            room.reserved = reservations.unused(room.node.id, state.wanted())
+    unit = size_of(placer.ask.amount(states[-1].have))
+    refused = {room.node.id: drf.EVERYTHING for room in rooms if room.node.id not in usable}
+    own = drf.Claimant(owner=owner_of(job), role=job.namespace, unit=unit, refused=refused)
+    alone = sum(drf.units_in(room.open_to(own.role), unit) for room in rooms[len(refused) :])
+    used = drf.Usage(cluster.snapshot, contention.total, contention.used)
+    for before, after in planned:
+        for alloc, times in ((before, -1), (after, 1)):
+            if alloc is not None and not terminal(alloc):
+                used.add(owner_of(alloc), size_of(usage(alloc)), times)
+    grants = drf.fill([own, *contention.frameworks], rooms, used)
+    fair = sum(
+        drf.units_in(size, unit) for (owner, _), size in grants.items() if owner == own.owner
+    )
+    return fair if fair < alone else drf.UNLIMITED

@@ -1,0 +1,94 @@
+"""Make the plan for an accepted offer: each task is checked against the node and given its ports, cores and devices."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.entropy import Entropy
+from nomadpy.errors import ConflictError, InvalidRequestError
+from nomadpy.models.allocation import Allocation
+from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.framework import ZERO, Framework, FrameworkTask, TaskStatus
+from nomadpy.models.framework_api import Offer
+from nomadpy.models.job import Job, TaskGroup
+from nomadpy.models.plan import Plan
+from nomadpy.scheduler.capacity.reservations import size_of
+from nomadpy.scheduler.placement.ask import GroupAsk
+from nomadpy.scheduler.placement.cluster import Cluster
+from nomadpy.scheduler.placement.group_placer import GroupPlacer
+from nomadpy.scheduler.placement.node_table import NodeTable, NodeView
+from nomadpy.scheduler.planned_allocs import new_allocation
+from nomadpy.scheduler.settings import effective_config
+from nomadpy.scheduler.snapshot import Snapshot
+
+
+class Launch(msgspec.Struct, frozen=True, kw_only=True):
+    """An admitted task: the job that stands for it, its only group, and the complete evaluation that records the launch."""
+
+    task_id: str
+    job: Job
+    group: TaskGroup
+    evaluation: Evaluation
+    executor: bool
+
+
+def launch_plan(
+    framework: Framework,
+    offer: Offer,
+    launches: list[Launch],
+    snapshot: Snapshot,
+    table: NodeTable,
+    entropy: Entropy,
+) -> Plan:
+    """Return the plan that launches all tasks or none. table: at the snapshot.
+
+    Raises InvalidRequestError when they need more than was offered, ConflictError when the node cannot run one.
+    """
+    row = table.row(offer.node_id)
+    assert row is not None, "the offers of a node end with it"
+    needed = ZERO
+    for one in launches:
+        needed = needed.plus(size_of(GroupAsk(one.group, oversubscribe=False).amount(row.have)))
+    if not offer.resources.covers(needed):
+        raise InvalidRequestError(
+            f"the tasks need {needed}, and the offer has {offer.resources}: launch fewer or smaller tasks"
+        )
+    cluster = Cluster(snapshot, table, NodeView([row], 1, {row.node.datacenter: 1}), [])
+    placements = [_place(cluster, one, entropy) for one in launches]
+    return Plan(
+        eval_id=launches[0].evaluation.id,
+        priority=framework.priority,
+        snapshot_index=snapshot.index,
+        all_at_once=True,
+        placements=placements,
+        evaluations=[one.evaluation for one in launches],
+        tasks=[
+            FrameworkTask(
+                namespace=framework.namespace,
+                framework_id=framework.id,
+                status=TaskStatus(task_id=one.task_id, alloc_id=alloc.id, node_id=alloc.node_id),
+                offer_id=offer.id,
+                executor=one.executor,
+            )
+            for one, alloc in zip(launches, placements, strict=True)
+        ],
+    )
+
+
+def _place(cluster: Cluster, launch: Launch, entropy: Entropy) -> Allocation:
+    job, group, state = launch.job, launch.group, cluster.state(0)
+    placer = GroupPlacer(cluster, job, group, effective_config(cluster.snapshot, job), entropy)
+    choice = placer.try_node(state)
+    if choice is None:
+        why = placer.node_failure(state)
+        reasons = ", ".join([*(why.constraint_filtered or ()), *(why.dimension_exhausted or ())])
+        raise ConflictError(
+            f'task "{launch.task_id}" cannot run on node "{state.node.name}": {reasons}'
+        )
+    name = f"{job.id}.{group.name}[0]"
+    alloc = new_allocation(
+        launch.evaluation, job, group.name, name, choice, alloc_id=entropy.uuid()
+    )
+    alloc = msgspec.structs.replace(alloc, job=job)
+    cluster.place(state, alloc, choice.grant.amount)
+    return alloc

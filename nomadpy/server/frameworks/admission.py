@@ -1,0 +1,216 @@
+"""Check what frameworks and operators send, and fill in defaults. A task is admitted as a batch job of one allocation."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from nomadpy.errors import InvalidRequestError, TooLargeError, ValidationError
+from nomadpy.models.framework import ZERO, Framework, FrameworkRole, Size, job_names
+from nomadpy.models.job import proxied_services_of
+from nomadpy.models.node import DEFAULT_POOL
+from nomadpy.scheduler.capacity.fit import capacity
+from nomadpy.scheduler.capacity.reservations import Reservations, size_of
+from nomadpy.scheduler.offers.drf import SMALLEST_OFFER
+from nomadpy.scheduler.offers.launch import Launch
+from nomadpy.server import new_evaluations
+from nomadpy.server.admission import admit
+from nomadpy.server.core import Core
+from nomadpy.server.namespace_rules import allows
+from nomadpy.state.snapshot import Snapshot
+
+TASKS_IN_ONE_CALL = 100
+IDS_IN_ONE_CALL = 10_000
+MAX_DATA = 16 * 1024
+"""Bytes of a message, or of the data of an executor's task."""
+MAX_LAUNCH = 1 << 20
+"""Bytes of the tasks of one accept; they go into one log entry."""
+YEAR_S = 365 * 86_400
+DEFAULT_DISK_MB = 300
+"""As for a group without an ephemeral disk."""
+
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
+_LONGEST_ID, _LONGEST_ROLE = 48, 128
+_WEIGHTS = (0.001, 1000)
+_LARGEST = Size(1 << 40, 1 << 40, 1 << 40)
+_SCHEDULER_BLOCKS = (
+    "ReschedulePolicy",
+    "Update",
+    "Migrate",
+    "Scaling",
+    "DependsOn",
+    "Availability",
+)
+
+
+def check_range(what: str, value: float, least: float, most: float) -> None:
+    """Raise InvalidRequestError for a number outside its range."""
+    if not least <= value <= most:
+        raise InvalidRequestError(f"{what} must be between {least} and {most}, not {value:g}")
+
+
+def check_data(what: str, text: str) -> None:
+    """Raise TooLargeError for a text above MAX_DATA."""
+    if len(text.encode()) > MAX_DATA:
+        raise TooLargeError(
+            f"{what} is longer than {MAX_DATA} bytes: send where the data is instead"
+        )
+
+
+def check_task_ids(task_ids: Sequence[str]) -> None:
+    """Raise InvalidRequestError unless these may be the ids of one launch."""
+    check_range("the number of Tasks", len(task_ids), 1, TASKS_IN_ONE_CALL)
+    for task_id in task_ids:
+        _check_name("task ID", task_id, _LONGEST_ID)
+        if task_ids.count(task_id) > 1:
+            raise InvalidRequestError(f'two tasks have the ID "{task_id}"')
+
+
+def _check_name(what: str, name: str, longest: int) -> None:
+    if len(name) > longest or not _NAME.fullmatch(name):
+        raise InvalidRequestError(
+            f"invalid {what} {name[: longest + 1]!r}: use 1 to {longest} letters, digits, dots, dashes and "
+            "underscores, and begin with a letter or digit"
+        )
+
+
+def admit_framework(sent: Framework, namespace: str, core: Core) -> Framework:
+    """Return the framework with its defaults. Raises InvalidRequestError."""
+    snapshot = core.snapshot()
+    _check_name("framework ID", sent.id, _LONGEST_ID)
+    if sent.role:
+        _check_name("role", sent.role, _LONGEST_ROLE)
+    check_range("Weight", sent.weight, *_WEIGHTS)
+    check_range("Priority", sent.priority, 1, core.settings.job_max_priority)
+    if not 1 <= sent.failover_timeout / 1e9 <= YEAR_S:
+        raise InvalidRequestError(
+            'FailoverTimeout must be between "1s" and "8760h"; a bare number means nanoseconds'
+        )
+    size = sent.task_size
+    if size is not None:
+        size = msgspec.structs.replace(size, disk_mb=size.disk_mb or DEFAULT_DISK_MB)
+        if not size.covers(SMALLEST_OFFER) or not _LARGEST.covers(size):
+            raise InvalidRequestError(
+                f"no task can have a TaskSize of {size}: give CPU from 1 and MemoryMB from 10"
+            )
+    space = snapshot.namespace(namespace)
+    pools = space.node_pool_configuration if space is not None else None
+    pool = sent.node_pool or (pools.default if pools is not None else "") or DEFAULT_POOL
+    if snapshot.node_pool(pool) is None or (pools is not None and not allows(pools, pool)):
+        raise InvalidRequestError(
+            f'node pool "{pool}" does not exist or is not allowed in namespace "{namespace}"'
+        )
+    return msgspec.structs.replace(
+        sent, namespace=namespace, role=sent.role or namespace, node_pool=pool, task_size=size
+    )
+
+
+def check_role(role: FrameworkRole, snapshot: Snapshot) -> None:
+    """Raise InvalidRequestError for a role that may not be stored."""
+    _check_name("role", role.name, _LONGEST_ROLE)
+    check_range("Weight", role.weight, *_WEIGHTS)
+    for name in role.namespaces:
+        if name != "*":
+            _check_name("namespace", name, _LONGEST_ROLE)
+    if len({one.node_id for one in role.reservations}) < len(role.reservations):
+        raise InvalidRequestError("a role has one reservation for each node: add the amounts up")
+    reserved = Reservations(snapshot).by_node
+    for one in role.reservations:
+        others = reserved.get(one.node_id, {})
+        # A reservation that stays as it is may outlast its node.
+        if others.pop(role.name, None) == one.resources:
+            continue
+        node = snapshot.node(one.node_id)
+        if node is None:
+            raise InvalidRequestError(
+                f'node "{one.node_id}" not found: a reservation needs its whole ID'
+            )
+        left = size_of(capacity(node))
+        for size in others.values():
+            left = left.less(size)
+        if not left.covers(one.resources) or not one.resources.covers(ZERO):
+            raise InvalidRequestError(
+                f'cannot reserve {one.resources} on node "{node.name}": it has {left} unreserved'
+            )
+
+
+def admit_tasks(framework: Framework, tasks: list[dict[str, Any]], core: Core) -> list[Launch]:
+    """Return the tasks as jobs that passed admission. Raises InvalidRequestError that names the task, TooLargeError."""
+    if core.snapshot().scheduler_config().reject_job_registration:
+        raise ValidationError("job registration is currently disabled by the operator")
+    if len(msgspec.msgpack.encode(tasks)) > MAX_LAUNCH:
+        raise TooLargeError(f"the tasks are larger than {MAX_LAUNCH} bytes: launch fewer at once")
+    launches = []
+    for sent in tasks:
+        try:
+            launches.append(_admit_task(framework, sent, core))
+        except (InvalidRequestError, ValidationError) as cause:
+            raise InvalidRequestError(f'task "{sent["ID"]}": {cause.message}') from cause
+    return launches
+
+
+def _admit_task(framework: Framework, sent: dict[str, Any], core: Core) -> Launch:
+    parent_id, job_id = job_names(framework.id, sent["ID"], core.entropy.uuid()[:8])
+    raw = {
+        "ID": job_id,
+        "Type": "batch",
+        "Priority": framework.priority,
+        "NodePool": framework.node_pool,
+        "TaskGroups": [_group(sent, framework.task_size)],
+    }
+    job = admit(
+        raw, core.settings, core.snapshot(), namespace=framework.namespace, new_id=core.entropy.uuid
+    ).job
+    (group,) = job.task_groups or []
+    if proxied_services_of(job) or any(one.sticky for one in (group.volumes or {}).values()):
+        raise InvalidRequestError(
+            "proxy and connect blocks and sticky volumes belong to one lasting job: run this as a job"
+        )
+    evaluation = new_evaluations.for_job(
+        job, "offer-accepted", entropy=core.entropy, now_ns=core.clock.now_ns()
+    )
+    return Launch(
+        task_id=sent["ID"],
+        job=msgspec.structs.replace(job, parent_id=parent_id),
+        group=group,
+        evaluation=msgspec.structs.replace(evaluation, status="complete"),
+        executor=sent.get("Executor", False),
+    )
+
+
+def _group(sent: dict[str, Any], size: Size | None) -> dict[str, Any]:
+    """The group of a task's job. It is never rescheduled, and restarted only if it says so."""
+    if ("Task" in sent) == ("Group" in sent):
+        raise InvalidRequestError("give either Task or Group")
+    group = sent["Group"] if "Group" in sent else {"Tasks": [_sized(sent["Task"], size)]}
+    for block in _SCHEDULER_BLOCKS:
+        if group.get(block):
+            raise InvalidRequestError(
+                f"remove {block}: the framework decides when and where its tasks run"
+            )
+    if group.get("Count", 1) != 1:
+        raise InvalidRequestError("Count must be 1: send one task for each copy")
+    tasks = group.get("Tasks", [])
+    if sent.get("Executor"):
+        tasks = [{**one, "Identity": {**one.get("Identity", {}), "Env": True}} for one in tasks]
+    return {
+        "Name": "task",
+        "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
+        "EphemeralDisk": {"SizeMB": DEFAULT_DISK_MB if size is None else size.disk_mb},
+        **group,
+        "Tasks": tasks,
+        "ReschedulePolicy": {"Attempts": 0, "Unlimited": False},
+    }
+
+
+def _sized(task: dict[str, Any], size: Size | None) -> dict[str, Any]:
+    """A single task, with the framework's task size where it names no resources."""
+    resources = dict(task.get("Resources", {}))
+    if size is not None:
+        resources.setdefault("MemoryMB", size.memory_mb)
+        if not resources.get("Cores"):
+            resources.setdefault("CPU", size.cpu)
+    return {"Name": "task", **task, "Resources": resources}

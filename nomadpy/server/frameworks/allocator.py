@@ -1,0 +1,244 @@
+"""Make offers in rounds, rescind those that no longer hold, and hand accepted ones to the plan applier.
+
+The decisions are in scheduler/offers/. Offers are not written to the log: they end with their stream or their leader.
+While no framework is registered, this duty follows no changes and has no timer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterable
+
+from nomadpy.errors import ConflictError, ProposalTimeoutError
+from nomadpy.models.framework import Framework, FrameworkKey
+from nomadpy.models.framework_api import FrameworkEvent
+from nomadpy.models.terminal import stopping, terminal
+from nomadpy.scheduler.capacity.readiness import ready_for_placements
+from nomadpy.scheduler.capacity.reservations import Owner, Reservations, owner_of
+from nomadpy.scheduler.offers import drf
+from nomadpy.scheduler.offers.book import Demand, OfferBook, OpenOffer
+from nomadpy.scheduler.offers.job_share import Contention
+from nomadpy.scheduler.offers.launch import Launch, launch_plan
+from nomadpy.server.core import Core
+from nomadpy.server.frameworks.sessions import Sessions
+from nomadpy.server.leader.duty import Duty
+from nomadpy.server.leader.eval_queue import EvalQueue
+from nomadpy.server.leader.plan_applier import PlanApplier
+from nomadpy.server.leader.shares import Shares
+from nomadpy.state.changes import Change, ChangeSet
+from nomadpy.state.plan_results import launch_refusal
+from nomadpy.state.schema import ALLOCS, FRAMEWORK_ROLES, FRAMEWORK_TASKS, FRAMEWORKS, NODES
+
+PAUSE_S, LONGEST_PAUSE_S = 0.02, 5.0
+"""Between two rounds."""
+PAUSE_PER_WORK = 2
+"""A pause is so many times as long as the round before it: rounds take at most a third of the leader's time."""
+LOOK_S = 1.0
+"""Without a change, for filters and offers that have run out."""
+JOBS_FIRST_S = 1.0
+"""How long a round waits for evaluations, so that waiting jobs take their share before the rest is offered."""
+_LATE = "the offer was not answered in time"
+
+
+class Allocator(Duty):
+    """The offers of this leader."""
+
+    name = "offers"
+
+    def __init__(
+        self, core: Core, sessions: Sessions, applier: PlanApplier, queue: EvalQueue
+    ) -> None:
+        self._core = core
+        self._sessions = sessions
+        self._applier = applier
+        self._queue = queue
+        self.book = OfferBook()
+        self._shares: Shares[Owner] | None = None
+        self._wake = asyncio.Event()
+
+    # -- calls of frameworks ------------------------------------------------------------------------
+
+    def join(self, framework: Framework) -> None:
+        """Begin to offer to a framework, without the offers and filters of an earlier stream."""
+        key = (framework.namespace, framework.id)
+        self.leave(key)
+        self.book.demands[key] = Demand(framework)
+        self._current_shares()
+
+    def leave(self, key: FrameworkKey) -> None:
+        """Take back the offers of a framework whose stream has ended."""
+        self.book.withdraw(key)
+        self.book.demands.pop(key, None)
+        self._wake.set()
+
+    def decline(self, key: FrameworkKey, offer_ids: list[str], refuse_s: float) -> None:
+        """Take offers back, and filter their nodes."""
+        self.book.decline(key, offer_ids, refuse_s, self._core.clock.monotonic())
+        self._wake.set()
+
+    def revive(self, key: FrameworkKey) -> None:
+        """Offer every node to a subscribed framework again."""
+        self.book.revive(key, self._core.clock.monotonic())
+        self._wake.set()
+
+    def suppress(self, key: FrameworkKey) -> None:
+        """Rescind the offers of a subscribed framework, and make none until it revives."""
+        self.book.demands[key].suppressed = True
+        self._rescind(self.book.withdraw(key), "offers are suppressed")
+
+    async def accept(
+        self, framework: Framework, offer_ids: list[str], launches: list[Launch]
+    ) -> None:
+        """Launch all tasks or none. Raises ConflictError, InvalidRequestError, IndefiniteError."""
+        key, snapshot = (framework.namespace, framework.id), self._applier.catch_up()
+        offer = self.book.find(key, offer_ids)
+        plan = launch_plan(
+            framework, offer, launches, snapshot, self._applier.table, self._core.entropy
+        )
+        if refusal := launch_refusal(snapshot, plan):
+            raise ConflictError(refusal)
+        self.book.accept(offer, offer_ids)
+        try:
+            outcome = await self._applier.submit(plan)
+        except asyncio.CancelledError:
+            # The applier cancels its answers when the leadership ends. Unlike a worker, this call outlives that.
+            if (task := asyncio.current_task()) is None or task.cancelling():
+                raise
+            raise ProposalTimeoutError(
+                "leadership was lost during the launch: reconcile to learn its outcome"
+            ) from None
+        finally:
+            self.book.close([offer.id])
+            self._wake.set()
+        if not outcome.complete:
+            taken = (
+                f'node "{offer.node_name}" no longer has what was offered. Wait for the next offer'
+            )
+            raise ConflictError(launch_refusal(self._core.snapshot(), plan) or taken)
+
+    # -- shares -------------------------------------------------------------------------------------
+
+    def usage(self) -> drf.Usage:
+        """What owners and roles use now."""
+        shares = self._current_shares()
+        return drf.Usage(self._core.snapshot(), shares.total(), shares.used())
+
+    def contention(self) -> Contention | None:
+        """What a scheduling pass on the newest state must leave to frameworks; None when none wants offers."""
+        frameworks = self.book.contenders(self._core.clock.monotonic()) if self.book.demands else []
+        if not frameworks:
+            return None
+        shares = self._current_shares()
+        return Contention(frameworks, shares.total(), shares.used())
+
+    def _current_shares(self) -> Shares[Owner]:
+        if self._shares is None:
+            self._shares = Shares(owner_of)
+            self._shares.restore(self._core.snapshot())
+        return self._shares
+
+    # -- the duty -----------------------------------------------------------------------------------
+
+    def stop(self) -> None:
+        """Drop all offers."""
+        self.book = OfferBook()
+        self._shares = None
+
+    def changed(self, changes: ChangeSet) -> None:
+        """Keep the shares current, and rescind offers that an entry has made impossible."""
+        if self._shares is None:
+            return
+        self._shares.note(changes)
+        if self.book.demands:
+            touched = {
+                node: None for one in changes.changes for node in self._follow(one, changes.index)
+            }
+            if touched:
+                self._wake.set()
+            offered = [node_id for node_id in touched if node_id in self.book.by_node]
+            rooms = self._rooms(offered) if offered else {}
+            for node_id in offered:
+                self._rescind(
+                    self.book.fit(node_id, rooms.get(node_id)),
+                    "the resources are no longer available",
+                )
+        if not len(self._core.snapshot().rows(FRAMEWORKS)):
+            self._shares = None
+
+    def _follow(self, change: Change, index: int) -> Iterable[str]:
+        """Follow one row; returns the nodes whose room may have changed."""
+        before, after = change.before, change.after
+        if change.table == ALLOCS.name:
+            if (
+                before is not None
+                and after is not None
+                and stopping(after)
+                and not terminal(before)
+            ):
+                # Its room is offered from now on, so blocked jobs must not wait until it has exited.
+                self._queue.room_on(after.node_id, index)
+            return [(after or before).node_id]
+        if change.table == NODES.name:
+            return [change.key]
+        if change.table == FRAMEWORK_ROLES.name:
+            return list(self.book.by_node)
+        if change.table == FRAMEWORK_TASKS.name and before is None:
+            # Its allocation counts from now on, and must not count a second time as an offer.
+            self.book.close([after.offer_id])
+        elif change.table == FRAMEWORKS.name and change.key in self.book.demands:
+            self._rescind(self.book.withdraw(change.key), "the framework's settings have changed")
+            if after is None:
+                self.leave(change.key)
+            else:
+                self.book.demands[change.key].framework = after
+        return []
+
+    async def run(self) -> None:
+        """Make a round after each change, until cancelled."""
+        clock = self._core.clock
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(LOOK_S if self.book.demands else None):
+                    await self._wake.wait()
+            deadline_s = clock.monotonic() + JOBS_FIRST_S
+            while self._queue.broker.busy() and clock.monotonic() < deadline_s:  # noqa: ASYNC110 - the broker is pure
+                await asyncio.sleep(PAUSE_S)
+            self._wake.clear()
+            began_s = clock.monotonic()
+            with self.rounds.one(clock):
+                self._round(began_s)
+            await asyncio.sleep(
+                min(LONGEST_PAUSE_S, max(PAUSE_S, PAUSE_PER_WORK * (clock.monotonic() - began_s)))
+            )
+
+    def _round(self, now_s: float) -> None:
+        self._rescind(self.book.expire(now_s), _LATE)
+        if all(demand.suppressed for demand in self.book.demands.values()):
+            return
+        rooms = self._rooms(node.id for node in self._core.snapshot().nodes())
+        made, displaced = self.book.make(
+            list(rooms.values()), self.usage(), now_s, self._core.entropy.uuid
+        )
+        self._rescind(displaced, _LATE)
+        for one in made:
+            self._sessions.tell(one.owner, FrameworkEvent(type="OFFER", offer=one.offer))
+
+    def _rooms(self, node_ids: Iterable[str]) -> dict[str, drf.Room]:
+        """What is free on those of the nodes that take new allocations."""
+        reservations, table = Reservations(self._applier.catch_up()), self._applier.table
+        rooms = {}
+        for node_id in node_ids:
+            row = table.row(node_id)
+            if row is not None and ready_for_placements(row.node):
+                room = rooms[node_id] = drf.Room(row.node, drf.free_of(row))
+                if node_id in reservations.by_node:
+                    room.reserved = reservations.unused(node_id, table.allocs(node_id))
+        return rooms
+
+    def _rescind(self, offers: list[OpenOffer], reason: str) -> None:
+        for one in offers:
+            self._sessions.tell(
+                one.owner, FrameworkEvent(type="RESCIND", offer_id=one.offer.id, message=reason)
+            )
+            self._wake.set()

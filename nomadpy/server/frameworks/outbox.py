@@ -1,0 +1,69 @@
+"""The events that wait for one reader, and their way to it as server-sent events."""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+
+import msgspec
+
+from nomadpy.models.framework_api import FrameworkEvent
+from nomadpy.rpc.caller import Stream
+from nomadpy.rpc.frames import WINDOW
+
+HEARTBEAT_S = 5.0
+MAX_WAITING = 200_000
+"""Events. A reader that is further behind loses its stream, and gets what still matters when it subscribes again."""
+_CHUNK_BYTES = 32 << 10
+
+_encode = msgspec.json.Encoder().encode
+
+
+class Outbox:
+    """One stream. Putting an event never waits."""
+
+    def __init__(self) -> None:
+        self._events = collections.deque([FrameworkEvent(type="SUBSCRIBED")])
+        self._wake = asyncio.Event()
+        self._closed = False
+
+    @property
+    def waiting(self) -> int:
+        """How many events are not sent yet."""
+        return len(self._events)
+
+    def put(self, event: FrameworkEvent) -> None:
+        """Queue an event."""
+        if len(self._events) >= MAX_WAITING:
+            self.close()
+        if not self._closed:
+            self._events.append(event)
+            self._wake.set()
+
+    def close(self, error: str = "") -> None:
+        """End the stream and drop what waits. error: why the reader must not subscribe again."""
+        self._events.clear()
+        if error:
+            self._events.append(FrameworkEvent(type="ERROR", message=error))
+        self._closed = True
+        self._wake.set()
+
+    async def send_to(self, stream: Stream) -> None:
+        """Send events until the outbox is closed, and heartbeats while there are none."""
+        while self._events or not self._closed:
+            if not self._events:
+                await self._wait()
+            chunk = bytearray()
+            while self._events and len(chunk) < _CHUNK_BYTES:
+                event = self._events.popleft()
+                chunk += b"event: %b\ndata: %b\n\n" % (event.type.encode(), _encode(event))
+            for start in range(0, len(chunk), WINDOW):
+                await stream.send(bytes(chunk[start : start + WINDOW]))
+
+    async def _wait(self) -> None:
+        self._wake.clear()
+        try:
+            async with asyncio.timeout(HEARTBEAT_S):
+                await self._wake.wait()
+        except TimeoutError:
+            self.put(FrameworkEvent(type="HEARTBEAT"))

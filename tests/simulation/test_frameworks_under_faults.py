@@ -1,0 +1,44 @@
+"""Frameworks beside jobs, under faults.
+
+A failure names its seed; replay it with `./run sim --frameworks --seconds 20 --seeds SEED --log debug`, and add it to FAILED
+when it is mended.
+"""
+
+from __future__ import annotations
+
+import pytest
+import rotation
+
+from nomadpy.scheduler import service
+from nomadpy.server.frameworks.sessions import Sessions
+from nomadpy.simulator.scenario import run_seed
+
+FAILED: tuple[int, ...] = ()
+CHOSEN = rotation.seeds(20 if rotation.LONG else 1, failed=FAILED)
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("seed", CHOSEN)
+def test_no_node_is_overcommitted_and_every_framework_learns_the_end_of_every_task(
+    seed: int,
+) -> None:
+    verdict = run_seed(seed, frameworks=True, trouble_s=20.0)
+    assert not verdict.violation, verdict.faults
+
+
+@pytest.mark.long
+def test_control_a_leader_that_sends_updates_only_once_is_caught(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(Sessions, "_resend", lambda *_: None)
+    assert "was not told the end" in run_seed(1, frameworks=True, trouble_s=20.0).violation
+
+
+@pytest.mark.long
+def test_control_a_scheduler_that_replaces_the_tasks_of_frameworks_is_caught(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(service, "launched_by", lambda _: "")
+    violations = (run_seed(seed, frameworks=True).violation for seed in range(1, 30))
+    assert any("no task agrees" in one for one in violations)
