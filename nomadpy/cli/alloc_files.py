@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import base64
 import json
-import sys
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
+from nomadpy.cli import task_output
 from nomadpy.cli.alloc import TASK, one_task
 from nomadpy.cli.client import Client, escaped
 from nomadpy.cli.command import VERBOSE, Call, command
@@ -174,12 +174,8 @@ def _show(
     if tail:
         lines = 10 if lines is None and count is None else lines
         query["offset"] = count if lines is None else lines * _BYTES_A_LINE
-    out = sys.stdout.buffer
-    for data in _begin_with_last_lines(
-        _read(call.client, path, query, doing, over), lines if tail else None
-    ):
-        out.write(data)
-        out.flush()
+    chunks = _read(call.client, path, query, doing, over)
+    task_output.write(_begin_with_last_lines(chunks, lines if tail else None))
 
 
 def _read(
