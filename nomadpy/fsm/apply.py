@@ -80,7 +80,7 @@ class StateMachine:
         self._reads = reads
         self._codec = codec or EntryCodec()
         self._requests = dedup.Requests()
-        self._restoring = Restoring()
+        self._restoring = Restoring(store.snapshot)
         self.last_command: type[Command] | None = None  # read by fsm_timing.py
 
     def apply(self, index: int, data: bytes) -> Applied | NomadError:
@@ -143,7 +143,7 @@ class StateMachine:
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace everything by a snapshot's. Raises CorruptionError or LogFormatError, and then nothing was replaced."""
-        restored = persist.read(chunks)
+        restored = persist.read(chunks, self.store.snapshot)
         formats.check_readable(restored.snapshot.log_format(), self._reads, "the raft snapshot")
         requests = dedup.Requests()
         try:
@@ -151,7 +151,9 @@ class StateMachine:
         except msgspec.DecodeError as error:
             raise CorruptionError(f"snapshot cannot be decoded: {error}") from error
         self._requests = requests
-        self._restoring = Restoring.captured(restored.extras.get(RESTORING, []))
+        self._restoring = Restoring.captured(
+            restored.extras.get(RESTORING, []), self.store.snapshot
+        )
         self.store.replace(restored.snapshot)
 
     def checksum(self) -> str:

@@ -13,26 +13,28 @@ import msgspec
 from nomadpy.errors import CorruptionError, InvalidRequestError, NomadError
 from nomadpy.fsm import commands
 from nomadpy.state import persist
+from nomadpy.state.row_decoder import Present
 from nomadpy.state.snapshot import Snapshot
 
 
 class Restoring:
     """At most one restore at a time; the newest wins."""
 
-    def __init__(self) -> None:
+    def __init__(self, present: Present) -> None:
+        self._present = present
         self._clear()
 
     def _clear(self) -> None:
         self._id = ""
         self._parts: list[bytes] = []
-        self._reader = persist.Reader()
+        self._reader = persist.Reader(present=self._present)
         self._failure = ""
         self._digest = hashlib.sha256()
 
     @classmethod
-    def captured(cls, pieces: list[bytes]) -> Restoring:
+    def captured(cls, pieces: list[bytes], present: Present) -> Restoring:
         """Take over what `capture` gave. Raises msgspec.DecodeError."""
-        restoring = cls()
+        restoring = cls(present)
         for number, piece in enumerate(pieces[1:]):
             name = msgspec.msgpack.decode(pieces[0], type=str)
             restoring.take(commands.RestorePart(restore_id=name, number=number, data=piece))

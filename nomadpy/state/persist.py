@@ -23,18 +23,16 @@ import msgspec
 
 from nomadpy.errors import CorruptionError
 from nomadpy.models.allocation import Allocation
-from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.job import Job
-from nomadpy.state.schema import ALLOCS, EVALS, FIRST_INDEXES, JOB_VERSIONS, JOBS, TABLES
-from nomadpy.state.sharing import Sharing
+from nomadpy.state.row_decoder import NO_JOB, Present, RowDecoder
+from nomadpy.state.schema import FIRST_INDEXES, JOB_VERSIONS, JOBS, TABLES
 from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.table import Table, TableSpec, TableWriter, table_of
+from nomadpy.state.table import Table, table_of
 
 FORMAT = "nomadpy-state"
 VERSIONS = {"header": 1, "jobs": 1, "table": 1, "extra": 1, "end": 1}
 PIECE_ROWS = 256
 MAX_FRAME = 1 << 30
-NO_JOB = -1
 UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError, IndexError, KeyError)
 """What a damaged stream makes the decoder raise."""
 
@@ -156,13 +154,19 @@ class _JobPool:
 # -- reading --------------------------------------------------------------------------------------------
 
 
-def read(chunks: Iterable[bytes]) -> Restored:
-    """Rebuild the state that `write` was given. Raises CorruptionError for a stream that is cut, damaged or newer."""
+def read(chunks: Iterable[bytes], present: Present | None = None) -> Restored:
+    """Rebuild the state that `write` was given. Raises CorruptionError for a stream that is cut, damaged or newer.
+
+    present: a state whose equal rows are used again.
+    """
     # All of it is kept, so looking for garbage meanwhile is in vain; it would take as long as the rest.
     collecting = gc.isenabled()
     gc.disable()
     try:
-        return _read(chunks)
+        reader = Reader(present=present)
+        for chunk in chunks:
+            reader.feed(chunk)
+        return reader.finish()
     except UNREADABLE as error:
         raise CorruptionError(f"snapshot cannot be decoded: {error}") from error
     finally:
@@ -170,29 +174,18 @@ def read(chunks: Iterable[bytes]) -> Restored:
             gc.enable()
 
 
-def _read(chunks: Iterable[bytes]) -> Restored:
-    reader = Reader()
-    for chunk in chunks:
-        reader.feed(chunk)
-    return reader.finish()
-
-
 class Reader:
     """Takes a stream piece by piece, so that decoding a large one can be spread over time. Raises as `read` does, and
     also what msgspec raises."""
 
-    def __init__(self, *, only_check: Collection[str] = ()) -> None:
+    def __init__(self, *, only_check: Collection[str] = (), present: Present | None = None) -> None:
         """only_check: tables whose rows are decoded and counted but not kept; the state is then without them."""
         self.header: Header | None = None
         self._only_check = only_check
         self._checked = dict.fromkeys(only_check, 0)
-        self._jobs: list[Job] = []
-        self._sharing = Sharing()
+        self._decoder = RowDecoder(present)
         # Tables grow piece by piece, so that little is left to do when the stream ends.
-        self._tables: dict[str, TableWriter[Any, Any]] = {
-            name: table_of(spec).writer() for name, spec in TABLES.items()
-        }
-        self._growing = ""
+        self._tables = {name: table_of(spec) for name, spec in TABLES.items()}
         self._extras: dict[str, list[bytes]] = {}
         self._ended = False
         self._count = 0
@@ -220,19 +213,12 @@ class Reader:
             raise CorruptionError("snapshot ends within a frame")
         if self.header is None or not self._ended:
             raise CorruptionError("snapshot ends before its end")
-        tables = {name: writer.commit() for name, writer in self._tables.items()}
         indexes = {**FIRST_INDEXES, **self.header.table_indexes}
-        return Restored(Snapshot(self.header.index, tables, indexes), self._extras)
-
-    def _complete(self, but: str) -> None:
-        """Make a version of the table that was read last, unless it goes on. That takes long, so not all tables wait for the end."""
-        if self._growing not in ("", but):
-            self._tables[self._growing] = self._tables[self._growing].commit().writer()
-        self._growing = but
+        return Restored(Snapshot(self.header.index, self._tables, indexes), self._extras)
 
     def counts(self) -> dict[str, int]:
         """Rows so far, by table."""
-        return {name: len(writer) for name, writer in self._tables.items()} | self._checked
+        return {name: len(table) for name, table in self._tables.items()} | self._checked
 
     def _take(self, frame: _Frame) -> None:
         if self._ended:
@@ -250,67 +236,33 @@ class Reader:
             if self.header.format != FORMAT:
                 raise CorruptionError(f"not a snapshot of a state but {self.header.format!r}")
         elif frame.section == "jobs":
-            self._jobs.extend(msgspec.msgpack.decode(frame.payload, type=list[Job]))
+            self._decoder.take_jobs(frame.payload)
         elif frame.section == "table":
             piece = msgspec.msgpack.decode(frame.payload, type=_Piece)
             spec = TABLES[piece.table]
-            rows = _rows_in(spec, piece.rows, self._jobs, self._sharing)
             if piece.table in self._only_check:
-                self._checked[piece.table] += sum(1 for _ in rows)
+                self._checked[piece.table] += self._decoder.count(spec, piece.rows)
             else:
-                self._complete(but=piece.table)
-                _insert(self._tables[piece.table], rows)
+                rows = self._decoder.rows(spec, piece.rows)
+                self._tables[piece.table] = _with_rows(self._tables[piece.table], rows)
         elif frame.section == "extra":
             extra = msgspec.msgpack.decode(frame.payload, type=_Extra)
             self._extras.setdefault(extra.name, []).append(extra.data)
         else:
-            self._complete(but="")
             self._ended = True
             if msgspec.msgpack.decode(frame.payload, type=int) != self._count:
                 raise CorruptionError("snapshot lacks frames")
         self._count += 1
 
 
-def _insert(table: TableWriter[Any, Any], rows: Iterable[tuple[Any, Any]]) -> None:
+def _with_rows(table: Table[Any, Any], rows: Iterable[tuple[Any, Any]]) -> Table[Any, Any]:
+    writer = table.writer()
     new: dict[Any, Any] = {}
     for key, row in rows:
-        if table.get(key) is None:
+        if writer.get(key) is None:
             new[key] = row
         else:
             # Only a damaged stream has a key twice.
-            table.put(key, row)
-    table.insert(new)
-
-
-def _rows_in(
-    spec: TableSpec[Any, Any], encoded: msgspec.Raw, jobs: list[Job], sharing: Sharing
-) -> Iterator[tuple[Any, Any]]:
-    key_type: Any = spec.key_type
-    row_type: Any = spec.row_type
-    if spec.name in (JOBS.name, JOB_VERSIONS.name):
-        held: list[tuple[Any, int]] = msgspec.msgpack.decode(
-            encoded, type=list[tuple[key_type, int]]
-        )
-        for key, position in held:
-            yield key, _job_at(jobs, position)
-    elif spec is ALLOCS:
-        allocs: list[tuple[str, Allocation, int]] = msgspec.msgpack.decode(
-            encoded, type=list[tuple[str, Allocation, int]]
-        )
-        for key, alloc, position in allocs:
-            job = None if position == NO_JOB else _job_at(jobs, position)
-            yield key, sharing.allocation(alloc, job)
-    elif spec is EVALS:
-        evaluations: list[tuple[str, Evaluation]] = msgspec.msgpack.decode(
-            encoded, type=list[tuple[str, Evaluation]]
-        )
-        for key, evaluation in evaluations:
-            yield key, sharing.evaluation(evaluation)
-    else:
-        yield from msgspec.msgpack.decode(encoded, type=list[tuple[key_type, row_type]])
-
-
-def _job_at(jobs: list[Job], position: int) -> Job:
-    if position < 0:
-        raise IndexError(f"job {position}")
-    return jobs[position]
+            writer.put(key, row)
+    writer.insert(new)
+    return writer.commit()

@@ -69,6 +69,9 @@ async def test_a_restore_leaves_nothing_of_the_old_state_in_memory() -> None:
         await world.register(job("web"))
         await world.settled()
         data = await save(world)
+        # A row that is as it was saved would be used again.
+        await world.register(job("web", count=2))
+        await world.settled()
         for method in (jobs.LIST, jobs.STATUSES, jobs.GET):
             await world.leader.server.call(method, Read(id="web"))
         old = world.state.job("default", "web")

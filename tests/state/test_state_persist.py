@@ -300,3 +300,27 @@ def test_the_checksum_looks_at_rows_at_jobs_of_allocations_and_not_at_the_order_
     assert of({"b": "2", "a": "1"}, 2) == base
     assert of({"a": "1", "b": "3"}, 2) != base
     assert of({"a": "1", "b": "2"}, 3) != base
+
+
+def test_a_restore_uses_the_equal_rows_of_the_present_state_again() -> None:
+    state = full()
+    restored = persist.read(persist.write(state), lambda: state).snapshot
+    assert_same(state, restored)
+    for name, table in state.tables.items():
+        for key, row in table.items():
+            # Their job is in no table any more.
+            if key not in ("a1", "a2") and name != "job_versions":
+                assert restored.tables[name].get(key) is row, (name, key)
+
+
+def test_a_restore_takes_nothing_from_the_present_state_that_differs() -> None:
+    m = Machine()
+    m.run(NodeRegister(node=node(meta={"a": "1", "b": "2"})))
+    m.run(JobRegister(job=job()))
+    m.run(PlanResults(plans=[plan(alloc("a1"))]))
+    other = Machine()
+    other.run(NodeRegister(node=node(meta={"b": "2", "a": "1"})))
+    other.run(JobRegister(job=job(priority=7)))
+    other.run(PlanResults(plans=[plan(alloc("a1"), alloc("a2"))]))
+    chunks = list(persist.write(m.state))
+    assert list(persist.write(persist.read(chunks, lambda: other.state).snapshot)) == chunks

@@ -115,7 +115,8 @@ class Snapshots:
             self._check_fit(contents)
             yield contents
         finally:
-            contents.state.close()
+            # Deleting a large file takes a tenth of a second.
+            await self._run_blocking(contents.state.close)
 
     def _check_fit(self, contents: archive.Contents) -> None:
         """Raise InvalidRequestError for a snapshot that is whole and would break the cluster all the same."""
