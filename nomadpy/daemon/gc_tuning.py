@@ -3,21 +3,28 @@
 Rows of the state live long and are freed by reference counting. A full collection that scans all of them blocks the event loop
 for a third of a second at 30,000 allocations. So the objects that survive a full collection are frozen (`gc.freeze`), and the
 next collection scans only newer ones. From time to time everything is scanned, to find cycles among old objects.
+
+Python starts a collection when it has made more objects than it has freed. Updates of the state free as many as they make,
+so new objects would pile up without one. `collect_steadily` starts collections by time as well.
 """
 
 from __future__ import annotations
 
+import asyncio
 import gc
 from collections.abc import Callable, Mapping
 
 from nomadpy.clock import Clock
 
-NEW_OBJECTS = 10_000
+NEW_OBJECTS = 5_000
 """After so many, the collector looks at them. With Python's own 700 it looks all the time while a large plan is applied."""
-YOUNGER_FIRST = (5, 2)
+YOUNGER_FIRST = (1, 0)
 """How many collections of a younger generation come before one of an older. With Python's own 10 and 10 the last one scans a
 million objects at once, for a third of a second."""
 EVERYTHING_EVERY_S = 3600.0
+YOUNG_EVERY_S = 0.1
+FREEZE_AFTER_S = 0.005
+"""When young collections have taken this long together, a full one takes at most about as long."""
 _OLDEST = 2
 
 
@@ -45,3 +52,17 @@ def collect_what_is_new(clock: Clock) -> Callable[[], None]:
     gc.callbacks.append(on_collection)
     gc.collect()
     return end
+
+
+async def collect_steadily(clock: Clock) -> None:
+    """Collect new objects in short pauses, until cancelled. Does nothing without `collect_what_is_new`."""
+    spent_s = 0.0
+    while gc.get_threshold()[0] == NEW_OBJECTS:
+        await asyncio.sleep(YOUNG_EVERY_S)
+        if spent_s >= FREEZE_AFTER_S:
+            gc.collect()
+            spent_s = 0.0
+        else:
+            began_s = clock.monotonic()
+            gc.collect(0)
+            spent_s += clock.monotonic() - began_s

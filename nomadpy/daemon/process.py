@@ -62,6 +62,7 @@ from nomadpy.daemon.gauges import (
     ServerGauges,
     certificate_gauges,
 )
+from nomadpy.daemon.gc_tuning import collect_steadily
 from nomadpy.daemon.held_allocations import HeldAllocations
 from nomadpy.daemon.inspection import Inspection
 from nomadpy.daemon.job_gauges import JobSummaryGauges
@@ -448,6 +449,7 @@ class Node:
                     tasks.create_task(self.server.run(), name="server")
                     free_memory = FreeMemory(self.server.store)
                     tasks.create_task(free_memory.run(), name="free-memory")
+                    tasks.create_task(collect_steadily(self._clock), name="python-gc")
                 if self.agent is not None:
                     tasks.create_task(self.agent.run(), name="agent")
                 if self.proxy is not None:

@@ -1,7 +1,8 @@
 """A persistent sorted sequence of keys, and the rows that it puts in order.
 
-Structure: the keys lie in chunks. A changed version copies the chunks that changed and one list of all chunks, so a write
-costs the same in a large table as in a small one.
+Structure: the keys lie in chunks. A changed version copies the list of all chunks, and notes each change at its chunk.
+A chunk is copied only when it is read or has MOST_NOTED changes. Random ids change every chunk a little, and copying each
+at once would touch all keys of the table.
 """
 
 from __future__ import annotations
@@ -10,10 +11,26 @@ import bisect
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Generic, TypeVar
 
+import msgspec
+
 P = TypeVar("P")
 V_co = TypeVar("V_co", covariant=True)
 
 CHUNK = 512
+MOST_NOTED = 64
+
+
+class _Noted(msgspec.Struct, frozen=True, gc=False):
+    """A chunk after one key came or went. notes: how many changes wait, with this one. size: keys after them."""
+
+    before: _Chunk
+    key: Any
+    present: bool
+    notes: int
+    size: int
+
+
+_Chunk = list[Any] | _Noted
 
 
 class SortedKeys(Generic[P]):
@@ -23,7 +40,8 @@ class SortedKeys(Generic[P]):
 
     def __init__(self, chunks: list[list[P]]) -> None:
         """chunks: sorted, each not empty; not to be changed afterwards."""
-        self._chunks = chunks
+        self._chunks: list[_Chunk] = list(chunks)
+        # Where each chunk begins, whether or not that key is still there. Lower keys than all belong to the first.
         self._firsts: list[Any] = [chunk[0] for chunk in chunks]
         self._length = sum(map(len, chunks))
 
@@ -36,14 +54,14 @@ class SortedKeys(Generic[P]):
         return self._length
 
     def __iter__(self) -> Iterator[P]:
-        for chunk in self._chunks:
-            yield from chunk
+        for number in range(len(self._chunks)):
+            yield from self._keys(number)
 
     def rising(self, start: Any) -> Iterator[P]:
         """Keys from `start` on, upwards, `start` included."""
-        at = max(0, bisect.bisect_right(self._firsts, start) - 1)
+        at = self._chunk_of(start)
         for number in range(at, len(self._chunks)):
-            chunk = self._chunks[number]
+            chunk = self._keys(number)
             first = bisect.bisect_left(chunk, start) if number == at else 0
             yield from chunk[first:] if first else chunk
 
@@ -51,31 +69,77 @@ class SortedKeys(Generic[P]):
         """Keys from `start` on, downwards, `start` included; None begins at the last key."""
         at = len(self._chunks) - 1
         if start is not None:
-            at = bisect.bisect_right(self._firsts, start) - 1
+            at = min(at, self._chunk_of(start))
         for number in range(at, -1, -1):
-            chunk = self._chunks[number]
+            chunk = self._keys(number)
             if start is not None and number == at:
                 chunk = chunk[: bisect.bisect_right(chunk, start)]
             yield from reversed(chunk)
 
     def changed(self, changes: Iterable[tuple[P, bool]]) -> SortedKeys[P]:
         """The next version after keys came (True) and went (False). A key comes once, and only one that is here goes."""
-        by_chunk: dict[int, tuple[list[P], set[P]]] = {}
-        for key, present in changes:
-            at = max(0, bisect.bisect_right(self._firsts, key) - 1)
-            came, went = by_chunk.setdefault(at, ([], set()))
-            if present:
-                came.append(key)
-            else:
-                went.add(key)
-        chunks = list(self._chunks) or [[]]
+        after = SortedKeys[P]([])
+        chunks = after._chunks = list(self._chunks)
+        firsts = after._firsts = list(self._firsts)
+        after._length = self._length
+        by_chunk: dict[int, list[tuple[P, bool]]] = {}
+        for change in changes:
+            by_chunk.setdefault(self._chunk_of(change[0]), []).append(change)
+            after._length += 1 if change[1] else -1
         for at in sorted(by_chunk, reverse=True):
-            came, went = by_chunk[at]
-            merged = [key for key in chunks[at] if key not in went] if went else list(chunks[at])
-            merged.extend(came)
-            merged.sort()
-            chunks[at : at + 1] = _cut(merged)
-        return SortedKeys([chunk for chunk in chunks if chunk])
+            chunk = chunks[at] if chunks else []
+            noted = _noted(chunk, by_chunk[at])
+            if noted is not None:
+                chunks[at] = noted
+                continue
+            parts = _cut(_merged(_replayed(chunk), by_chunk[at]))
+            chunks[at : at + 1] = parts
+            firsts[at : at + 1] = [part[0] for part in parts]
+        return after
+
+    def _chunk_of(self, key: Any) -> int:
+        return max(0, bisect.bisect_right(self._firsts, key) - 1)
+
+    def _keys(self, number: int) -> list[Any]:
+        # Threads that do this at the same time store equal lists.
+        keys = self._chunks[number] = _replayed(self._chunks[number])
+        return keys
+
+
+def _noted(chunk: _Chunk, changes: list[tuple[Any, bool]]) -> _Chunk | None:
+    """The chunk with more notes; None when they would be too many, or when it may have to be split or dropped."""
+    notes, size = (chunk.notes, chunk.size) if isinstance(chunk, _Noted) else (0, len(chunk))
+    if notes + len(changes) > MOST_NOTED or not len(changes) < size <= 2 * CHUNK:
+        return None
+    for key, present in changes:
+        notes, size = notes + 1, size + (1 if present else -1)
+        chunk = _Noted(chunk, key, present, notes, size)
+    return chunk
+
+
+def _replayed(chunk: _Chunk) -> list[Any]:
+    """The keys of a chunk; not to be changed."""
+    changes = []
+    while isinstance(chunk, _Noted):
+        changes.append((chunk.key, chunk.present))
+        chunk = chunk.before
+    return _merged(chunk, changes[::-1]) if changes else chunk
+
+
+def _merged(keys: list[Any], changes: list[tuple[Any, bool]]) -> list[Any]:
+    """A copy of sorted keys with their changes. More than MOST_NOTED changes must each be of another key."""
+    if len(changes) > MOST_NOTED:
+        went = {key for key, present in changes if not present}
+        kept = [key for key in keys if key not in went] if went else keys
+        return sorted(kept + [key for key, present in changes if present])
+    merged = list(keys)
+    for key, present in changes:
+        at = bisect.bisect_left(merged, key)
+        if present:
+            merged.insert(at, key)
+        else:
+            del merged[at]
+    return merged
 
 
 def _cut(keys: list[P]) -> list[list[P]]:

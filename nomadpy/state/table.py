@@ -190,7 +190,7 @@ class _Order(Generic[K]):
         return _Order(base, mutation.finish())
 
 
-MOST_UNMERGED = 8_192
+MOST_UNMERGED = 1_024
 _NO_PLACES: SortedKeys[Any] = SortedKeys([])
 _BY_KEY = ""
 """The name of the order of the keys themselves."""

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import weakref
 from collections.abc import Iterator
 
 import pytest
 
-from nomadpy.daemon.gc_tuning import EVERYTHING_EVERY_S, collect_what_is_new
+from nomadpy.daemon.gc_tuning import EVERYTHING_EVERY_S, collect_steadily, collect_what_is_new
 
 
 class Hands:
@@ -57,4 +58,11 @@ def test_a_cycle_that_lived_long_goes_when_everything_is_looked_at(clock: Hands)
     assert gone() is not None
     clock.now_s += EVERYTHING_EVERY_S
     gc.collect()
+    assert gone() is None
+
+
+async def test_a_cycle_is_collected_by_time_although_nothing_else_is_made(clock: Hands) -> None:
+    gone = weakref.ref(Knot())
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(collect_steadily(clock), 1)
     assert gone() is None

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from hypothesis import given
+from unittest import mock
+
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nomadpy.state import ordered
@@ -58,3 +60,23 @@ def test_a_page_reads_only_its_own_rows() -> None:
     span = Span(SortedKeys.of(range(10_000)), lambda place: read.append(place) or place)
     rows = span.rows(5_000)
     assert [next(rows) for _ in range(3)] == read == [5_000, 5_001, 5_002]
+
+
+@settings(max_examples=30)
+@given(st.lists(st.tuples(st.sets(st.integers(0, 80), max_size=6), st.booleans()), min_size=30))
+def test_small_changes_are_merged_rightly_whenever_the_keys_are_read(steps) -> None:
+    with mock.patch.multiple(ordered, CHUNK=4, MOST_NOTED=5):
+        there = set(range(20, 60, 2))
+        keys = SortedKeys.of(there)
+        for changes, read in steps:
+            keys = keys.changed([(one, one not in there) for one in changes])
+            there ^= changes
+            assert len(keys) == len(there)
+            for place in changes if read else ():
+                assert next(keys.rising(place), None) == min(
+                    (one for one in there if one >= place), default=None
+                )
+                assert next(keys.falling(place), None) == max(
+                    (one for one in there if one <= place), default=None
+                )
+        assert list(keys) == sorted(there)
