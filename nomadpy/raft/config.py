@@ -21,7 +21,9 @@ class PeerSpec(msgspec.Struct, frozen=True):
 class RaftConfig(msgspec.Struct, kw_only=True, frozen=True):
     """Settings of one server; times in seconds, sizes in bytes.
 
-    snapshot_entries, snapshot_bytes: how much is applied between two snapshots. trailing_entries, trailing_bytes: how
+    snapshot_entries, snapshot_bytes: how much is applied between two snapshots. snapshot_step_bytes: each so many bytes of
+    the last snapshot add snapshot_entries, so that snapshots cost an entry the same in a state of any size.
+    trailing_entries, trailing_bytes: how
     much of the log is kept behind a snapshot, so that a follower that is a little late needs none. fsync=False is for tests and throw-away
     development servers: a power cut then loses what was acknowledged. formats: the lowest and the highest format of the
     log that the state machine reads.
@@ -38,6 +40,7 @@ class RaftConfig(msgspec.Struct, kw_only=True, frozen=True):
     heartbeat_s: float = 0.1
     snapshot_entries: int = 8192
     snapshot_bytes: int = 128 << 20
+    snapshot_step_bytes: int = 32 << 20
     trailing_entries: int = 10240
     trailing_bytes: int = 64 << 20
     fsync: bool = True

@@ -32,6 +32,8 @@ from nomadpy.raft.replication import Head, Outbox, Progress, ReadQueue, Waiter
 from nomadpy.raft.snapshots import Receiver, SnapshotHeader, SnapshotStore
 
 _MAX_APPLIED_A_ROUND = 2000
+_APPLIED_BYTES_A_ROUND = 32 << 10
+"""A round applies no further entry after these: one entry can hold thousands of changes."""
 _COMMIT_SPREAD_S = 0.002
 """After a commit, the next append informs the followers; if there is none, a heartbeat does after this time."""
 
@@ -233,9 +235,13 @@ class RaftCore(Replica):
         self._commit_before = commit
         if commit > applied:
             last = min(commit, applied + _MAX_APPLIED_A_ROUND)
+            size = 0
             for entry in self.journal.slice(applied + 1, last):
                 self._apply(entry)
-            self.on_applied(last)
+                size += len(entry[0])
+                if size >= _APPLIED_BYTES_A_ROUND:
+                    break
+            self.on_applied(self.applied_index())
         self.more_to_do = commit > self.applied_index()
         if self.is_ready_leader() and self._announced_term != self.term():
             self._announced_term = self.term()

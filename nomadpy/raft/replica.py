@@ -56,6 +56,7 @@ class Replica(Consensus):
         self._waiting: dict[int, list[tuple[int, Completion]]] = {}
         self._commit_before = 1
         self._bytes_then = 0
+        self._snapshot_weight = 1
         if len(journal.entries) == 0 and snapshots.latest is not None:
             journal.reset(snapshots.latest.index, snapshots.latest.term)
         super().__init__(config, journal, clock, entropy)
@@ -166,7 +167,7 @@ class Replica(Consensus):
         applied = self.applied_index()
         entries = applied - (latest.index if latest else 0)
         size = self.journal.command_bytes - self._bytes_then
-        if entries < self.settings.snapshot_entries and (
+        if entries < self.settings.snapshot_entries * self._snapshot_weight and (
             entries < 1 or size < self.settings.snapshot_bytes
         ):
             return None
@@ -199,6 +200,9 @@ class Replica(Consensus):
     def _compact(self) -> None:
         latest = self.snapshots.latest
         if latest is not None:
+            self._snapshot_weight = (
+                1 + self.snapshots.size(latest) // self.settings.snapshot_step_bytes
+            )
             oldest = self.snapshots.headers[0].index
             first = self.journal.trailing(
                 min(latest.index, self.journal.last_index),

@@ -84,6 +84,13 @@ class SnapshotStore:
         """Where the snapshot lies."""
         return os.path.join(self._directory, f"snapshot-{header.index:020d}-{header.term}.snap")
 
+    def size(self, header: SnapshotHeader) -> int:
+        """Bytes of its file; 0 when that is no longer there."""
+        try:
+            return self._files.size(self.path(header))
+        except FileNotFoundError:
+            return 0
+
     def read(self, header: SnapshotHeader, offset: int, limit: int) -> bytes | None:
         """A piece of the file for a follower; None when the snapshot is no longer there."""
         try:

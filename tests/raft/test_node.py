@@ -312,6 +312,18 @@ async def test_large_commands_bring_a_snapshot_before_their_number_does() -> Non
         await until(lambda: member.machine.values == values)
 
 
+async def test_snapshots_get_rarer_as_the_state_grows() -> None:
+    async with cluster() as c:
+        await c.started(1, snapshot_entries=10, snapshot_step_bytes=10_000)
+        member = await c.leader()
+        indexes = set()
+        for n in range(200):
+            await member.node.propose(b"%03d" % n + b"x" * 1000)
+            indexes.update(header.index for header in member.node.snapshots.headers)
+        # Twenty, if each came after ten entries.
+        assert 3 <= len(indexes) <= 6
+
+
 async def test_members_come_and_go_one_at_a_time() -> None:
     async with cluster() as c:
         group = await c.started(3)
