@@ -29,7 +29,7 @@ class EncodedRows:
 
     def __init__(self, max_bytes: int = MAX_ROW_BYTES) -> None:
         self._max = max_bytes
-        self._rows: dict[Hashable, tuple[tuple[Any, ...], bytes]] = {}
+        self._rows: OrderedDict[Hashable, tuple[tuple[Any, ...], bytes]] = OrderedDict()
         self._bytes = 0
         self.encoded = 0
         """How many rows were encoded so far."""
@@ -45,11 +45,10 @@ class EncodedRows:
         body = encode(build(*parts))
         self.encoded += 1
         self._bytes += len(body) - (len(known[1]) if known is not None else 0)
-        if self._bytes > self._max:
-            # Rows of deleted objects are among them, so all begin anew.
-            self._rows.clear()
-            self._bytes = len(body)
         self._rows[place] = (parts, body)
+        while self._bytes > self._max:
+            _, (_, oldest) = self._rows.popitem(last=False)
+            self._bytes -= len(oldest)
         return body
 
     def clear(self) -> None:

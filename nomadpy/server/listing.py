@@ -26,6 +26,8 @@ STEP = 200
 """How many objects are looked at between two pauses: a few milliseconds of work."""
 COMPARISONS = 5_000
 """How many comparisons a filter with `any` or `all` makes between two pauses."""
+STEP_BYTES = 1 << 20
+"""How much is encoded between two pauses: a whole allocation holds its whole job."""
 _LAST = chr(0x10FFFF)
 
 
@@ -66,10 +68,10 @@ class Listing(Generic[T]):
     def steps(self) -> Iterator[None]:
         """Do the work; pause at each value."""
         per_page, matches, shown = self._options.per_page, self._matches, self._shown
-        compared = 0
+        compared = size = 0
         for number, obj in enumerate(self._begun(), 1):
-            if number % self._step == 0 or compared > COMPARISONS:
-                compared = 0
+            if number % self._step == 0 or compared > COMPARISONS or size > STEP_BYTES:
+                compared = size = 0
                 yield
             if matches is not None:
                 found, work = matches.weigh(obj if shown is None else shown(obj))
@@ -80,7 +82,9 @@ class Listing(Generic[T]):
                 place = self._token(obj)
                 self.next_token = place if isinstance(place, str) else f"{place[0]}.{place[1]}"
                 return
-            self.rows.append(self._row(obj))
+            row = self._row(obj)
+            self.rows.append(row)
+            size += len(row) if type(row) is bytes else 0
 
     def _begun(self) -> Iterator[T]:
         """The objects from the token on."""

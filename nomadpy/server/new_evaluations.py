@@ -87,9 +87,9 @@ def for_node(
         seen.add(key)
         made.append(for_job(job, "node-update", entropy=entropy, now_ns=now_ns, node_id=node.id))
     if new_capacity or node.status == "ready":
-        for job in snapshot.jobs(None):
+        for job in snapshot.system_jobs():
             key = (job.namespace, job.id)
-            if job.type not in SYSTEM_TYPES or key in seen or job.stop or not is_schedulable(job):
+            if key in seen or job.stop or not is_schedulable(job):
                 continue
             if in_pool(job, node) and in_datacenters(node.datacenter, job.datacenters):
                 made.append(

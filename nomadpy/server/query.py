@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import io
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 import msgspec
 
@@ -34,9 +34,11 @@ from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import servers
 from nomadpy.server.core import Core
 from nomadpy.server.encoded import Body, EncodedRows, SharedBodies
-from nomadpy.server.listing import Listing
+from nomadpy.server.listing import ALL_ROWS, Listing
+from nomadpy.server.turns import Turns
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.table import IndexKey, TableSpec, selected
 from nomadpy.state.watch import Key
 
 DEFAULT_WAIT_S = 300.0
@@ -44,8 +46,8 @@ MAX_WAIT_S = 300.0
 CONSISTENT_TIMEOUT_S = 5.0
 ASK_TIMEOUT_S = 2.0
 RETRY_S = 0.1
-JOINED_AT_ONCE = 4096
-"""Rows of a list that are joined in one step."""
+
+T = TypeVar("T")
 
 _NO_ANSWER = (NotLeaderError, NoLeaderError, UnreachableError, ConnectionLostError, DeadlineError)
 _encoder = msgspec.json.Encoder(order=None)
@@ -79,9 +81,9 @@ class _JsonList:
         self._text.write(b"[")
         self._joined = 0
 
-    def add(self, rows: list[bytes], *, least: int = JOINED_AT_ONCE) -> None:
-        """Join the rows that came since the last call, if there are at least so many."""
-        if len(rows) - self._joined >= least:
+    def add(self, rows: list[bytes]) -> None:
+        """Join the rows that came since the last call."""
+        if len(rows) > self._joined:
             if self._joined:
                 self._text.write(b",")
             self._text.write(b",".join(rows[self._joined :]))
@@ -89,7 +91,7 @@ class _JsonList:
 
     def body(self, rows: list[bytes]) -> bytes:
         """The whole array."""
-        self.add(rows, least=1)
+        self.add(rows)
         self._text.write(b"]")
         return self._text.getvalue()
 
@@ -100,6 +102,7 @@ class Queries:
     def __init__(self, core: Core, leader: LeaderCalls) -> None:
         self._core = core
         self._leader = leader
+        self._turns = Turns()
         self._bodies = SharedBodies()
         self.rows = EncodedRows()
         core.store.subscribe(self._changed)
@@ -175,6 +178,29 @@ class Queries:
             **self._headers(options, 0, plain=True),
         )
 
+    async def members(
+        self,
+        context: CallContext,
+        method: Method[Read, Answer],
+        request: Read,
+        under: tuple[TableSpec[str, T], str, IndexKey],
+        row: Callable[[T], bytes],
+        *,
+        keep: Callable[[T], bool] = lambda _: True,
+    ) -> Answer:
+        """Answer with all rows under one key of a secondary index, made in steps as a page is.
+
+        under: the table, the index and its key. row: encodes one. keep: which of them the list has.
+        """
+        table, index, key = under
+
+        def read(snapshot: Snapshot) -> Listing[T]:
+            rows = selected(snapshot.rows(table), index, key).where(keep)
+            return Listing(rows, ALL_ROWS, token=lambda _: "", row=row)
+
+        watched: list[Key] = [("by", table.name, index, key)]
+        return await self.page(context, method, request, (table.name,), read, watched=watched)
+
     async def find(
         self, options: QueryOptions, watched: list[Key], read: Callable[[Snapshot], Found]
     ) -> Found:
@@ -187,17 +213,18 @@ class Queries:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._wait_s(options)
         while True:
-            changed: asyncio.Future[int] = loop.create_future()
+            changed: asyncio.Future[None] = loop.create_future()
 
-            def wake(index: int, changed: asyncio.Future[int] = changed) -> None:
-                if not changed.done():
-                    changed.set_result(index)
+            def wake(_index: int, changed: asyncio.Future[None] = changed) -> None:
+                self._turns.grant(changed)
 
             handle = self._core.store.watch(watched, wake)
             try:
                 found = read(self._core.snapshot())
                 if found.index > options.min_index:
                     return found
+                # It may hold a whole state, which would stay in memory while the query waits.
+                del found
                 async with asyncio.timeout_at(deadline):
                     await changed
             except TimeoutError:

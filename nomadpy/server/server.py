@@ -26,6 +26,7 @@ from nomadpy.rpc.guard import Guard
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.rpc.methods import servers
 from nomadpy.rpc.pool import Pool
+from nomadpy.server.alloc_reports import AllocReports
 from nomadpy.server.authenticate import Authenticator
 from nomadpy.server.core import Core, Replication
 from nomadpy.server.endpoints.absent import Absent
@@ -55,8 +56,9 @@ from nomadpy.server.endpoints.keyring import RootKeys
 from nomadpy.server.endpoints.logins import Logins
 from nomadpy.server.endpoints.monitor import Monitor
 from nomadpy.server.endpoints.namespaces import Namespaces
+from nomadpy.server.endpoints.node_agents import NodeAgents
 from nomadpy.server.endpoints.node_identities import NodeIdentities
-from nomadpy.server.endpoints.nodes import NodeAgents, NodeReads, NodeWrites
+from nomadpy.server.endpoints.nodes import NodeReads, NodeWrites
 from nomadpy.server.endpoints.operator import Operators
 from nomadpy.server.endpoints.pools import Pools
 from nomadpy.server.endpoints.proxies import Proxies
@@ -178,7 +180,6 @@ class Server:
             NodeReads,
             Drains,
             NodeWrites,
-            NodeAgents,
             NodeIdentities,
             Pools,
             Allocs,
@@ -207,6 +208,8 @@ class Server:
             Monitor,
         ):
             endpoints(services)
+        self._reports = AllocReports(self.core)
+        NodeAgents(services, self._reports)
         Access(services, self.authenticator)
         self.events = EventStream(store.index, max_events=settings.event_buffer_size)
         Events(services, self.events, self.authenticator)
@@ -233,6 +236,7 @@ class Server:
             tasks.create_task(self._lead_when_elected(), name="leadership")
             tasks.create_task(self.state_check.run(), name="state-check")
             tasks.create_task(self.long_work.run(), name="long-work")
+            tasks.create_task(self._reports.run(), name="alloc-reports")
             tasks.create_task(self.events.run(), name="events")
 
     def _leadership(self, leading: bool, term: int) -> None:

@@ -103,6 +103,10 @@ class Reads:
         """What was dispatched from, or launched by, one job."""
         return select(self.rows(schema.JOBS), "parent", (namespace, parent_id))
 
+    def system_jobs(self) -> list[Job]:
+        """Jobs of the types system and sysbatch."""
+        return select(self.rows(schema.JOBS), "every_node", True)
+
     def jobs_with_dependencies(self) -> list[Job]:
         """Jobs that wait for others before they are placed, or did."""
         return select(self.rows(schema.JOBS), "depends", True)
@@ -239,10 +243,6 @@ class Reads:
     def allocs_by_node(self, node_id: str) -> list[Allocation]:
         """Allocations of a node, terminal ones included."""
         return select(self.rows(schema.ALLOCS), "node", node_id)
-
-    def allocs_of_node(self, node_id: str) -> Span[Allocation]:
-        """The same, each read when its turn comes."""
-        return selected(self.rows(schema.ALLOCS), "node", node_id)
 
     def allocs_by_eval(self, eval_id: str) -> list[Allocation]:
         """Allocations that an evaluation placed."""

@@ -167,6 +167,7 @@ JOBS: TableSpec[JobKey, Job] = TableSpec(
     indexes={
         "pool": lambda job: job.node_pool,
         "parent": lambda job: (job.namespace, job.parent_id) if job.parent_id else None,
+        "every_node": lambda job: True if job.type in ("system", "sysbatch") else None,
         "scaled": lambda job: True if scaling_policies_of(job) else None,
         "proxied": lambda job: True if proxied_services_of(job) else None,
         "depends": lambda job: True if next(all_dependencies(job), None) else None,

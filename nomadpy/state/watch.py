@@ -18,7 +18,8 @@ log = logs.get(__name__)
 
 Key = tuple[Hashable, ...]
 """("table", name): any row of a table. ("table", name, row key): one row. ("by", name, index, index key): the rows of a
-table under one key of a secondary index, e.g. ("by", "allocs", "node", node_id). ("index",): any entry applied."""
+table under one key of a secondary index, e.g. ("by", "allocs", "node", node_id). ("index",): any entry applied.
+("assigned", node_id): the allocations of a node as servers want them; what its agent reports of them is no change."""
 
 Callback = Callable[[int], None]
 
@@ -89,6 +90,8 @@ class Watches:
         for change in changes:
             touched[("table", change.table)] = None
             touched[("table", change.table, change.key)] = None
+            if change.table == "allocs" and _is_assignment(change):
+                touched[("assigned", (change.after or change.before).node_id)] = None
             if self._by_index:
                 self._touch_indexes(change, touched)
         due: dict[WatchHandle, None] = {}
@@ -125,9 +128,14 @@ class Watches:
                     touched[("by", change.table, name, index_key)] = None
 
     def _check(self, key: Key) -> None:
-        if key == ("index",):
+        if key == ("index",) or key[:-1] == ("assigned",):
             return
         shapes = {"table": (2, 3), "by": (4,)}
         known = bool(key) and len(key) in shapes.get(str(key[0]), ()) and key[1] in self._indexes
         if not known or (key[0] == "by" and key[2] not in self._indexes[str(key[1])]):
             raise KeyError(f"no such thing to watch: {key!r}")
+
+
+def _is_assignment(change: Change) -> bool:
+    before, after = change.before, change.after
+    return before is None or after is None or before.alloc_modify_index != after.alloc_modify_index

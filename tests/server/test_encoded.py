@@ -20,7 +20,7 @@ def test_a_row_is_encoded_again_only_when_a_part_of_it_is_another() -> None:
     assert rows.encoded == 3
 
 
-def test_rows_begin_anew_when_they_need_too_much_memory() -> None:
+def test_the_oldest_rows_go_when_all_need_too_much_memory() -> None:
     rows = EncodedRows(max_bytes=50)
     for number in range(100):
         assert rows.row("kind", number, (number,), str) == f'"{number}"'.encode()

@@ -110,8 +110,8 @@ class _World:
                     self._due[(job.namespace, job.id)] = None
         if request.nodes_added:
             self._due.update(dict.fromkeys(sorted(self._waiting)))
-        for job in self._before.jobs(None):
-            if job.type in ("system", "sysbatch") and (request.nodes_added or request.nodes_down):
+        if request.nodes_added or request.nodes_down:
+            for job in self._before.system_jobs():
                 self._due[(job.namespace, job.id)] = None
 
     def settle(self) -> bool:

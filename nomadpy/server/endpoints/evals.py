@@ -21,12 +21,13 @@ from nomadpy.server.deployment_waits import with_waits
 from nomadpy.server.encoded import encode, itself
 from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.endpoints.job_reads import truth
-from nomadpy.server.endpoints.stubs import alloc_stub
+from nomadpy.server.endpoints.stubs import plain_stubs
 from nomadpy.server.listing import Listing
 from nomadpy.server.query import Found, check_uuid, check_uuid_prefix
 from nomadpy.server.rollback import Rollback, has_auto_revert, rollback
 from nomadpy.server.visibility import Visible, visible_to
 from nomadpy.state.ordered import Span
+from nomadpy.state.schema import ALLOCS
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.watch import Key
 
@@ -100,17 +101,11 @@ class Evals:
         watched: Key = ("table", "evals") if related else ("table", "evals", request.id)
         return await self._queries.answer(request.options, [watched], read)
 
-    async def allocations(self, _: CallContext, request: calls.Read) -> Answer:
+    async def allocations(self, context: CallContext, request: calls.Read) -> Answer:
         """Rows of the allocations that the evaluation placed."""
         check_uuid(request.id, "eval")
-
-        def read(snapshot: Snapshot) -> Found:
-            rows = [alloc_stub(a) for a in snapshot.allocs_by_eval(request.id)]
-            return Found(index=snapshot.table_index("allocs"), value=rows)
-
-        return await self._queries.answer(
-            request.options, [("by", "allocs", "eval", request.id)], read
-        )
+        under, stub = (ALLOCS, "eval", request.id), plain_stubs(self._queries.rows)
+        return await self._queries.members(context, evals.ALLOCATIONS, request, under, stub)
 
     def _check(self, request: calls.Read) -> None:
         if request.options.prefix:
@@ -207,17 +202,11 @@ class Deployments:
             request.options, [("table", "deployments", request.id)], read
         )
 
-    async def allocations(self, _: CallContext, request: calls.Read) -> Answer:
+    async def allocations(self, context: CallContext, request: calls.Read) -> Answer:
         """Rows of the deployment's allocations."""
         check_uuid(request.id, "deployment")
-
-        def read(snapshot: Snapshot) -> Found:
-            rows = [alloc_stub(a) for a in snapshot.allocs_by_deployment(request.id)]
-            return Found(index=snapshot.table_index("allocs"), value=rows)
-
-        return await self._queries.answer(
-            request.options, [("by", "allocs", "deployment", request.id)], read
-        )
+        under, stub = (ALLOCS, "deployment", request.id), plain_stubs(self._queries.rows)
+        return await self._queries.members(context, deployments.ALLOCATIONS, request, under, stub)
 
     async def fail(self, _: CallContext, request: calls.Write) -> Answer:
         """Mark a deployment failed: its rolling stops, or with auto_revert it goes back to the last stable version."""

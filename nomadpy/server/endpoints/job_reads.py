@@ -21,12 +21,12 @@ from nomadpy.rpc.methods import jobs
 from nomadpy.server.deployment_waits import with_waits
 from nomadpy.server.encoded import encode, itself
 from nomadpy.server.endpoints.base import Services
-from nomadpy.server.endpoints.stubs import PLAIN_STUB, alloc_stub, job_stub
+from nomadpy.server.endpoints.stubs import job_stub, plain_stubs
 from nomadpy.server.listing import ALL_ROWS, Listing
 from nomadpy.server.query import Found
 from nomadpy.server.visibility import Visible, visible_to
 from nomadpy.state.ordered import Span
-from nomadpy.state.schema import JobKey
+from nomadpy.state.schema import EVALS, JobKey
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.watch import Key
 
@@ -149,8 +149,6 @@ class JobReads:
         """Rows of the job's allocations; those of an earlier job of this name only with all=true."""
         everything = truth(request.flags, "all")
 
-        encoded = self._queries.rows.row
-
         def read(snapshot: Snapshot) -> Listing[Allocation]:
             namespace = request.options.namespace
             job = snapshot.job(namespace, request.id)
@@ -162,7 +160,7 @@ class JobReads:
                 allocs,
                 ALL_ROWS,
                 token=lambda a: a.id,
-                row=lambda a: encoded(PLAIN_STUB, a.id, (a,), alloc_stub),
+                row=plain_stubs(self._queries.rows),
             )
 
         mine: list[Key] = [("by", "allocs", "job", job_key(request))]
@@ -170,9 +168,10 @@ class JobReads:
             context, jobs.ALLOCATIONS, request, ("allocs",), read, watched=mine
         )
 
-    async def evaluations(self, _: CallContext, request: Read) -> Answer:
+    async def evaluations(self, context: CallContext, request: Read) -> Answer:
         """The job's evaluations."""
-        return await self._of_job(request, "evals", lambda s, ns, i: list(s.evals_by_job(ns, i)))
+        under = (EVALS, "job", job_key(request))
+        return await self._queries.members(context, jobs.EVALUATIONS, request, under, encode)
 
     async def deployments(self, _: CallContext, request: Read) -> Answer:
         """The job's deployments; of an earlier job of this name only with all=true."""

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from nomadpy.models.allocation import Allocation, AllocationListStub, DesiredTransition
 from nomadpy.models.job import Job, JobListStub, JobSummary
 from nomadpy.models.node import Node, NodeListStub
+from nomadpy.server.encoded import EncodedRows
 
 
 def job_stub(job: Job, summary: JobSummary | None, *, meta: bool) -> JobListStub:
@@ -35,8 +37,10 @@ def job_stub(job: Job, summary: JobSummary | None, *, meta: bool) -> JobListStub
     )
 
 
-PLAIN_STUB = ("alloc stub", False, True)
-"""The kind of an encoded `alloc_stub` with its defaults: (resources, task_states) is part of it."""
+def plain_stubs(rows: EncodedRows) -> Callable[[Allocation], bytes]:
+    """Return what encodes `alloc_stub` with its defaults, sharing the rows of /v1/allocations."""
+    kind = ("alloc stub", False, True)
+    return lambda alloc: rows.row(kind, alloc.id, (alloc,), alloc_stub)
 
 
 def alloc_stub(

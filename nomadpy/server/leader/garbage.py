@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Coroutine
+import itertools
+from collections.abc import Coroutine, Iterator
+from typing import TypeVar
 
 import msgspec
 
@@ -41,10 +43,12 @@ from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
 
-IN_ONE_ENTRY = 500
+IN_ONE_ENTRY = 200
 PURGE_LOOK_S = 0.5
 JOIN_TOKEN_GC_S = 3600.0
 """An expired join token stays in the list, where its maker sees why it is refused."""
+
+T = TypeVar("T")
 
 
 class Collected(msgspec.Struct, frozen=True, kw_only=True):
@@ -112,14 +116,15 @@ def collect(
         if len(removable) == len(mine):
             evals.append(evaluation.id)
         allocs.extend(a.id for a in removable)
-    taken = set(evals)
-    orphans = [
+    allocs += [
         a.id
-        for a in snapshot.allocs()
-        if _is_over(a)
-        and (snapshot.eval(a.eval_id) is None or a.eval_id in taken)
-        and _outlived(snapshot, a)
-        and old(a.modify_time, settings.job_gc_s)
+        for eval_id in sorted(
+            one
+            for one in snapshot.tables[ALLOCS.name].index_keys("eval")
+            if snapshot.eval(one) is None
+        )
+        for a in snapshot.allocs_by_eval(eval_id)
+        if _is_over(a) and _outlived(snapshot, a) and old(a.modify_time, settings.job_gc_s)
     ]
     deployments = [
         d.id
@@ -142,7 +147,7 @@ def collect(
     ]
     return Collected(
         evals=evals,
-        allocs=sorted({*allocs, *orphans}),
+        allocs=allocs,
         jobs=jobs,
         deployments=deployments,
         nodes=nodes,
@@ -203,6 +208,10 @@ def _outlived(snapshot: Snapshot, alloc: Allocation) -> bool:
     return (job.stop or job.type not in ("batch", "sysbatch")) and _unneeded(snapshot, alloc)
 
 
+def _pieces(ids: list[T]) -> Iterator[list[T]]:
+    return (ids[at : at + IN_ONE_ENTRY] for at in range(0, len(ids), IN_ONE_ENTRY))
+
+
 class Garbage(Duty):
     """The leader's sweep, and the removal of what purged jobs leave."""
 
@@ -223,9 +232,8 @@ class Garbage(Duty):
             for table in (ALLOCS, EVALS)
             for job in snapshot.tables[table.name].index_keys("job")
         }
-        for namespace, job_id in sorted(named):
-            if snapshot.job(namespace, job_id) is None:
-                self._purge(namespace, job_id)
+        for namespace, job_id in sorted(key for key in named if snapshot.job(*key) is None):
+            self._purge(namespace, job_id)
 
     def changed(self, changes: ChangeSet) -> None:
         """Take up the purge of every job that was deleted."""
@@ -282,11 +290,8 @@ class Garbage(Duty):
             del self._purged[key]
 
     async def _delete(self, evals: list[str], allocs: list[str]) -> None:
-        while evals or allocs:
-            await self._core.propose(
-                EvalDelete(eval_ids=evals[:IN_ONE_ENTRY], alloc_ids=allocs[:IN_ONE_ENTRY])
-            )
-            evals, allocs = evals[IN_ONE_ENTRY:], allocs[IN_ONE_ENTRY:]
+        for eval_ids, alloc_ids in itertools.zip_longest(_pieces(evals), _pieces(allocs)):
+            await self._core.propose(EvalDelete(eval_ids=eval_ids or [], alloc_ids=alloc_ids or []))
 
     @counted
     async def sweep(self, *, force: bool) -> Collected:
@@ -298,14 +303,13 @@ class Garbage(Duty):
         # It looks at every object. What is over stays over, so the result holds although the state goes on.
         found: Collected = await self._run_blocking(look)
         await self._delete(found.evals, found.allocs)
-        if found.jobs:
-            await core.propose(JobBatchPurge(jobs=found.jobs, only_dead=True))
-        if found.deployments:
-            await core.propose(DeploymentDelete(ids=found.deployments))
-        if found.nodes:
-            await core.propose(NodeDeregister(node_ids=found.nodes, evaluations=[]))
-        for start in range(0, len(found.tokens), IN_ONE_ENTRY):
-            expired = found.tokens[start : start + IN_ONE_ENTRY]
+        for jobs in _pieces(found.jobs):
+            await core.propose(JobBatchPurge(jobs=jobs, only_dead=True))
+        for deployments in _pieces(found.deployments):
+            await core.propose(DeploymentDelete(ids=deployments))
+        for nodes in _pieces(found.nodes):
+            await core.propose(NodeDeregister(node_ids=nodes, evaluations=[]))
+        for expired in _pieces(found.tokens):
             await core.propose(ACLTokenDelete(accessor_ids=expired, only_expired=True))
         if found.one_time_tokens:
             await core.propose(OneTimeTokenDelete())

@@ -46,7 +46,7 @@ from nomadpy.state.snapshot import Snapshot
 log = logs.get(__name__)
 
 PLANS_IN_ONE_ENTRY = 32
-CHANGES_IN_ONE_ENTRY = 2_000
+CHANGES_IN_ONE_ENTRY = 500
 """Placements, and stops besides."""
 MAX_QUEUE = 1_024
 SETTLE_RETRY_S = 0.5
@@ -298,11 +298,14 @@ def split_plan(plan: Plan, limit: int = CHANGES_IN_ONE_ENTRY) -> list[Plan]:
     for number, alloc in enumerate(plan.placements):
         for evicted in alloc.preempted_allocations or ():
             part_of[evicted] = number // limit
+    stops_of: dict[int | None, list[AllocStop]] = collections.defaultdict(list)
+    for stop in plan.stops:
+        stops_of[part_of.get(stop.alloc_id)].append(stop)
     placing = [
-        (plan.placements[at : at + limit], [s for s in plan.stops if part_of.get(s.alloc_id) == n])
+        (plan.placements[at : at + limit], stops_of[n])
         for n, at in enumerate(range(0, len(plan.placements), limit))
     ]
-    loose = [stop for stop in plan.stops if stop.alloc_id not in part_of]
+    loose = stops_of[None]
     stopping: list[tuple[list[Allocation], list[AllocStop]]] = [
         ([], loose[at : at + limit]) for at in range(0, len(loose), limit)
     ]

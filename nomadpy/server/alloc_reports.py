@@ -1,0 +1,107 @@
+"""Write what agents report of their allocations, the reports of many nodes in one log entry.
+
+One entry is under way at a time, and what arrives meanwhile makes the next. So a single report waits for nothing, and
+thousands of them do not fill the log in front of the writes of users.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+from collections.abc import Iterable
+
+import msgspec
+
+from nomadpy.entropy import Entropy
+from nomadpy.errors import NomadError
+from nomadpy.fsm.commands import AllocClientUpdate
+from nomadpy.models.allocation import Allocation
+from nomadpy.models.evaluation import Evaluation
+from nomadpy.server import new_evaluations
+from nomadpy.server.core import Core
+from nomadpy.state.snapshot import Snapshot
+
+ENTRY_BYTES = 192 << 10
+"""A larger report has an entry of its own, so that no other fails with it."""
+_ENDLESS = ("service", "system")
+
+
+class _Report(msgspec.Struct, frozen=True):
+    updates: list[Allocation]
+    size: int
+    written: asyncio.Future[int]
+
+
+class AllocReports:
+    """A queue and the task that empties it. `run` must be running for `write` to return."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._queue: collections.deque[_Report] = collections.deque()
+        self._wake = asyncio.Event()
+
+    async def write(self, updates: list[Allocation]) -> int:
+        """Write one node's updates, and return the index of their entry. Raises as `Core.propose` does."""
+        written: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        self._queue.append(_Report(updates, len(msgspec.msgpack.encode(updates)), written))
+        self._wake.set()
+        return await written
+
+    async def run(self) -> None:
+        """Write reports until cancelled."""
+        while True:
+            await self._wake.wait()
+            self._wake.clear()
+            while batch := self._take_batch():
+                await self._write_batch(batch)
+
+    def _take_batch(self) -> list[_Report]:
+        batch: list[_Report] = []
+        size = 0
+        while self._queue and (not batch or size + self._queue[0].size <= ENTRY_BYTES):
+            report = self._queue.popleft()
+            # An agent that has stopped waiting sends its updates again.
+            if not report.written.cancelled():
+                batch.append(report)
+                size += report.size
+        return batch
+
+    async def _write_batch(self, batch: list[_Report]) -> None:
+        core = self._core
+        updates = [update for report in batch for update in report.updates]
+        evaluations = evaluations_after(
+            core.snapshot(), updates, entropy=core.entropy, now_ns=core.clock.now_ns()
+        )
+        waiting = (report.written for report in batch if not report.written.done())
+        try:
+            applied = await core.propose(AllocClientUpdate(allocs=updates, evaluations=evaluations))
+        except NomadError as error:
+            for written in waiting:
+                written.set_exception(error)
+        else:
+            for written in waiting:
+                written.set_result(applied.index)
+
+
+def evaluations_after(
+    snapshot: Snapshot, updates: Iterable[Allocation], *, entropy: Entropy, now_ns: int
+) -> list[Evaluation]:
+    """Return an evaluation of each job with an allocation that ended although it is to run, or whose node is back.
+
+    A service that is complete is such a case: the state was restored to a time before it was stopped.
+    """
+    made: dict[tuple[str, str], Evaluation] = {}
+    for update in updates:
+        alloc = snapshot.alloc(update.id)
+        if alloc is None or alloc.client_status == update.client_status:
+            continue
+        key = (alloc.namespace, alloc.job_id)
+        job = snapshot.job(*key)
+        if job is None or key in made:
+            continue
+        ends = ("failed", "complete") if job.type in _ENDLESS else ("failed",)
+        failed = update.client_status in ends and alloc.desired_status == "run"
+        if failed or alloc.client_status == "unknown":
+            trigger = "alloc-failure" if failed else "reconnect"
+            made[key] = new_evaluations.for_job(job, trigger, entropy=entropy, now_ns=now_ns)
+    return list(made.values())

@@ -1,0 +1,252 @@
+"""Node.* for agents: registration, heartbeats, the allocations of a node and what became of them."""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+
+import msgspec
+
+from nomadpy.errors import (
+    ConflictError,
+    InvalidRequestError,
+    PermissionDeniedError,
+)
+from nomadpy.fsm import commands
+from nomadpy.models import calls
+from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.node import Node, pressure_of
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import allocs, nodes
+from nomadpy.server import new_evaluations
+from nomadpy.server.alloc_reports import AllocReports
+from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoints.nodes import known_node, node_event
+from nomadpy.server.introductions import Introductions, check_home
+from nomadpy.server.query import Found
+from nomadpy.server.token_readiness import require_ready_node
+from nomadpy.server.turns import Turns
+from nomadpy.state.schema import RESTORED
+from nomadpy.state.services import mark_of
+from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.watch import Key
+
+AGENT_STATUSES = ("initializing", "ready", "down")
+NODE_WRITES_AT_ONCE = 32
+"""Registrations and changes of status. More wait their turn, so that the log has room for the writes of users."""
+
+
+class NodeAgents:
+    """What agents say. Every call but the first names the node's secret."""
+
+    def __init__(self, services: Services, reports: AllocReports) -> None:
+        self._reports = reports
+        self._turns = Turns()
+        self._writing = asyncio.Semaphore(NODE_WRITES_AT_ONCE)
+        self._core = services.core
+        self._duties = services.duties
+        self._members = services.members
+        self._queries = services.queries
+        self._nodes = services.nodes
+        self._introductions = Introductions(services.core, services.keyring)
+        register = services.router.register
+        register(nodes.REGISTER, self.register)
+        register(nodes.HEARTBEAT, self.heartbeat)
+        register(nodes.CLIENT_ALLOCS, self.client_allocs)
+        register(nodes.UPDATE_ALLOCS, self.update_allocs)
+        register(nodes.ATTACH, self.attach)
+        register(allocs.GET_MANY, self.get_many)
+
+    async def register(self, _: CallContext, request: calls.NodeRegister) -> calls.NodeReply:
+        """Take up a node, or what changed of it."""
+        async with self._writing:
+            return await self._register(request)
+
+    async def _register(self, request: calls.NodeRegister) -> calls.NodeReply:
+        core = self._core
+        node = request.node
+        if not node.id or not node.secret_id or not node.name or not node.datacenter:
+            raise InvalidRequestError("a node needs ID, SecretID, Name and Datacenter to register")
+        if request.region and request.region != core.settings.region:
+            raise InvalidRequestError(
+                f'node is of region "{request.region}", these servers are of '
+                f'"{core.settings.region}": give the agent servers of its own region'
+            )
+        snapshot = core.snapshot()
+        known = snapshot.node(node.id)
+        if known is not None and not hmac.compare_digest(known.secret_id, node.secret_id):
+            raise PermissionDeniedError("node secret ID does not match")
+        pool = node.node_pool or "default"
+        if snapshot.node_pool(pool) is None:
+            raise ConflictError(
+                f'node pool "{pool}" does not exist: create it first, or start the agent in another',
+                status=500,
+            )
+        node = msgspec.structs.replace(node, node_pool=pool, status=node.status or "initializing")
+        require_ready_node(snapshot, node, acl_enabled=core.settings.acl_enabled)
+        if known is None:
+            check_home(snapshot, node, request.cluster_id)
+            self._introductions.check(snapshot, node, request.introduction)
+        applied = await core.propose(commands.NodeRegister(node=node))
+        await core.raft.wait_applied(applied.index, timeout_s=5)
+        evaluations: list[Evaluation] = []
+        now = core.snapshot().node(node.id)
+        became_ready = (
+            now is not None
+            and now.status == "ready"
+            and (
+                known is None
+                or known.status != "ready"
+                or known.computed_class != now.computed_class
+                # Of no class, and what a system job may have waited for.
+                or known.host_volumes != now.host_volumes
+                or (pressure_of(known) and not pressure_of(now))
+            )
+        )
+        if now is not None and became_ready:
+            evaluations = new_evaluations.for_node(
+                core.snapshot(),
+                now,
+                entropy=core.entropy,
+                now_ns=core.clock.now_ns(),
+                new_capacity=True,
+            )
+            if evaluations:
+                await core.propose(commands.EvalUpsert(evals=evaluations))
+        if now is not None and pressure_of(now) != (pressure_of(known) if known else ""):
+            await self._tell_pressure(now)
+        return self._reply(node.id, applied.index, evaluations)
+
+    async def _tell_pressure(self, node: Node) -> None:
+        """Have the node's events say that it takes no new work, or does again."""
+        pressure, now_ns = pressure_of(node), self._core.clock.now_ns()
+        text = f"Node takes no new work: {pressure}" if pressure else "Node takes new work again"
+        await self._core.propose(
+            commands.NodeStatus(
+                node_id=node.id, status=node.status, event=node_event(text, "Pressure", now_ns)
+            )
+        )
+
+    async def heartbeat(self, _: CallContext, request: calls.NodeHeartbeat) -> calls.NodeReply:
+        """Renew the node's time to live; a changed status is written and acted on."""
+        core = self._core
+        node = known_node(core.snapshot(), request.node_id, request.secret_id)
+        if request.status not in AGENT_STATUSES:
+            raise InvalidRequestError(f'invalid node status "{request.status}"')
+        if node.status == request.status:
+            return self._reply(node.id, core.snapshot().index, [])
+        async with self._writing:
+            return await self._set_status(request)
+
+    async def _set_status(self, request: calls.NodeHeartbeat) -> calls.NodeReply:
+        core = self._core
+        node = known_node(core.snapshot(), request.node_id, request.secret_id)
+        now_ns = core.clock.now_ns()
+        if node.status == "down":
+            came = msgspec.structs.replace(node, status=request.status)
+            require_ready_node(core.snapshot(), came, acl_enabled=core.settings.acl_enabled)
+        evaluations: list[Evaluation] = []
+        if "down" in (request.status, node.status) or request.status == "ready":
+            after = msgspec.structs.replace(node, status=request.status)
+            evaluations = new_evaluations.for_node(
+                core.snapshot(),
+                after,
+                entropy=core.entropy,
+                now_ns=now_ns,
+                new_capacity=request.status == "ready",
+            )
+        event = None
+        if node.status in ("down", "disconnected"):
+            event = node_event("Node reregistered by heartbeat", "Cluster", now_ns)
+        applied = await core.propose(
+            commands.NodeStatus(
+                node_id=node.id, status=request.status, event=event, evaluations=evaluations
+            )
+        )
+        return self._reply(node.id, applied.index, evaluations, down=request.status == "down")
+
+    def _reply(
+        self, node_id: str, index: int, evaluations: list[Evaluation], *, down: bool = False
+    ) -> calls.NodeReply:
+        ttl_s = 0.0
+        if down:
+            self._duties.heartbeats.forget(node_id)
+        else:
+            ttl_s = self._duties.heartbeats.reset(node_id)
+        cluster = self._core.snapshot().cluster_metadata()
+        return calls.NodeReply(
+            index=index,
+            ttl_ns=int(ttl_s * 1e9),
+            servers=self._members.addresses(),
+            eval_ids=[e.id for e in evaluations],
+            access_control=self._core.settings.acl_enabled,
+            cluster_id=cluster.cluster_id if cluster is not None else "",
+            services=mark_of(self._core.snapshot(), node_id),
+        )
+
+    async def attach(self, context: CallContext, request: calls.NodeAttach) -> calls.IndexReply:
+        """Bind the connection to the node, so that calls for it go over it."""
+        known_node(self._core.snapshot(), request.node_id, request.secret_id)
+        if context.connection is not None:
+            self._nodes.attach(request.node_id, context.connection)
+        return calls.IndexReply(index=self._core.raft.applied_index)
+
+    async def client_allocs(
+        self, _: CallContext, request: calls.ClientAllocsRequest
+    ) -> calls.ClientAllocsReply:
+        """Which allocations the node must have, and at which version; blocks until that changes."""
+
+        def read(snapshot: Snapshot) -> Found:
+            known_node(snapshot, request.node_id, request.secret_id)
+            wanted: dict[str, int] = {}
+            index = 0
+            for alloc in snapshot.allocs_by_node(request.node_id):
+                wanted[alloc.id] = alloc.alloc_modify_index
+                index = max(index, alloc.alloc_modify_index)
+            # Versions may have gone back by a restore; who waits for later ones must hear of it.
+            restored = snapshot.table_index(RESTORED)
+            # A removed allocation raises no index of those that are left, so the newest one tells of it. Otherwise the agent
+            # gets at least the index that it asked with: it takes a smaller one for a state that went back.
+            removed = request.held not in (-1, len(wanted))
+            least = snapshot.index if removed else min(request.options.min_index, snapshot.index)
+            index = max(index, restored, least)
+            # Never 0: asking with index 0 does not block, and an agent of a new cluster would ask without end.
+            return Found(
+                index=index or snapshot.table_index("allocs") or 1, value=(wanted, restored)
+            )
+
+        known_node(self._core.snapshot(), request.node_id, request.secret_id)
+        await self._turns.take()
+        keys: list[Key] = [("assigned", request.node_id)]
+        found = await self._queries.find(request.options, keys, read)
+        wanted, restored = found.value
+        return calls.ClientAllocsReply(index=found.index, allocs=wanted, restored=restored)
+
+    async def get_many(
+        self, _: CallContext, request: calls.AllocsGetRequest
+    ) -> calls.AllocsGetReply:
+        """The whole allocations that the node asks for, as far as they are its own."""
+        core = self._core
+        if request.min_index:
+            await core.raft.wait_applied(request.min_index, timeout_s=5)
+        await self._turns.take()
+        snapshot = core.snapshot()
+        known_node(snapshot, request.node_id, request.secret_id)
+        found = (snapshot.alloc(identity) for identity in request.ids)
+        return calls.AllocsGetReply(
+            allocs=[a for a in found if a is not None and a.node_id == request.node_id]
+        )
+
+    async def update_allocs(
+        self, _: CallContext, request: calls.UpdateAllocsRequest
+    ) -> calls.IndexReply:
+        """Write what became of the node's allocations."""
+        await self._turns.take()
+        snapshot = self._core.snapshot()
+        known_node(snapshot, request.node_id, request.secret_id)
+        mine = [
+            update
+            for update in request.allocs
+            if (alloc := snapshot.alloc(update.id)) is not None and alloc.node_id == request.node_id
+        ]
+        return calls.IndexReply(index=await self._reports.write(mine) if mine else snapshot.index)

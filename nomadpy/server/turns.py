@@ -1,0 +1,43 @@
+"""Let a crowd of tasks continue a few at a time.
+
+The event loop runs everything that is ready before it reads its sockets again. When one write wakes ten thousand queries,
+heartbeats and raft would wait for all of them. With turns they wait for AT_ONCE.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+
+AT_ONCE = 32
+
+
+class Turns:
+    """At most AT_ONCE turns in each iteration of the event loop, in the order of asking."""
+
+    def __init__(self) -> None:
+        self._waiting: collections.deque[asyncio.Future[None]] = collections.deque()
+        self._given = 0
+
+    async def take(self) -> None:
+        """Return when it is the caller's turn; without a crowd, at once."""
+        turn = asyncio.get_running_loop().create_future()
+        self.grant(turn)
+        await turn
+
+    def grant(self, turn: asyncio.Future[None]) -> None:
+        """Complete a future when its turn has come. One that is cancelled meanwhile uses none."""
+        if turn.done():
+            return
+        if self._given >= AT_ONCE:
+            self._waiting.append(turn)
+            return
+        if not self._given:
+            turn.get_loop().call_soon(self._next_iteration)
+        self._given += 1
+        turn.set_result(None)
+
+    def _next_iteration(self) -> None:
+        self._given = 0
+        while self._waiting and self._given < AT_ONCE:
+            self.grant(self._waiting.popleft())
