@@ -326,15 +326,17 @@ def wait_leader(daemon: Daemon) -> None:
 
 
 @contextlib.contextmanager
-def servers(folder: Path, number: int) -> Iterator[tuple[Target, list[str], list[str]]]:
+def servers(
+    folder: Path, number: int, *, more: str = ""
+) -> Iterator[tuple[Target, list[str], list[str]]]:
     """Running servers: the one to ask, their rpc addresses, and the flags of whoever dials them."""
     if number == 1:
-        with one_server(folder) as daemon:
+        with one_server(folder, more=more) as daemon:
             target = Target("nomadpy", f"http://{daemon.http}", [daemon.pid], None)
             yield target, [f"{HOST}:{daemon.rpc_port}"], []
         return
     limits = "limits {\n  http_max_conns_per_client = 0\n}\n"
-    with LocalCluster(folder, servers=number, clients=0, server_extra=limits) as cluster:
+    with LocalCluster(folder, servers=number, clients=0, server_extra=limits + more) as cluster:
         cluster.prepare()
         cluster.start()
         leader = cluster.wait_leader()
@@ -354,7 +356,7 @@ def servers(folder: Path, number: int) -> Iterator[tuple[Target, list[str], list
 @contextlib.contextmanager
 def simulated_nodes(
     options: argparse.Namespace, addresses: list[str], flags: list[str]
-) -> Iterator[None]:
+) -> Iterator[subprocess.Popen[str]]:
     """Nodes of their own process; they are registered when the block begins."""
     line = [sys.executable, "-m", "nomadpy", "simulate", "nodes", f"-count={options.nodes}"]
     line += [f"-shape={options.shape}", f"-mode={options.mode}", *flags]
@@ -362,8 +364,8 @@ def simulated_nodes(
     process = subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
     assert process.stdout is not None
     try:
-        print(process.stdout.readline().strip() or "the nodes were not registered", flush=True)
-        yield
+        print(process.stdout.readline().strip() or "the nodes were not registered", file=sys.stderr)
+        yield process
     finally:
         process.terminate()
         process.wait()

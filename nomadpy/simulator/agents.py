@@ -43,6 +43,7 @@ from nomadpy.simulator.node_volumes import NodeVolumes
 START_S = 0.3
 STOP_S = 0.2
 STEP_S = 0.1
+WAIT_S = 20.0
 CALL_TIMEOUT_S = 10.0
 
 
@@ -69,9 +70,11 @@ class SimAgent:
         entropy: Entropy,
         pool: Pool | None = None,
         step_s: float = STEP_S,
+        wait_s: float = WAIT_S,
         volumes: NodeVolumes | None = None,
     ) -> None:
         """pool: connections that are shared with others, who close them. step_s: how often tasks are looked at.
+        wait_s: how long a query for allocations blocks.
         volumes: those of the node, for one that servers may call and that has connections of its own."""
         self.node = node
         self.works: dict[str, Work] = {}
@@ -88,9 +91,11 @@ class SimAgent:
             volumes.serve(dispatcher, entropy, self._node_changed.set)
         self._pool = pool or Pool(network, dispatcher, entropy)
         self._step_s = step_s
+        self._wait_s = wait_s
         self._clock = clock
         self._entropy = entropy
         self._wake = asyncio.Event()
+        self._taken = asyncio.Event()
         self._restored = 0
 
     async def run(self) -> None:
@@ -110,6 +115,10 @@ class SimAgent:
         finally:
             if not self._shares_pool:
                 await self._pool.close()
+
+    def assume_registered(self) -> None:
+        """Begin with a heartbeat: someone else has registered the node."""
+        self._told = (self._node_now(), self._restored)
 
     def running(self) -> list[Allocation]:
         """Allocations whose tasks run here now."""
@@ -169,12 +178,14 @@ class SimAgent:
         index = 0
         known: dict[str, int] = {}
         while True:
-            options = QueryOptions(min_index=index, wait_ns=20_000_000_000, allow_stale=True)
+            options = QueryOptions(
+                min_index=index, wait_ns=int(self._wait_s * 1e9), allow_stale=True
+            )
             request = ClientAllocsRequest(
                 node_id=self.node.id, secret_id=self.node.secret_id, options=options
             )
             try:
-                reply = await self._call(nodes.CLIENT_ALLOCS, request, 40.0)
+                reply = await self._call(nodes.CLIENT_ALLOCS, request, 2 * self._wait_s)
                 assert isinstance(reply, ClientAllocsReply)
                 if reply.index < max(index, self.seen_index):
                     # A server that lags behind what we have seen: its answer is older than ours.
@@ -224,6 +235,7 @@ class SimAgent:
                 work.reported = ("", None)
             work.alloc = alloc
         self._wake.set()
+        self._taken.set()
 
     async def _live(self) -> None:
         """Move every task on: start it, notice that it is healthy, end it."""
@@ -231,6 +243,10 @@ class SimAgent:
             now = self._clock.monotonic()
             for work in list(self.works.values()):
                 self._step(work, now)
+            self._taken.clear()
+            if all(map(_rests, self.works.values())):
+                # One process may stand in for ten thousand nodes.
+                await self._taken.wait()
             await asyncio.sleep(self._step_s)
 
     def _step(self, work: Work, now: float) -> None:
@@ -275,11 +291,7 @@ class SimAgent:
             due = [w for w in self.works.values() if w.reported != (w.status, w.healthy)]
             if not due:
                 self._wake.clear()
-                try:
-                    async with asyncio.timeout(1.0):
-                        await self._wake.wait()
-                except TimeoutError:
-                    continue
+                await self._wake.wait()
                 continue
             restored = self._restored
             marks = [(w, (w.status, w.healthy)) for w in due]
@@ -317,6 +329,15 @@ class SimAgent:
             },
             deployment_status=health,
         )
+
+
+def _rests(work: Work) -> bool:
+    """Whether nothing happens to an allocation until the servers change it."""
+    if work.status != "running":
+        return work.status != "pending"
+    alloc = work.alloc
+    undecided = work.healthy is None and alloc.deployment_id and not by_hand(alloc)
+    return alloc.desired_status == "run" and not undecided and "run_for" not in task_config(alloc)
 
 
 def tasks_of(alloc: Allocation) -> list:  # type: ignore[type-arg]

@@ -16,6 +16,7 @@ from pathlib import Path
 import msgspec
 
 from nomadpy import __version__, logs
+from nomadpy.agent import alloc_sync
 from nomadpy.clock import Clock
 from nomadpy.entropy import Entropy, SeededEntropy
 from nomadpy.errors import ConfigError, NomadError, NotFoundError, UnreachableError
@@ -42,9 +43,12 @@ from nomadpy.simulator.agents import SimAgent
 log = logs.get(__name__)
 
 CONNECTIONS = 8
+NODES_A_CONNECTION = 250
+"""A live node has up to three calls under way, and a server runs 1,024 of one connection at a time."""
 CALLS_AT_ONCE = 16
 """On each connection."""
 LIVE_STEP_S = 0.5
+START_GAP_S = 0.001
 RETRY_S = 1.0
 SHAPES_SEED = 7
 
@@ -187,9 +191,10 @@ class SimulatedNodes:
 
         Raises NomadError when no server takes the first node of a connection.
         """
-        pools = [Pool(self._network, None, self._entropy) for _ in range(CONNECTIONS)]
+        connections = max(CONNECTIONS, len(self._nodes) // NODES_A_CONNECTION if self._live else 0)
+        pools = [Pool(self._network, None, self._entropy) for _ in range(connections)]
         started = self._clock.monotonic()
-        shares = [self._nodes[number::CONNECTIONS] for number in range(CONNECTIONS)]
+        shares = [self._nodes[number::connections] for number in range(connections)]
         try:
             async with asyncio.TaskGroup() as tasks:
                 joined = [
@@ -197,14 +202,17 @@ class SimulatedNodes:
                     for pool, share in zip(pools, shares, strict=True)
                 ]
             ttl_s = min(task.result() for task in joined)
-            registered(len(self._nodes), self._clock.monotonic() - started)
             async with asyncio.TaskGroup() as tasks:
                 for pool, share in zip(pools, shares, strict=True):
                     if self._live:
                         for node in share:
-                            tasks.create_task(self._agent(node, pool).run())
+                            agent = self._agent(node, pool)
+                            agent.assume_registered()
+                            tasks.create_task(agent.run())
+                            await asyncio.sleep(START_GAP_S)
                     elif share:
                         tasks.create_task(self._keep_alive(pool, share, ttl_s))
+                registered(len(self._nodes), self._clock.monotonic() - started)
         finally:
             for pool in pools:
                 await pool.close()
@@ -218,6 +226,7 @@ class SimulatedNodes:
             entropy=self._entropy,
             pool=pool,
             step_s=LIVE_STEP_S,
+            wait_s=alloc_sync.WAIT_S,
         )
 
     async def _join(self, pool: Pool, nodes: list[Node]) -> float:

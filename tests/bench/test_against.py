@@ -125,3 +125,21 @@ def test_growth_compares_two_sizes() -> None:
     (row,) = table(text)[1:]
     assert row[0] == "first 100 jobs"
     assert len(row) == 6
+
+
+@pytest.mark.parametrize(
+    ("arguments", "last"),
+    [
+        (["million"], "garbage collection"),
+        pytest.param(["nodes", "--seconds=1"], "nothing changes", marks=pytest.mark.long),
+        pytest.param(
+            ["storms", "--burst=3", "--watches=3"],
+            "one write wakes 3 blocking queries",
+            marks=pytest.mark.long,
+        ),
+    ],
+)
+def test_each_scenario_of_scale_runs_to_its_end(arguments: list[str], last: str) -> None:
+    rows = table(bench("scale", *arguments, "--servers=1", "--nodes=4", "--jobs=2", "--count=3"))
+    assert rows[-1][0] == last
+    assert {row[-1] for row in rows[1:]} == {"0"}

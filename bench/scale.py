@@ -1,0 +1,286 @@
+"""Scale: ten thousand live nodes, a million allocations, and storms.
+
+    ./run bench scale nodes|million|storms [--servers N] [--nodes N] [--jobs N] [--count N]
+
+nodes    Live nodes register, get services, and report them running and healthy. Then nothing happens for --seconds.
+million  Batch jobs of a thousand allocations, in ten equal steps. Then all are stopped and collected. The nodes only
+         heartbeat, so an allocation counts when it is placed; with --mode live, when it is reported running.
+storms   Half the nodes fall silent and return; --burst jobs are registered at once; one write wakes --watches queries.
+
+Each phase prints one row: its time, the processor time of all servers, the memory and the data directory of one server
+(the mean), the latency of heartbeats meanwhile (heartbeats.py), and the elections. The right number of those is 0.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import resource
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import aiohttp
+
+from bench import interrupt, watchers
+from bench.heartbeats import heartbeats
+from bench.placement import Api, Figures, Target, job, servers, simulated_nodes
+
+PATIENCE_S = 1800.0
+CLIENTS = 8
+STEPS = 10
+QUICK_LOSS = """
+server {
+  min_heartbeat_ttl         = "5s"
+  max_heartbeats_per_second = 200
+  eviction_pace { silent_share = 1 }
+}
+"""
+"""By default the leader marks so many silent nodes down one by one, and there is no storm."""
+
+
+class Bench:
+    """Running servers, and the table of what each phase cost them."""
+
+    def __init__(
+        self,
+        api: Api,
+        target: Target,
+        folder: Path,
+        beats: Callable[[], Figures],
+        add_nodes: Callable[[int], subprocess.Popen[str]],
+    ) -> None:
+        """add_nodes: starts so many simulated nodes in one process, and returns when they are registered."""
+        self.api = api
+        self.target = target
+        self.add_nodes = add_nodes
+        self._folder = folder
+        self._beats = beats
+        self._has_heads = False
+
+    @contextlib.asynccontextmanager
+    async def phase(self, name: str) -> AsyncIterator[None]:
+        """Measure the block, and print its row."""
+        self._beats()
+        term, cpu_s, began = await self._term(), self.target.cpu_s(), time.perf_counter()
+        async with asyncio.timeout(PATIENCE_S):
+            yield
+        number = len(self.target.pids)
+        figures: Figures = {
+            "s": time.perf_counter() - began,
+            "CPU s": self.target.cpu_since(cpu_s),
+            "memory MB": (self.target.rss_mb() or 0.0) / number,
+            "disk MB": _size_mb(self._folder) / number,
+            **self._beats(),
+            "elections": await self._term() - term,
+        }
+        if not self._has_heads:
+            print(f"| phase | {' | '.join(figures)} |\n|---|{'---|' * len(figures)}")
+            self._has_heads = True
+        cells = (
+            f"{round(value or 0, 1 if (value or 0) < 10 else 0):,g}" for value in figures.values()
+        )
+        print(f"| {name} | {' | '.join(cells)} |", flush=True)
+
+    async def run_jobs(
+        self, ids: list[str], count: int, kind: str, *, clients: int = CLIENTS
+    ) -> None:
+        """Register jobs of `count` allocations."""
+
+        async def register(job_id: str) -> None:
+            wanted = job(job_id, count, kind, self.target.driver)
+            # Twenty fill a node of the shape `big`, and so all nodes get work.
+            if kind == "service" and count > 1:
+                wanted["Job"]["TaskGroups"][0]["Tasks"][0]["Resources"]["CPU"] = 3000
+            await self.api.ask("PUT", "/v1/jobs", wanted)
+
+        await _each(ids, register, clients)
+
+    async def wait_jobs(self, ids: list[str], count: int, status: str) -> None:
+        """Return when each job's summary has `count` allocations with this status."""
+        for job_id in ids:
+            await self.until(
+                f"/v1/job/{job_id}/summary", lambda got: got["Summary"]["group"][status] == count
+            )
+
+    async def wait_calm(self) -> None:
+        """Return when no evaluation waits and no deployment runs."""
+        for path in ('deployments?filter=Status=="running"', "evaluations?status=pending"):
+            await self.until(f"/v1/{path}&per_page=1", lambda got: not got)
+
+    async def until(self, path: str, holds: Callable[[Any], bool]) -> None:
+        """Read until `holds`; so seldom that reading is not what is measured."""
+        while True:
+            asked = time.perf_counter()
+            if holds(await self.api.ask("GET", path)):
+                return
+            await asyncio.sleep(min(2.0, 0.1 + 5 * (time.perf_counter() - asked)))
+
+    async def _term(self) -> int:
+        return int((await self.api.ask("GET", "/v1/agent/self"))["stats"]["raft"]["term"])
+
+
+async def _each(ids: Iterable[str], do: Callable[[str], Awaitable[object]], clients: int) -> None:
+    left = iter(ids)
+
+    async def client() -> None:
+        for one in left:
+            await do(one)
+
+    async with asyncio.TaskGroup() as group:
+        for _ in range(clients):
+            group.create_task(client())
+
+
+def _size_mb(folder: Path) -> float:
+    size = 0
+    for path in folder.glob("*/data/**/*"):
+        with contextlib.suppress(FileNotFoundError):
+            size += path.stat().st_size
+    return size / 2**20
+
+
+def _ids(prefix: str, number: int) -> list[str]:
+    return [f"{prefix}-{one:05}" for one in range(number)]
+
+
+async def _run_services(bench: Bench, options: argparse.Namespace) -> list[str]:
+    ids = _ids("service", options.jobs)
+    async with bench.phase(f"{options.jobs * options.count:,} allocations become healthy"):
+        await bench.run_jobs(ids, options.count, "service")
+        await bench.wait_jobs(ids, options.count, "Running")
+        await bench.wait_calm()
+    return ids
+
+
+async def nodes(bench: Bench, options: argparse.Namespace) -> None:
+    """Many live nodes, busy and at rest."""
+    async with bench.phase(f"{options.nodes:,} nodes register"):
+        bench.add_nodes(options.nodes)
+    await _run_services(bench, options)
+    async with bench.phase("nothing changes"):
+        await asyncio.sleep(options.seconds)
+
+
+async def million(bench: Bench, options: argparse.Namespace) -> None:
+    """The cost of the same work while the state grows, and of deleting it all."""
+    async with bench.phase(f"{options.nodes:,} nodes register"):
+        bench.add_nodes(options.nodes)
+    ids = _ids("batch", options.jobs)
+    status = "Running" if options.mode == "live" else "Starting"
+    step = max(1, options.jobs // STEPS)
+    for at in range(0, options.jobs, step):
+        some = ids[at : at + step]
+        async with bench.phase(f"up to {(at + len(some)) * options.count:,} allocations"):
+            await bench.run_jobs(some, options.count, "batch")
+            await bench.wait_jobs(some, options.count, status)
+    async with bench.phase("all jobs stop"):
+        await _each(ids, lambda one: bench.api.ask("DELETE", f"/v1/job/{one}"), CLIENTS)
+        await bench.wait_calm()
+        await bench.wait_jobs(ids, 0, "Running")
+    async with bench.phase("garbage collection"):
+        await bench.api.ask("PUT", "/v1/system/gc", {})
+        await bench.until("/v1/allocations?per_page=1", lambda got: not got)
+
+
+async def storms(bench: Bench, options: argparse.Namespace) -> None:
+    """Three kinds of sudden load, each until it is over."""
+    half = options.nodes // 2
+    # These get all the work, and those that come later take it over.
+    losing = bench.add_nodes(half)
+    ids = await _run_services(bench, options)
+    bench.add_nodes(options.nodes - half)
+    down = '/v1/nodes?filter=Status=="down"'
+    losing.send_signal(signal.SIGSTOP)
+    try:
+        await bench.until(f"{down}&per_page=1", bool)
+        async with bench.phase(f"{half:,} nodes are lost, their work runs elsewhere"):
+            await bench.until(down, lambda got: len(got) >= half)
+            await bench.wait_calm()
+            await bench.wait_jobs(ids, options.count, "Running")
+    finally:
+        losing.send_signal(signal.SIGCONT)
+    async with bench.phase(f"{half:,} nodes return"):
+        await bench.until(f"{down}&per_page=1", lambda got: not got)
+        await bench.wait_calm()
+    burst = _ids("burst", options.burst)
+    async with bench.phase(f"{options.burst:,} jobs are registered at once, and run"):
+        await bench.run_jobs(burst, 1, "batch", clients=options.clients)
+        await bench.wait_jobs(burst, 1, "Running")
+    await _wake_watches(bench, options.watches)
+
+
+async def _wake_watches(bench: Bench, number: int) -> None:
+    await bench.api.ask("PUT", "/v1/jobs", watchers.job("watched", 0))
+    await bench.wait_calm()
+    url, waiting = urlsplit(bench.target.base), []
+    with contextlib.ExitStack() as connections:
+        for _ in range(number):
+            transport, watcher = await asyncio.get_running_loop().create_connection(
+                lambda: watchers.Watcher("watched"), url.hostname, url.port, ssl=bench.target.tls
+            )
+            connections.callback(transport.abort)
+            await watcher.has(0)
+            waiting.append(watcher)
+        async with bench.phase(f"one write wakes {number:,} blocking queries"):
+            await bench.api.ask("PUT", "/v1/jobs", watchers.job("watched", 1))
+            for watcher in waiting:
+                await watcher.has(1)
+
+
+def _options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    scenarios = parser.add_subparsers(required=True)
+    bursts = {"burst": 5000, "clients": 500, "watches": 10_000}
+    for scenario, mode, sizes in (
+        (nodes, "live", {"servers": 1, "nodes": 10_000, "jobs": 1000, "count": 200, "seconds": 60}),
+        (million, "static", {"servers": 3, "nodes": 5000, "jobs": 1000, "count": 1000}),
+        (storms, "live", {"servers": 3, "nodes": 2000, "jobs": 200, "count": 100, **bursts}),
+    ):
+        one = scenarios.add_parser(scenario.__name__)
+        one.set_defaults(scenario=scenario, mode=mode)
+        for name, default in sizes.items():
+            one.add_argument(f"--{name}", type=int, default=default, help=f"default: {default}")
+        if scenario is million:
+            one.add_argument("--mode", choices=("static", "live"))
+    return parser.parse_args()
+
+
+def main() -> None:
+    interrupt.orderly()
+    options = _options()
+    most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
+    more = QUICK_LOSS if options.scenario is storms else ""
+    with (
+        tempfile.TemporaryDirectory(prefix="nomadpy-scale-") as folder,
+        servers(Path(folder), options.servers, more=more) as (target, addresses, flags),
+        heartbeats(addresses[0], flags) as beats,
+        contextlib.ExitStack() as crowds,
+    ):
+
+        def add_nodes(number: int) -> subprocess.Popen[str]:
+            crowd = argparse.Namespace(nodes=number, shape="big", mode=options.mode)
+            return crowds.enter_context(simulated_nodes(crowd, addresses, flags))
+
+        async def run() -> None:
+            async with aiohttp.ClientSession(
+                timeout=aiohttp.ClientTimeout(total=PATIENCE_S),
+                connector=aiohttp.TCPConnector(limit=0),
+            ) as session:
+                bench = Bench(Api(session, target), target, Path(folder), beats, add_nodes)
+                await options.scenario(bench, options)
+
+        asyncio.run(run())
+
+
+if __name__ == "__main__":
+    main()
