@@ -234,14 +234,20 @@ class RealCluster(LocalCluster):
 
 
 @contextlib.contextmanager
-def real_cluster(docker: Docker | None = None, **options: Any) -> Iterator[RealCluster]:
-    """A started cluster with a leader and ready nodes. options: as LocalCluster's."""
+def real_cluster(
+    docker: Docker | None = None, *, acl: bool = False, **options: Any
+) -> Iterator[RealCluster]:
+    """A started cluster with a leader and ready nodes. acl: with access control. options: as LocalCluster's."""
+    for extra in ("server_extra", "client_extra") if acl else ():
+        options[extra] = options.get(extra, "") + "acl {\n  enabled = true\n}\n"
     folder = Path(tempfile.mkdtemp(prefix="nomadpy-e2e-"))
     cluster = RealCluster(folder, docker, **options)
     try:
         cluster.prepare()
         cluster.start()
         cluster.wait_leader(seconds=60)
+        if acl:
+            cluster.token = cluster.any_api.put("/v1/acl/bootstrap")["SecretID"]
         cluster.wait_nodes(len(cluster.clients))
         yield cluster
     finally:

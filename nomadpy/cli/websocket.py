@@ -127,7 +127,8 @@ class WebSocket:
         else:
             head = struct.pack("!BBQ", 0x80 | kind, 0x80 | 127, length)
         mask = self._entropy.token_bytes(4)
-        masked = bytes(byte ^ mask[i & 3] for i, byte in enumerate(data))
+        repeated = (mask * (length // 4 + 1))[:length]
+        masked = (int.from_bytes(data) ^ int.from_bytes(repeated)).to_bytes(length)
         self._socket.sendall(head + mask + masked)
 
     def _frame(self) -> tuple[bool, int, bytes] | None:

@@ -1,0 +1,89 @@
+"""The batch job of a run: one group of workers, which carries their program as templates."""
+
+from __future__ import annotations
+
+from importlib import resources
+from typing import Any, NamedTuple
+
+TASK = "worker"
+LEASE_S = 120
+"""Workers end by themselves when the coordinator has been away for so long."""
+_SECOND = 1_000_000_000
+_PACKAGE = "mapreduce_worker"
+_START = (
+    "import os, sys; sys.path.insert(0, os.environ['NOMAD_TASK_DIR']); "
+    f"from {_PACKAGE}.main import main; main()"
+)
+
+
+class Workers(NamedTuple):
+    """How many workers a run has, and what each is. python: the interpreter, as the task finds it."""
+
+    job_id: str
+    number: int
+    driver: str
+    image: str
+    python: str
+    cpu_mhz: int
+    memory_mb: int
+    disk_mb: int
+    node_pool: str
+    datacenters: list[str]
+
+    def command(self, *arguments: str) -> list[str]:
+        """The line that runs worker/main.py in the task."""
+        return [self.python, "-I", "-S", "-c", _START, *arguments]
+
+
+def job_of(workers: Workers) -> dict[str, Any]:
+    """The job as the API takes it. It holds nothing of the user's commands, files or variables."""
+    group = {
+        "Name": "workers",
+        "Count": workers.number,
+        "Spreads": [{"Attribute": "${node.unique.id}", "Weight": 100}],
+        "Networks": [{"DynamicPorts": [{"Label": "shuffle"}]}],
+        "EphemeralDisk": {"SizeMB": workers.disk_mb},
+        "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
+        "ReschedulePolicy": {
+            "Attempts": 3,
+            "Interval": 3600 * _SECOND,
+            "Delay": 5 * _SECOND,
+            "DelayFunction": "constant",
+            "Unlimited": False,
+        },
+        "Tasks": [_task(workers)],
+    }
+    return {
+        "ID": workers.job_id,
+        "Type": "batch",
+        "Datacenters": workers.datacenters or ["*"],
+        "NodePool": workers.node_pool,
+        "TaskGroups": [group],
+    }
+
+
+def _task(workers: Workers) -> dict[str, Any]:
+    program, *arguments = workers.command("serve", str(LEASE_S))
+    config: dict[str, Any] = {"command": program}
+    if workers.image:
+        config = {"image": workers.image, "entrypoint": [program], "network_mode": "host"}
+    modules = resources.files("nomadpy.mapreduce.worker").iterdir()
+    return {
+        "Name": TASK,
+        "Driver": workers.driver,
+        "Config": {**config, "args": arguments},
+        "KillSignal": "SIGTERM",
+        "Resources": {"CPU": workers.cpu_mhz, "MemoryMB": workers.memory_mb},
+        "LogConfig": {"MaxFiles": 2, "MaxFileSizeMB": 1},
+        "Templates": [
+            {
+                "DestPath": f"local/{_PACKAGE}/{module.name}",
+                "EmbeddedTmpl": module.read_text(encoding="utf-8"),
+                "LeftDelim": "<%",
+                "RightDelim": "%>",
+                "Once": True,
+            }
+            for module in sorted(modules, key=lambda module: module.name)
+            if module.name.endswith(".py")
+        ],
+    }

@@ -1,0 +1,128 @@
+"""Cut input files into splits of whole lines, and read them as Hadoop's text input does."""
+
+from __future__ import annotations
+
+import bz2
+import codecs
+import glob
+import gzip
+import lzma
+import os
+import zlib
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from nomadpy.errors import InvalidRequestError
+from nomadpy.mapreduce.worker.protocol import CHUNK_BYTES, chunks_of
+
+MAX_SPLITS = 10_000
+_UNPACK: dict[str, Callable[[Path], Any]] = {".gz": gzip.open, ".bz2": bz2.open, ".xz": lzma.open}
+_NOT_LINES = {
+    codecs.BOM_UTF16_LE: "it is UTF-16 or UTF-32. Convert it to UTF-8 with iconv",
+    codecs.BOM_UTF16_BE: "it is UTF-16. Convert it to UTF-8 with iconv",
+    codecs.BOM_UTF32_BE: "it is UTF-32. Convert it to UTF-8 with iconv",
+    b"\x1f\x8b": "it is packed with gzip. End its name with .gz",
+    b"\xfd7zXZ": "it is packed with xz. End its name with .xz",
+    b"BZh91AY&SY": "it is packed with bzip2. End its name with .bz2",
+    b"\x28\xb5\x2f\xfd": "it is packed with zstd. Unpack it",
+    b"PK\x03\x04": "it is a zip archive. Unpack it",
+}
+
+
+class Split(NamedTuple):
+    """Bytes of a file. modified_ns: the file's, when it was cut."""
+
+    path: Path
+    start: int
+    length: int
+    modified_ns: int
+
+
+def input_files(names: Iterable[str]) -> list[Path]:
+    """The files that names, patterns and folders stand for, each once. Raises InvalidRequestError, OSError."""
+    found: dict[Path, Path] = {}
+    for name in names:
+        matches = [name] if os.path.lexists(name) else sorted(glob.glob(name))
+        if not matches:
+            raise InvalidRequestError(f'The input "{name}" matches no file of this machine.')
+        for match in matches:
+            for path in _files_below(Path(match)):
+                found.setdefault(path.resolve(), path)
+    return list(found.values())
+
+
+def _files_below(path: Path) -> Iterator[Path]:
+    if path.is_file():
+        yield path
+    elif path.is_dir():
+        for entry in sorted(path.iterdir()):
+            if not entry.name.startswith(("_", ".")):
+                yield from _files_below(entry)
+    else:
+        raise InvalidRequestError(
+            f"The input {path} is no regular file. A retry reads it again, so save it to a file first."
+        )
+
+
+def cut(files: Iterable[Path], split_bytes: int) -> list[Split]:
+    """Splits that end with the line in which they reach `split_bytes`. A packed file is one split, an empty one none."""
+    splits: list[Split] = []
+    for path in files:
+        for split in _cut_file(path, split_bytes):
+            if split.start == 0:
+                next(read(split), b"")  # A file that is no text is refused before workers start.
+            splits.append(split)
+            if len(splits) > MAX_SPLITS:
+                raise InvalidRequestError(
+                    f"The input has more than {MAX_SPLITS:,} splits. Raise -split-size, or join small files."
+                )
+    return splits
+
+
+def _cut_file(path: Path, split_bytes: int) -> Iterator[Split]:
+    status = path.stat()
+    step = status.st_size if path.suffix.lower() in _UNPACK else split_bytes
+    with path.open("rb") as file:
+        start = 0
+        while start < status.st_size:
+            file.seek(min(start + step, status.st_size) - 1)
+            while (rest := file.readline(CHUNK_BYTES)) and not rest.endswith(b"\n"):
+                continue
+            end = file.tell() if rest else status.st_size
+            yield Split(path, start, end - start, status.st_mtime_ns)
+            start = end
+
+
+def read(split: Split) -> Iterator[bytes]:
+    """The split's text: unpacked, without a byte order mark, CRLF and CR as LF. Raises InvalidRequestError."""
+    first, after_return = split.start == 0, False
+    try:
+        for chunk in _chunks(split):
+            text = _start_of_text(chunk) if first else chunk
+            text = text.removeprefix(b"\n") if after_return else text
+            first, after_return = False, chunk.endswith(b"\r")
+            yield text.replace(b"\r\n", b"\n").replace(b"\r", b"\n")
+        if split.path.stat().st_mtime_ns != split.modified_ns:
+            raise ValueError("it changed during the run. Use a copy")
+    except (OSError, EOFError, ValueError, zlib.error, lzma.LZMAError) as cause:
+        raise InvalidRequestError(f"The input {split.path} cannot be read: {cause}.") from cause
+
+
+def _chunks(split: Split) -> Iterator[bytes]:
+    if unpack := _UNPACK.get(split.path.suffix.lower()):
+        with unpack(split.path) as file:
+            yield from iter(lambda: file.read(CHUNK_BYTES), b"")
+    else:
+        with split.path.open("rb") as file:
+            file.seek(split.start)
+            yield from chunks_of(file, split.length)
+
+
+def _start_of_text(chunk: bytes) -> bytes:
+    for signature, reason in _NOT_LINES.items():
+        if chunk.startswith(signature):
+            raise ValueError(reason)
+    if chunk[:64].count(0) >= 24:
+        raise ValueError("it is binary, or UTF-16 without a mark. Convert it to UTF-8")
+    return chunk.removeprefix(codecs.BOM_UTF8)

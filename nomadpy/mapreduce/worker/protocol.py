@@ -1,0 +1,63 @@
+"""What the coordinator and a worker send each other in a session of `alloc exec`.
+
+Standard input:   one line of JSON, then files as chunks with their lengths. It stays open; its end cancels the session.
+Standard output:  the lines of a part of the result.
+Standard error:   lines of JSON: `{}` as a heartbeat, and one report.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import IO, NamedTuple
+
+CHUNK_BYTES = 128 * 1024
+HEARTBEAT_S = 1.0
+BUILT_IN = "MapReduce"
+"""The group of the counters that no program reports."""
+
+
+class AttemptError(Exception):
+    """An attempt failed, for the reason in its message."""
+
+
+class Recipe(NamedTuple):
+    """What all attempts of a run share. Commands are for /bin/sh; "" passes the lines on.
+
+    partition_fields: how many fields of the key choose the reducer, 0 for all. sort_by: such as "1,2nr".
+    timeout_s: how long a program may make no progress, 0 for ever. exit_codes: those that mean success.
+    """
+
+    mapper: str = ""
+    combiner: str = ""
+    reducer: str = ""
+    reducers: int = 1
+    separator: str = "\t"
+    key_fields: int = 1
+    partition_fields: int = 0
+    sort_by: str = ""
+    sort_bytes: int = 64 * 1024 * 1024
+    timeout_s: float = 600.0
+    exit_codes: tuple[int, ...] = (0,)
+
+
+def chunks_of(file: IO[bytes], length: int) -> Iterator[bytes]:
+    """The next `length` bytes. Raises EOFError if there are fewer."""
+    while length:
+        chunk = file.read(min(length, CHUNK_BYTES))
+        if not chunk:
+            raise EOFError(f"the last {length} bytes are missing")
+        length -= len(chunk)
+        yield chunk
+
+
+def framed(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """One file on the wire. A chunk of length 0 ends it, so a broken connection cannot pass for its end."""
+    for chunk in filter(None, chunks):
+        yield len(chunk).to_bytes(4, "big") + chunk
+    yield bytes(4)
+
+
+def unframed(wire: IO[bytes]) -> Iterator[bytes]:
+    """The content of the next file. Raises EOFError if it is incomplete."""
+    while length := int.from_bytes(b"".join(chunks_of(wire, 4)), "big"):
+        yield from chunks_of(wire, length)

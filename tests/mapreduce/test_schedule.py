@@ -1,0 +1,114 @@
+"""The schedule by itself, and in seeded worlds whose workers fail, hang and die."""
+
+from __future__ import annotations
+
+import itertools
+import random
+
+import pytest
+from rotation import seeds
+
+from nomadpy.errors import DefiniteError
+from nomadpy.mapreduce.schedule import MAX_LOSSES, REDUCE, Attempt, Schedule, Worker
+
+
+def schedule_of(maps: int, reducers: int, nodes: str, *, speculative: bool = True) -> Schedule:
+    schedule = Schedule(maps, reducers, max_attempts=4, speculative=speculative)
+    schedule.workers.update({str(n): Worker(str(n), node, str(n)) for n, node in enumerate(nodes)})
+    return schedule
+
+
+def test_a_retry_goes_to_another_node_and_the_fourth_failure_ends_the_run() -> None:
+    schedule = schedule_of(1, 1, "aabc")
+    for node in "abc":
+        (attempt,) = schedule.assign(0)
+        assert attempt.worker.node == node
+        schedule.failed(attempt, "exit code 3")
+    with pytest.raises(DefiniteError, match="map 0 has no attempt left: exit code 3"):
+        schedule.failed(*schedule.assign(0), "exit code 3")
+
+
+@pytest.mark.parametrize("speculative", [True, False])
+def test_a_slow_task_gets_one_more_attempt_on_another_node(speculative: bool) -> None:
+    schedule = schedule_of(2, 0, "aabb", speculative=speculative)
+    quick, slow = schedule.assign(0)
+    schedule.succeeded(quick, {}, 10)
+    assert schedule.assign(19) == []
+    more = [(one.task, one.worker.node) for one in schedule.assign(21) + schedule.assign(99)]
+    assert more == [(slow.task, "b")] * speculative
+
+
+def test_a_late_report_of_a_failed_fetch_spares_output_that_was_made_again() -> None:
+    schedule = schedule_of(1, 2, "aa")
+    schedule.succeeded(*schedule.assign(0), {}, 1)
+    first, second = schedule.assign(1)
+    schedule.fetch_failed(first, "0", "refused")
+    (again,) = schedule.assign(2)
+    schedule.succeeded(again, {}, 3)
+    schedule.fetch_failed(second, "0", "refused")
+    assert schedule.maps[0].result is again
+
+
+def test_a_run_ends_when_workers_never_reach_each_other() -> None:
+    schedule = schedule_of(1, 1, "ab")
+    with pytest.raises(DefiniteError, match="map 0 was lost 10 times: timed out"):
+        for _ in range(MAX_LOSSES):
+            schedule.succeeded(*schedule.assign(0), {}, 0)
+            (reducer,) = schedule.assign(0)
+            schedule.fetch_failed(reducer, reducer.sources[0].worker.address, "timed out")
+
+
+class World:
+    """Workers on virtual time. A dead one is replaced at once; the schedule hears of its output later."""
+
+    def __init__(self, seed: int) -> None:
+        self.chance = chance = random.Random(seed)
+        nodes = "abcab"[: chance.randint(1, 5)]
+        self.schedule = schedule_of(chance.randint(0, 20), chance.randint(0, 5), nodes)
+        self.deaths = chance.sample(range(80), 4)
+        self.names = map(str, itertools.count(10))
+        self.ends: dict[Attempt, int] = {}
+
+    def step(self, now: int) -> None:
+        schedule, chance = self.schedule, self.chance
+        for attempt in schedule.assign(now):
+            assert attempt.worker not in {other.worker for other in self.ends}
+            assert sum(other.task is attempt.task for other in self.ends) < 2
+            self.ends[attempt] = now + chance.choice([1, 1, 2, 2, 3, 40])
+        if now in self.deaths:
+            del schedule.workers[chance.choice(sorted(schedule.workers))]
+            name = next(self.names)
+            schedule.workers[name] = Worker(name, chance.choice("abc"), name)
+        if now % 15 == 0:
+            schedule.keep_output_of(set(schedule.workers))
+        for attempt in [one for one, end in self.ends.items() if end <= now]:
+            del self.ends[attempt]
+            self.end(attempt, now)
+
+    def end(self, attempt: Attempt, now: int) -> None:
+        schedule = self.schedule
+        gone = [one for one in attempt.sources if one.worker.alloc_id not in schedule.workers]
+        if attempt.task.kind == REDUCE:
+            assert [one.task for one in attempt.sources] == schedule.maps
+        if attempt.worker.alloc_id not in schedule.workers:
+            schedule.interrupted(attempt, "gone")
+        elif gone:
+            schedule.fetch_failed(attempt, gone[0].worker.address, "refused")
+        elif attempt.task.failures < 3 and self.chance.random() < 0.2:
+            schedule.failed(attempt, "exit code 1")
+        else:
+            schedule.succeeded(attempt, {"own,tasks": 1}, now)
+
+
+def test_every_seeded_run_ends_and_counts_each_task_once() -> None:
+    seen = set()
+    for seed in seeds(150):
+        print("seed", seed)
+        world = World(seed)
+        schedule = world.schedule
+        for now in itertools.takewhile(lambda _, s=schedule: not s.done, range(10_000)):
+            world.step(now)
+        assert schedule.done
+        assert schedule.counters().get("own,tasks", 0) == len(schedule.maps + schedule.reduces)
+        seen |= {name for name, count in schedule.counters().items() if count}
+    assert {"MapReduce,Lost map outputs", "MapReduce,Speculative attempts"} <= seen
