@@ -47,7 +47,7 @@ def _start_one(call: Call, name: str) -> int:
 def _submission(client: Client, path: str, place: Row, job: Row) -> Row | None:
     """The file that the job was run from; None when it is not kept."""
     # To stop a job makes a version of its own, without a file.
-    for version in (job["Version"], job["Version"] - 1):
+    for version in (job["Version"], max(job["Version"] - 1, 0)):
         try:
             found: Row = client.get(
                 f"{path}/submission", {**place, "version": version}, doing="querying the job file"
