@@ -80,6 +80,8 @@ job "spark-submit" {
           spark.dynamicAllocation.shuffleTracking.enabled true
           spark.jars.ivy {{ env "NOMAD_TASK_DIR" }}/ivy
           spark.ui.enabled false
+          # Isolated workers of one node cannot read each other's files.
+          spark.shuffle.readHostLocalDisk false
         EOF
       }
 
