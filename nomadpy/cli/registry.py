@@ -109,6 +109,7 @@ COMMANDS: dict[str, Entry] = {
     "job validate": Entry("job_plan", "validate", "Check a job file"),
     "login": Entry("login", "login", "Log in with an identity provider"),
     "mapreduce": Entry("mapreduce.command", "mapreduce", "Run a mapper and a reducer over files"),
+    "migrate-from": Entry("migrate.command", "migrate_from", "Copy jobs and more from a Nomad"),
     "monitor": Entry("status", "monitor", "Follow the agent's log"),
     "monitor export": Entry("monitor_export", "export", "Print an agent's log file"),
     "namespace apply": Entry("namespace", "apply", "Create a namespace, or change one"),

@@ -1,0 +1,1 @@
+"""`migrate-from`: copy what a running Nomad has into this cluster."""

@@ -1,0 +1,276 @@
+"""`nomadpy migrate-from` between two clusters with tokens and authorities of their own, and from recordings of Nomad."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+from real_cluster import Json, RealCluster, group, job, real_cluster, shell
+
+from nomadpy.cli.main import main
+from nomadpy.cli.migrate import reading
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+
+SECRET = "hunter2 é\n"
+SLEEP = shell("exec sleep 600")
+
+
+@pytest.fixture(scope="module")
+def old() -> Iterator[RealCluster]:
+    with real_cluster(servers=1, clients=1, acl=True) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def new() -> Iterator[RealCluster]:
+    with real_cluster(servers=1, clients=1, acl=True) as running:
+        yield running
+
+
+class Report(NamedTuple):
+    """results, notes: by "KIND NAME"."""
+
+    status: int
+    results: dict[str, str]
+    notes: dict[str, str]
+    error: str
+
+
+Migrate = Callable[..., Report]
+
+
+@pytest.fixture
+def migrate(
+    new: RealCluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> Migrate:
+    monkeypatch.setattr(reading, "PAGE_ROWS", 2)
+    for name, value in new.environment(new.servers[0]).items():
+        monkeypatch.setenv(name, value)
+
+    def run(*words: str) -> Report:
+        status = main(["migrate-from", "-json", *words])
+        out, error = capsys.readouterr()
+        assert "hunter2" not in out + error
+        rows = {f"{r['Kind']} {r['Name']}": r for r in (json.loads(out)["Objects"] if out else [])}
+        results = {key: row["Result"] for key, row in rows.items()}
+        return Report(status, results, {k: " ".join(r["Notes"]) for k, r in rows.items()}, error)
+
+    return run
+
+
+def source(old: RealCluster, namespace: str) -> list[str]:
+    """Make a namespace in the old cluster, and return the words that copy it."""
+    old.any_api.put("/v1/namespace", {"Name": namespace})
+    settings = old.environment(old.servers[0])
+    return [
+        settings["NOMAD_ADDR"],
+        f"-source-ca-cert={settings['NOMAD_CACERT']}",
+        f"-source-client-cert={settings['NOMAD_CLIENT_CERT']}",
+        f"-source-client-key={settings['NOMAD_CLIENT_KEY']}",
+        f"-source-token={old.token}",
+        f"-source-namespace={namespace}",
+    ]
+
+
+def fill(old: RealCluster, folder: Path) -> None:
+    def put(path: str, **body: Any) -> None:
+        old.any_api.put(path, body, namespace="shop")
+
+    put("/v1/node/pool/gpu", Name="gpu", Meta={"a": "b"})
+    put("/v1/quota/small", Name="small", Limits=[{"Region": "global", "RegionLimit": {"CPU": 900}}])
+    put("/v1/namespace", Name="shop", Quota="small")
+    put("/v1/acl/policy/read", Name="read", Rules='namespace "shop" { policy = "read" }')
+    put("/v1/acl/role", Name="readers", Policies=[{"Name": "read"}])
+    for number in range(5):
+        put(f"/v1/var/app/{number}", Items={"password": SECRET})
+    (node,) = old.any_api.get("/v1/nodes")
+    modes = [{"AttachmentMode": "file-system", "AccessMode": "single-node-writer"}]
+    volume = {"NodeID": node["ID"], "RequestedCapabilities": modes}
+    put("/v1/volume/host/create", Volume={**volume, "Name": "made", "PluginID": "mkdir"})
+    put("/v1/volume/host/register", Volume={**volume, "Name": "known", "HostPath": str(folder)})
+    for one in (
+        job("web", group(SLEEP, Scaling={"Min": 1, "Max": 5})),
+        job("db", group(SLEEP, Volumes={"data": {"Type": "host", "Source": "made"}})),
+        job("once?#é", group(SLEEP), kind="batch", NodePool="gpu"),
+        job("etl", group(SLEEP), kind="batch", NodePool="gpu", ParameterizedJob={}),
+    ):
+        put("/v1/jobs", Job=one)
+    put("/v1/job/etl/dispatch")
+
+
+def test_a_dry_run_foretells_the_copy_and_a_second_copy_changes_nothing(
+    old: RealCluster, new: RealCluster, migrate: Migrate, tmp_path: Path
+) -> None:
+    words = source(old, "shop")
+    fill(old, tmp_path)
+    dry = migrate(*words, "-dry-run")
+    assert new.any_api.send("GET", "/v1/namespace/shop").status == 404
+    assert migrate(*words) == dry
+    assert dry.status == 0, dry.notes
+    created = {name for name, result in dry.results.items() if result == "created"}
+    assert len(created) == 16
+    assert set(dry.results) - created == {"job etl/*", "token Bootstrap Token"}
+    assert new.any_api.get("/v1/var/app/4", namespace="shop")["Items"] == {"password": SECRET}
+    assert new.any_api.get("/v1/acl/role/name/readers")["Policies"] == [{"Name": "read"}]
+    stopped = {row["ID"]: row["Stop"] for row in new.any_api.get("/v1/jobs", namespace="shop")}
+    assert stopped == {"web": False, "etl": False, "db": True, "once?#é": True}
+    new.command(new.servers[0], "job", "start", "-namespace=shop", "db")
+    assert new.any_api.get("/v1/job/db", namespace="shop")["Status"] == "running"
+    again = migrate(*words, "-overwrite")
+    assert {again.results[name] for name in created} == {"unchanged"}, again.notes
+    moved = migrate(*words, "-only=volume", "-node=client-1=absent")
+    assert "-node client-1=NAME" in moved.notes["volume made on client-1"]
+
+
+def test_what_was_changed_here_stays_unless_it_is_to_be_overwritten(
+    old: RealCluster, new: RealCluster, migrate: Migrate
+) -> None:
+    words = [*source(old, "later"), "-only=namespace,variable,job"]
+    old.any_api.put("/v1/jobs", {"Job": job("api", group(SLEEP, count=0))}, namespace="later")
+    old.any_api.put("/v1/var/key", {"Items": {"a": SECRET}}, namespace="later")
+    for flags, stopped in ((["-stopped"], True), ([], False), (["-stopped"], False)):
+        assert migrate(*words, *flags).status == 0
+        assert new.any_api.get("/v1/job/api", namespace="later")["Stop"] is stopped
+    new.any_api.delete("/v1/job/api", namespace="later")
+    old.any_api.put("/v1/jobs", {"Job": job("api", group(SLEEP))}, namespace="later")
+    locked = {"Items": {"b": SECRET}, "Lock": {"TTL": "10m"}}
+    new.any_api.put("/v1/var/key", locked, namespace="later", **{"lock-acquire": ""})
+    kept = migrate(*words)
+    assert kept.status == 2
+    assert "differs in Items" in kept.notes["variable key"]
+    assert 'differs in group "group"' in kept.notes["job api"]
+    assert "locked here" in migrate(*words, "-overwrite").notes["variable key"]
+    here = new.any_api.get("/v1/job/api", namespace="later")
+    assert (here["Stop"], here["TaskGroups"][0]["Count"]) == (True, 1)
+
+
+def test_trouble_with_the_source_names_the_flags_of_the_source(
+    old: RealCluster, migrate: Migrate
+) -> None:
+    words = source(old, "shy")
+    assert "-source-ca-cert" in migrate(words[0]).error
+    assert "NOMAD_SOURCE_TOKEN" in migrate(*words[:4]).error
+    assert 'no namespace "typo"' in migrate(*words, "-source-namespace=typo").error
+    assert "without a user" in migrate(words[0].replace("//", "//me:hunter2@")).error
+    rules = 'namespace "shy" { capabilities = ["read-logs"] }'
+    old.any_api.put("/v1/acl/policy/shy", {"Name": "shy", "Rules": rules})
+    token = old.any_api.put("/v1/acl/token", {"Type": "client", "Policies": ["shy"]})["SecretID"]
+    weak = migrate(*words, f"-source-token={token}", "-only=job")
+    assert (weak.status, weak.results) == (2, {"* *": "not taken", "job *": "not taken"})
+
+
+def recording(subject: str, name: str) -> Any:
+    lines = (Path(__file__).parents[1] / f"wire/reference/{subject}.jsonl").read_text().splitlines()
+    return next(one["response"]["body"] for one in map(json.loads, lines) if one["name"] == name)
+
+
+class Recorded(HTTPServer):
+    """Answers reads as a real Nomad did. The lists of jobs and pools are put together from single answers."""
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Replay)
+        self.url = f"http://127.0.0.1:{self.server_port}"
+        self.next_token = ""
+        self.tokens: set[str | None] = set()
+        pool = recording("nodes", "pool-read") | {"Name": "recorded"}
+        namespaces = [*recording("namespaces", "list"), recording("namespaces", "read")]
+        self.answers: Json = {
+            "/v1/namespaces": namespaces,
+            **{f"/v1/namespace/{one['Name']}": one for one in namespaces},
+            "/v1/node/pools": [*recording("nodes", "pools"), pool],
+            "/v1/node/pool/recorded": pool,
+            "/v1/acl/policies": recording("access_control", "policies"),
+            "/v1/acl/policy/readonly": recording("access_control", "policy"),
+            "/v1/vars": recording("variables", "list"),
+            "/v1/var/app/config": recording("variables", "read"),
+            "/v1/jobs": [],
+        }
+
+    def add(self, one: Json) -> None:
+        self.answers["/v1/jobs"].append(one)
+        self.answers[f"/v1/job/{one['ID']}"] = one
+
+
+class Replay(BaseHTTPRequestHandler):
+    server: Recorded
+
+    def do_GET(self) -> None:
+        url = urlsplit(self.path)
+        self.server.tokens.add(self.headers["X-Nomad-Token"])
+        elsewhere = parse_qs(url.query).get("namespace", ["default"]) != ["default"]
+        self.send_response_only(200 if url.path in self.server.answers else 404)
+        self.send_header("X-Nomad-NextToken", self.server.next_token)
+        self.end_headers()
+        self.wfile.write(
+            json.dumps([] if elsewhere else self.server.answers.get(url.path)).encode()
+        )
+
+
+@pytest.fixture
+def nomad() -> Iterator[Recorded]:
+    with Recorded() as server:
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+def test_what_a_real_nomad_answered_is_taken_and_then_found_equal(
+    nomad: Recorded, migrate: Migrate
+) -> None:
+    for subject, names in {
+        "jobs": ["read"],
+        "batch": ["job", "sysbatch-job"],
+        "dispatch": ["read", "child", "periodic-read"],
+        "services_and_search": ["job", "job-scaled"],
+    }.items():
+        for name in names:
+            nomad.add(recording(subject, name) | {"Region": "europe"})
+    first, second = migrate(nomad.url, "-stopped"), migrate(nomad.url, "-stopped")
+    assert (first.status, second.status) == (0, 0), second.notes
+    assert list(first.results.values()).count("created") == 11
+    assert set(second.results.values()) == {"unchanged", "skipped"}
+    assert nomad.tokens == {None}
+
+
+def test_jobs_that_need_consul_vault_or_csi_are_named(
+    nomad: Recorded, new: RealCluster, migrate: Migrate
+) -> None:
+    base = recording("services_and_search", "job")
+    (its,) = base["TaskGroups"]
+    consul = {"LTarget": "${attr.consul.version}", "RTarget": ">= 1.8.0", "Operand": "semver"}
+    template = {"DestPath": "local/a", "EmbeddedTmpl": '{{ key "a" }}'}
+    changes = {
+        "-consul-services": {
+            "Services": [{"Name": "a", "Provider": "consul"}],
+            "Constraints": [consul],
+        },
+        "Vault": {"Tasks": [its["Tasks"][0] | {"Vault": {"Role": "a"}}]},
+        "nomadVar": {"Tasks": [its["Tasks"][0] | {"Templates": [template]}]},
+        "CSI": {"Volumes": {"a": {"Type": "csi", "Source": "a"}}},
+        "negative": {"Count": -1},
+    }
+    for word, change in changes.items():
+        nomad.add(base | {"ID": word, "TaskGroups": [its | change]})
+    report = migrate(nomad.url, "-only=job", "-dry-run")
+    assert set(report.results.values()) == {"not taken"}
+    assert [word for word in changes if word not in report.notes[f"job {word}"]] == []
+    migrate(nomad.url, "-only=job", "-stopped", "-consul-services")
+    assert "consul" not in json.dumps(new.any_api.get("/v1/job/-consul-services")["TaskGroups"])
+
+
+def test_a_source_that_misbehaves_ends_the_run_with_what_was_done(
+    nomad: Recorded, migrate: Migrate
+) -> None:
+    nomad.answers["/v1/vars"] = "<html>"
+    report = migrate(nomad.url, "-dry-run")
+    assert (report.status, report.results["namespace default"]) == (1, "unchanged")
+    assert "/v1/vars does not answer as Nomad's API does" in report.error
+    nomad.next_token = "again"
+    assert "does not end" in migrate(nomad.url).error
