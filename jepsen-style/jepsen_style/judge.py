@@ -14,7 +14,7 @@ from jepsen_style.checker.struck import TOO_SHORT, check_struck
 from jepsen_style.runner import Run, Say, enough_s
 from jepsen_style.suites import proof_of
 from jepsen_style.workload.registry import WORKLOADS
-from nomadpy.chaos.checker.result import Result, worst
+from nomadpy.chaos.checker.result import VERDICTS, Result, worst
 from nomadpy.chaos.figures import faults
 from nomadpy.chaos.history import History, read_history
 
@@ -84,7 +84,7 @@ def analyze(folder: Path, say: Say) -> list[Result]:
     (folder / "results.json").write_bytes(msgspec.json.format(msgspec.json.encode(verdicts)))
     file = report.write_report(folder, run, history, results, logs)
     for result in results:
-        say(f"  {report.VERDICTS[result.valid]:8} {result.checker:10} {result.summary}")
+        say(f"  {VERDICTS[result.valid]:8} {result.checker:10} {result.summary}")
         for line in result.offending:
             say(f"             {line}")
     say(f"  {file}")

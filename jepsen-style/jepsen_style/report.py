@@ -18,14 +18,13 @@ from jepsen_style.checker.perf import failures, is_write
 from jepsen_style.checker.recovery import Longest, by_nemesis, outages
 from jepsen_style.nemesis.combined import COMBINED
 from jepsen_style.runner import CLOCK, Run
-from nomadpy.chaos.checker.result import Result, worst
+from nomadpy.chaos.checker.result import VERDICTS, Result, worst
 from nomadpy.chaos.figures import faults
 from nomadpy.chaos.history import SCALES, History
 from nomadpy.chaos.page import page
 from nomadpy.chaos.pictures import Axis, fault_lanes, latency, quantiles
 
 MOST_LINES = 300
-VERDICTS = {True: "valid", False: "invalid", None: "unknown"}
 
 
 class Verdicts(msgspec.Struct, frozen=True):

@@ -148,9 +148,10 @@ class AllocSignalRequest(Wire, frozen=True, kw_only=True):
 
 
 class FaultStartRequest(Wire, frozen=True, kw_only=True):
-    """fault: kill-agent, pause-agent, restart-agent or kill-task. job: whose task. duration: how long, in nanoseconds."""
+    """fault: its name, such as packet-slow. amount: how strong, such as 200ms. job: whose task. duration: how long, in nanoseconds."""
 
     fault: str = ""
+    amount: str = ""
     job: str = ""
     duration: int = 0
 

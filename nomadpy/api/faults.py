@@ -7,26 +7,55 @@ from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_of, query_options, target_of, token_of
 from nomadpy.api.response import body_response
-from nomadpy.models.calls import FaultStart
+from nomadpy.models.calls import FaultStart, FaultStop, Read
 from nomadpy.rpc.methods import faults
 
 
 async def begin(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/agent/fault?server_id= or ?node_id=. The node undoes the fault by its own timer."""
+    asked = await _asked(api, request)
+    method = faults.NODE_FAULT if asked.node_id else faults.FAULT
+    return await body_response(request, (await api.caller.call(method, asked)).body, {})
+
+
+async def check(api: Api, request: Request) -> Reply:
+    """PUT or POST /v1/agent/fault/check: refuse what `begin` would refuse, and break nothing."""
+    asked = await _asked(api, request)
+    method = faults.NODE_CHECK if asked.node_id else faults.CHECK
+    return await body_response(request, (await api.caller.call(method, asked)).body, {})
+
+
+async def running(api: Api, request: Request) -> Reply:
+    """GET /v1/agent/faults: those of all nodes. It needs no leader."""
+    asked = Read(options=query_options(api, request))
+    return await body_response(request, (await api.caller.call(faults.LIST, asked)).body, {})
+
+
+async def stop(api: Api, request: Request) -> Reply:
+    """DELETE /v1/agent/faults/{id}: answers when the node has undone the fault."""
+    asked = FaultStop(id=request.match_info["id"], token=token_of(request))
+    return await body_response(request, (await api.caller.call(faults.STOP, asked)).body, {})
+
+
+async def _asked(api: Api, request: Request) -> FaultStart:
     options = query_options(api, request)
     node_id, server_id = target_of(api, request)
     body = await body_of(api, request, bodies.FaultStartRequest)
-    asked = FaultStart(
+    return FaultStart(
         node_id=node_id,
         server_id=server_id,
         fault=body.fault,
+        amount=body.amount,
         job=body.job,
         namespace=options.namespace,
         duration=body.duration,
         token=token_of(request),
     )
-    method = faults.NODE_FAULT if node_id else faults.FAULT
-    return await body_response(request, (await api.caller.call(method, asked)).body, {})
 
 
-ROUTES = [Route("PUT POST", "/v1/agent/fault", begin)]
+ROUTES = [
+    Route("PUT POST", "/v1/agent/fault", begin),
+    Route("PUT POST", "/v1/agent/fault/check", check),
+    Route("GET", "/v1/agent/faults", running),
+    Route("DELETE", "/v1/agent/faults/{id}", stop),
+]

@@ -71,6 +71,13 @@ class NodeClient:
             parsed = text
         return Answer(response.status, parsed, int(response.headers.get("X-Nomad-Index") or 0))
 
+    def rows(self, path: str, prefix: str) -> list[Any]:
+        """What a list has below a prefix. Raises as `send` does, and NotDoneError for a refusal."""
+        answer = self.send("GET", path, query={"prefix": prefix})
+        if answer.status != 200:
+            raise NotDoneError(f"GET {path}: {answer.body}")
+        return list(answer.body or [])
+
     def _target(self, path: str, query: dict[str, str] | None) -> str:
         return urllib.parse.quote(path) + (f"?{urllib.parse.urlencode(query)}" if query else "")
 

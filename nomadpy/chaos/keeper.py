@@ -9,6 +9,7 @@ nothing. Should the keeper itself be killed, the tool undoes what is open (keepi
 from __future__ import annotations
 
 import asyncio
+import collections
 import contextlib
 import os
 import signal
@@ -36,7 +37,8 @@ READY = b"ready\n"
 class Fault(msgspec.Struct, frozen=True):
     """The commands of a fault, for the user's shell. stop: "" for a fault that ends by itself.
 
-    own_timer: whoever carries it out undoes it when its time is up, and not before.
+    own_timer: a node carries it out and undoes it. The start command prints a line when the fault begins, runs until it has
+    ended, and stops it on SIGTERM.
     """
 
     name: str
@@ -71,17 +73,19 @@ def shell() -> str:
     return os.environ.get("SHELL") or "/bin/sh"
 
 
-async def launch(command: str, output: IO[bytes], for_s: float = 0.0) -> asyncio.subprocess.Process:
+async def launch(
+    command: str, output: IO[bytes], for_s: float = 0.0, *, piped: bool = False
+) -> asyncio.subprocess.Process:
     """Start a command in a session of its own. Its output goes to a file: what it leaves running would hold a pipe open.
 
-    for_s: how long the fault lasts, which a start command finds in its environment.
+    for_s: how long the fault lasts, which a start command finds in its environment. piped: stdout is a pipe.
     """
     return await asyncio.create_subprocess_exec(
         shell(),
         "-c",
         command,
         stdin=asyncio.subprocess.DEVNULL,
-        stdout=output,
+        stdout=asyncio.subprocess.PIPE if piped else output,
         stderr=output,
         start_new_session=True,
         env={**os.environ, LENGTH: f"{for_s:g}"} if for_s else None,
@@ -131,6 +135,7 @@ class Keeper:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._over = asyncio.Event()
+        self._turns: dict[str, asyncio.Lock] = collections.defaultdict(asyncio.Lock)
 
     async def run(self, lines: asyncio.StreamReader) -> None:
         """Until the input ends or a signal comes; return when everything is undone."""
@@ -147,7 +152,8 @@ class Keeper:
                     line.cancel()
                 elif (raw := line.result()).endswith(b"\n"):
                     asked = msgspec.json.decode(raw, type=Begin)
-                    tasks.create_task(self._carry_out(asked), name=asked.fault.name)
+                    work = self._ask_node if asked.fault.own_timer else self._carry_out
+                    tasks.create_task(work(asked), name=asked.fault.name)
                 else:
                     # The end, maybe within a line that the tool was killed over.
                     self._over.set()
@@ -170,13 +176,43 @@ class Keeper:
         why = await undo(fault)
         self._tell(fault, "stuck" if why else "ended", why)
 
+    async def _ask_node(self, asked: Begin) -> None:
+        fault = asked.fault
+        # A node's fault ends a little after its time, when the schedule may have asked for the same one again.
+        async with self._turns[fault.name]:
+            try:
+                why = "" if self._over.is_set() else await self._follow_node(asked)
+            except OSError as cause:
+                why = ""
+                self._tell(fault, "missed", f"{shell()} cannot be run: {cause.strerror}")
+            self._tell(fault, "stuck" if why else "ended", why)
+
+    async def _follow_node(self, asked: Begin) -> str:
+        """Run the command of a node's fault; return why the fault may still be at work, or ""."""
+        with tempfile.TemporaryFile() as output:
+            process = await launch(asked.fault.start, output, asked.for_s, piped=True)
+            assert process.stdout is not None
+            async with asyncio.TaskGroup() as tasks:
+                stopping = tasks.create_task(self._stop_when_over(process), name="stop")
+                if began := await process.stdout.readline():
+                    self._tell(asked.fault, "began", group=process.pid)
+                code = await process.wait()
+                stopping.cancel()
+            why = f"asking the cluster ended with {_told(code, output)}"
+        if not began:
+            self._tell(asked.fault, "missed", why)
+        return why if began and code else ""
+
+    async def _stop_when_over(self, process: asyncio.subprocess.Process) -> None:
+        await self._over.wait()
+        end_group(process.pid, signal.SIGTERM)
+
     async def _last(self, process: asyncio.subprocess.Process, asked: Begin) -> None:
         """Until the fault's time is up, or all are to end, or the start command fails."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(asked.for_s), asyncio.TaskGroup() as tasks:
                 started = tasks.create_task(process.wait(), name="start command")
-                end = asyncio.Event() if asked.fault.own_timer else self._over
-                over = tasks.create_task(end.wait(), name="over")
+                over = tasks.create_task(self._over.wait(), name="over")
                 await asyncio.wait((started, over), return_when=asyncio.FIRST_COMPLETED)
                 if started.done() and started.result() != 0:
                     over.cancel()

@@ -4,19 +4,30 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import signal
 import sys
 from collections.abc import Callable
 from types import TracebackType
 
 import msgspec
 
-from nomadpy.chaos.keeper import MOST_LINE, READY, UNDO_S, Begin, Fault, Told, end_command, undo
+from nomadpy.chaos.keeper import (
+    MOST_LINE,
+    READY,
+    UNDO_S,
+    Begin,
+    Fault,
+    Told,
+    end_command,
+    end_group,
+    undo,
+)
 from nomadpy.clock import Clock
 
 READY_S = 60.0
 """How long the keeper may take to start, and to end when all is undone."""
 LONGEST_UNDO_S = 300.0 + 2 * UNDO_S
-"""A node ends its own fault when its time is up, and no earlier."""
+"""A node that reaches no server ends its fault only when its time is up."""
 
 
 class Keeping:
@@ -94,7 +105,9 @@ class Keeping:
             self._lost()
         # Nothing is open now, unless the keeper was killed.
         for name, (fault, group) in list(self._open.items()):
-            if group:
+            if group and fault.own_timer:
+                end_group(group, signal.SIGTERM)
+            elif group:
                 end_command(group)
             why = await undo(fault)
             del self._open[name]

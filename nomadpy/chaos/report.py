@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from html import escape
 
+from nomadpy.chaos.checker.result import VERDICTS, Result
 from nomadpy.chaos.page import page
 from nomadpy.chaos.pictures import Axis, fault_lanes, latency, quantiles
 from nomadpy.chaos.run import Outcome
@@ -39,7 +40,7 @@ def cells(row: Row) -> list[str]:
             f"{ms:.0f} ms" if row.requests > row.failed else "-"
             for ms in (row.p50_ms, row.p95_ms, row.p99_ms, row.slowest_ms)
         ),
-        ("always well" if row.well_after_s == 0 else well) if row.fault else "",
+        ("always well" if row.well_after_s == 0 else well) if row.fault and row.requests else "",
     ]
 
 
@@ -66,6 +67,7 @@ def html(outcome: Outcome, rows: Sequence[Row], verdict: str) -> str:
         "<h1>Faults, and how the service stood them</h1>",
         f"<p class=first>{escape(verdict)}</p>{troubles}",
         f"<table><tr>{head}</tr>{body}</table>",
+        _checks(outcome.checks),
         "<h2>Faults</h2>",
         fault_lanes(axis) or "<p>There were none.</p>",
         "<h2>Latency</h2>",
@@ -74,3 +76,15 @@ def html(outcome: Outcome, rows: Sequence[Row], verdict: str) -> str:
         quantiles(calls, axis),
     ]
     return page("Faults", "\n".join(parts))
+
+
+def _checks(checks: Sequence[Result]) -> str:
+    parts = ["<h2>Consistency</h2>"] if checks else []
+    for check in checks:
+        word = VERDICTS[check.valid]
+        parts.append(
+            f"<p><span class={word}>{word}</span> {escape(f'{check.checker}: {check.summary}')}</p>"
+        )
+        if check.offending:
+            parts.append("<pre>" + escape("\n".join(check.offending)) + "</pre>")
+    return "".join(parts)

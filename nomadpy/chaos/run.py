@@ -9,12 +9,14 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
+from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.condition import Condition, Watch
+from nomadpy.chaos.consistency import Consistency
 from nomadpy.chaos.history import NEMESIS, Call, History, Op
 from nomadpy.chaos.keeper import Fault, Told
 from nomadpy.chaos.keeping import Keeping
 from nomadpy.chaos.probe import Prober, Target, ask, session
-from nomadpy.chaos.schedule import Step
+from nomadpy.chaos.schedule import MOST_S, Step
 from nomadpy.chaos.verdict import Strike
 from nomadpy.clock import Clock
 
@@ -24,7 +26,7 @@ JUDGED_EVERY_S = 0.2
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run does. rate: requests a second to each target."""
+    """What a run does. rate: requests a second to each target. cleaning: the command that removes what the workload wrote."""
 
     targets: tuple[Target, ...]
     rate: float
@@ -32,15 +34,22 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     faults: Mapping[str, Fault] = {}
     steps: tuple[Step, ...] = ()
     conditions: tuple[Condition, ...] = ()
+    consistency: Consistency | None = None
+    cleaning: str = ""
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
-    """What happened. given_up: which condition was met, and what was found."""
+    """What happened. given_up: which condition was met, and what was found.
+
+    checks: the verdicts on the workload. left_behind: why its data was not removed.
+    """
 
     calls: list[Call]
     strikes: list[Strike]
     given_up: str = ""
     interrupted: bool = False
+    checks: list[Result] = []
+    left_behind: str = ""
 
     def history(self) -> History:
         """The same as records, which pictures are drawn from."""
@@ -79,12 +88,30 @@ class ChaosRun:
 
     async def run(self) -> Outcome:
         """Until the time limit, an interrupt, or a condition is met. Every fault is undone when this returns."""
-        over = asyncio.Event()
         self._catch_signals()
+        consistency = self._settings.consistency
+        if consistency is None:
+            return await self._probe_and_strike()
+        heard: list[Told] = []
+        # A keeper of its own removes the workload's data, also when this process is killed.
+        async with Keeping(self._clock, heard.append, self._lost) as keeping:
+            keeping.begin(Fault("workload", "true", self._settings.cleaning), 2 * MOST_S)
+            try:
+                outcome = await self._probe_and_strike()
+            finally:
+                await asyncio.to_thread(consistency.stop)
+            checks = [] if outcome.interrupted else await asyncio.to_thread(consistency.check)
+        left_behind = "".join(told.text for told in heard if told.event == "stuck")
+        return msgspec.structs.replace(outcome, checks=checks, left_behind=left_behind)
+
+    async def _probe_and_strike(self) -> Outcome:
+        over = asyncio.Event()
         async with asyncio.TaskGroup() as tasks:
             try:
                 async with Keeping(self._clock, self._hear, self._lost) as keeping:
                     self._began = self._clock.monotonic()
+                    if self._settings.consistency is not None:
+                        self._settings.consistency.start(self._began)
                     prober = Prober(self._clock, self._began, self._record)
                     asking = prober.run(self._settings.targets, self._settings.rate, over)
                     tasks.create_task(asking, name="probes")

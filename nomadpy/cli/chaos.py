@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import re
-import shlex
-import sys
 from typing import TYPE_CHECKING, Any
 
 from nomadpy.cli.command import JSON, Call, command
 from nomadpy.cli.errors import CliError, UsageError
-from nomadpy.cli.flags import many, number, text
+from nomadpy.cli.flags import Flag, many, number, text
+from nomadpy.cli.node_faults import FORMS, parse_fault
 from nomadpy.cli.output import each_line, parse_duration, say, table, warn
 
 if TYPE_CHECKING:
@@ -22,6 +20,7 @@ if TYPE_CHECKING:
 UNWELL, NOT_STRUCK, NO_VERDICT = 1, 2, 3
 AFTER_LAST_S = 10.0
 RANDOM_S = 60.0
+LONGEST_WORKLOAD_S = 3600.0
 MOST_REQUESTS = 500_000
 MOST_RATE = 1000.0
 MOST_PROBES = 20
@@ -37,10 +36,11 @@ _NAMED = re.compile(r"([A-Za-z0-9][\w.-]{0,63}):\s+(.+)", re.ASCII | re.DOTALL)
     "how slow the others were, and when the service was well again.\n\n"
     "A fault is two commands for your shell: one begins it, one undoes it. The second always runs, also after Ctrl-C "
     "and when this command is killed. Nodes of a cluster break themselves where their configuration allows it: such a fault "
-    "is named in -schedule, as kill-agent=NODE, pause-agent=NODE, restart-agent=NODE, kill-leader or kill-task=JOB.\n\n"
-    "Exit codes: 0 the service was well again after each fault; 1 it was not, or the run was given up by -abort-if; "
+    f"is named in -schedule or -fault, as {FORMS}. If one of them is refused, none begins.\n\n"
+    "Exit codes: 0 the service was well again after each fault; 1 it was not, the workload's history is not consistent, "
+    "or the run was given up by -abort-if; "
     "2 a fault did not strike or may still be at work; 3 no verdict: wrong options, no answer before the first fault, "
-    "or interrupted.",
+    "an undecided workload, or interrupted.",
     flags=(
         many("probe", "What to ask, with GET; may be given several times.", "url"),
         text(
@@ -60,6 +60,9 @@ _NAMED = re.compile(r"([A-Za-z0-9][\w.-]{0,63}):\s+(.+)", re.ASCII | re.DOTALL)
             "name: command",
         ),
         many("fault-stop", "The command that undoes the fault of this name.", "name: command"),
+        many(
+            "fault", "A fault of a node that strikes by chance, such as partition=leader.", "fault"
+        ),
         text(
             "schedule",
             "When which fault strikes: NAME@10s+5s, NAME@20s. A fault lasts 5s where nothing is said.",
@@ -80,6 +83,19 @@ _NAMED = re.compile(r"([A-Za-z0-9][\w.-]{0,63}):\s+(.+)", re.ASCII | re.DOTALL)
             "Undo everything and end when this is so: 'errors > 5 %', 'errors > 5 % over 30s', 'p99 > 500ms'. The window is 10s where nothing is said.",
             "condition",
         ),
+        text(
+            "workload",
+            "Also read and write at the cluster's servers, and check that their answers are consistent: register, counter, append, jobs-set, lock or blocking.",
+            "name",
+        ),
+        Flag(
+            "stale", "Let the workload read stale data, to see what a client with ?stale can get."
+        ),
+        text(
+            "clean",
+            "Only remove what the -workload of an earlier run wrote below chaos/RUN.",
+            "run",
+        ),
         text("report", "Also write the report, with pictures, into this HTML file.", "path"),
         JSON,
     ),
@@ -89,21 +105,19 @@ def chaos(call: Call) -> int:
     """Check everything, run, report."""
     import asyncio
 
-    from nomadpy.chaos.probe import MOST_OPEN, allow_files
     from nomadpy.chaos.run import ChaosRun, not_answering
     from nomadpy.chaos.verdict import rows
+    from nomadpy.cli import chaos_cluster
     from nomadpy.clock import SystemClock
 
+    if "clean" in call.options.given:
+        chaos_cluster.clean(call)
+        return 0
     settings = _settings(call)
-    waiting = settings.rate * sum(target.timeout_s for target in settings.targets)
-    if waiting > MOST_OPEN:
-        raise UsageError(
-            f"{waiting:.0f} requests could wait at once, and {MOST_OPEN} may: lower -rate or -timeout"
-        )
-    try:
-        allow_files(int(waiting))
-    except ValueError as error:
-        raise CliError(str(error)) from error
+    _allow_requests(settings)
+    if refused := chaos_cluster.refusals(call, settings):
+        raise CliError("\n".join([*refused, "No fault was begun."]), status=NOT_STRUCK)
+    settings = chaos_cluster.with_cluster(call, settings, call.options.number("seed") or 0)
 
     async def run() -> Outcome:
         if found := await not_answering(settings.targets):
@@ -118,8 +132,22 @@ def chaos(call: Call) -> int:
     status, verdict = judged(outcome, found)
     _write_report(call, outcome, found, verdict)
     if not call.formatted(_as_json(outcome, found, status, verdict)):
-        _show(found, verdict)
+        _show(outcome, found, verdict)
     return status
+
+
+def _allow_requests(settings: Settings) -> None:
+    from nomadpy.chaos.probe import MOST_OPEN, allow_files
+
+    waiting = settings.rate * sum(target.timeout_s for target in settings.targets)
+    if waiting > MOST_OPEN:
+        raise UsageError(
+            f"{waiting:.0f} requests could wait at once, and {MOST_OPEN} may: lower -rate or -timeout"
+        )
+    try:
+        allow_files(int(waiting))
+    except ValueError as error:
+        raise CliError(str(error)) from error
 
 
 def judged(outcome: Outcome, found: list[Row]) -> tuple[int, str]:
@@ -128,14 +156,20 @@ def judged(outcome: Outcome, found: list[Row]) -> tuple[int, str]:
     told = f"{failed} of {len(outcome.calls)} requests failed."
     unwell = list(dict.fromkeys(row.fault for row in found if row.well_after_s is None))
     trouble = [f"{strike.fault}: {strike.trouble}." for strike in outcome.strikes if strike.trouble]
+    if outcome.left_behind:
+        told += f" The workload's data was not removed: {outcome.left_behind}."
+    if refuted := [check.summary for check in outcome.checks if check.valid is False]:
+        return UNWELL, " ".join([f"The cluster was not consistent: {refuted[0]}.", *trouble, told])
     if outcome.interrupted:
         return NO_VERDICT, f"Interrupted; {told}"
     if outcome.given_up:
         return UNWELL, f"Given up, {outcome.given_up}. In all, {told}"
     if unwell:
         return UNWELL, f"The service was not well again after {', '.join(unwell)}. {told}"
-    if trouble:
+    if trouble or outcome.left_behind:
         return NOT_STRUCK, " ".join([*trouble, told])
+    if undecided := [check.summary for check in outcome.checks if check.valid is None]:
+        return NO_VERDICT, f"No verdict on consistency: {undecided[0]}. {told}"
     return 0, f"The service was well after every fault. {told}" if outcome.strikes else told
 
 
@@ -148,10 +182,15 @@ def _as_json(outcome: Outcome, found: list[Row], status: int, verdict: str) -> A
         "GivenUp": outcome.given_up,
         "Interrupted": outcome.interrupted,
         "Rows": msgspec.to_builtins(found),
+        "Checks": [
+            {"Checker": c.checker, "Valid": c.valid, "Summary": c.summary, "Offending": c.offending}
+            for c in outcome.checks
+        ],
     }
 
 
-def _show(found: list[Row], verdict: str) -> None:
+def _show(outcome: Outcome, found: list[Row], verdict: str) -> None:
+    from nomadpy.chaos.checker.result import VERDICTS
     from nomadpy.chaos.report import COLUMNS, cells, reasons
 
     several = len({row.probe for row in found}) > 1
@@ -165,6 +204,14 @@ def _show(found: list[Row], verdict: str) -> None:
     ]
     if failed:
         say(f"\nFailed because\n{each_line(failed)}")
+    if outcome.checks:
+        say("\nConsistency")
+    for check in outcome.checks:
+        say(
+            each_line(
+                [f"{VERDICTS[check.valid]}  {check.checker}: {check.summary}", *check.offending]
+            )
+        )
     say(f"\n{verdict}")
 
 
@@ -202,13 +249,17 @@ def _settings(call: Call) -> Settings:
     timeout_s = _seconds(call, "timeout", 5.0)
     statuses = _statuses(options.text("expect"))
     faults = _faults(options.many("fault-start"), options.many("fault-stop"))
-    faults |= _of_nodes(call)
+    faults |= _of_nodes(call, faults)
     limit_s = _seconds(call, "time-limit", 0.0)
     steps = _steps(call, faults, limit_s)
     last_s = max((step.end_s for step in steps), default=0.0)
     limit_s = limit_s or (last_s + AFTER_LAST_S if options.text("schedule") else RANDOM_S)
     if last_s > limit_s:
         raise UsageError(f"The schedule ends at {last_s:g} s, after -time-limit {limit_s:g}s")
+    if options.text("workload") and limit_s > LONGEST_WORKLOAD_S:
+        raise UsageError("A run with -workload lasts at most 1h: lower -time-limit")
+    if options.on("stale") and not options.text("workload"):
+        raise UsageError("-stale needs a -workload")
     if rate * limit_s * len(urls) > MOST_REQUESTS:
         raise UsageError(
             f"These would be {rate * limit_s * len(urls):.0f} requests, and {MOST_REQUESTS} may be: lower -rate or -time-limit"
@@ -238,41 +289,20 @@ def _faults(starts: list[str], stops: list[str]) -> dict[str, Fault]:
     return {name: Fault(name, line, end.get(name, "")) for name, line in begin.items()}
 
 
-def _of_nodes(call: Call) -> dict[str, Fault]:
-    """The faults in the schedule that nodes of a cluster carry out on themselves."""
+def _of_nodes(call: Call, own: dict[str, Fault]) -> dict[str, Fault]:
+    """The faults that nodes of a cluster carry out on themselves. They get their commands once the servers are known."""
     from nomadpy.chaos.keeper import Fault
-    from nomadpy.cli.operator_fault import FAULTS
+    from nomadpy.models.faults import KINDS
 
-    names = [entry.rpartition("@")[0].strip() for entry in call.options.text("schedule").split(",")]
-    found = {name for name in names if FAULTS.fullmatch(name)}
-    if found:
-        _hand_on(call)
-    line = shlex.join([sys.executable, "-P", "-m", "nomadpy", "operator", "fault"])
-    return {
-        name: Fault(name, f"{line} {shlex.quote(name)}", own_timer=True) for name in sorted(found)
-    }
-
-
-def _hand_on(call: Call) -> None:
-    """Let the commands of faults ask the same agent: by the environment, where no other user reads a token."""
-    for flag, variable in _VARIABLES.items():
-        if call.options.text(flag):
-            os.environ[variable] = call.options.text(flag)
-    if call.options.on("tls-skip-verify"):
-        os.environ["NOMAD_SKIP_VERIFY"] = "true"
-
-
-_VARIABLES = {
-    "address": "NOMAD_ADDR",
-    "region": "NOMAD_REGION",
-    "namespace": "NOMAD_NAMESPACE",
-    "token": "NOMAD_TOKEN",
-    "ca-cert": "NOMAD_CACERT",
-    "ca-path": "NOMAD_CAPATH",
-    "client-cert": "NOMAD_CLIENT_CERT",
-    "client-key": "NOMAD_CLIENT_KEY",
-    "tls-server-name": "NOMAD_TLS_SERVER_NAME",
-}
+    listed, written = call.options.many("fault"), call.options.text("schedule")
+    if listed and written:
+        raise UsageError("-fault and -schedule exclude each other: name the fault in the schedule")
+    names = listed or [entry.rpartition("@")[0].strip() for entry in written.split(",")]
+    for name in names:
+        is_meant = listed or "=" in name or (name in KINDS and name not in own)
+        if is_meant and not parse_fault(name):
+            raise UsageError(f'"{name[:80]}" is no fault of a node: use {FORMS}')
+    return {name: Fault(name, "", own_timer=True) for name in names if parse_fault(name)}
 
 
 def _by_name(flag: str, values: list[str]) -> dict[str, str]:

@@ -146,6 +146,8 @@ COMMANDS: dict[str, Entry] = {
     "operator fault": Entry(
         "operator_fault", "fault", "Have a node of the cluster break itself for a time"
     ),
+    "operator fault list": Entry("operator_fault", "list_faults", "List the running faults"),
+    "operator fault stop": Entry("operator_fault", "stop", "Stop a running fault"),
     "operator gossip keyring generate": Entry(
         "operator_gossip", "generate", "Make a key for gossip"
     ),

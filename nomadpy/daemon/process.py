@@ -41,7 +41,6 @@ from nomadpy.api.app import create_app
 from nomadpy.api.context import ApiConfig
 from nomadpy.api.server import ApiServer
 from nomadpy.api.task_sockets import TaskSockets, admit_task
-from nomadpy.clock import SystemClock
 from nomadpy.config.addresses import Service, advertise_address, listen_addresses
 from nomadpy.config.check import check_tls
 from nomadpy.config.keyring import keyring_settings
@@ -53,7 +52,8 @@ from nomadpy.daemon.authorities import with_authorities
 from nomadpy.daemon.blocked_gauges import BlockedGauges
 from nomadpy.daemon.certificate_renewal import CertificateRenewal
 from nomadpy.daemon.devices import build_devices, driver_plugins
-from nomadpy.daemon.faults import SelfFaults
+from nomadpy.daemon.faults.handlers import SelfFaults
+from nomadpy.daemon.faults.skewed_clock import SkewedClock
 from nomadpy.daemon.free_memory import FreeMemory
 from nomadpy.daemon.gauges import (
     ClientGauges,
@@ -86,6 +86,7 @@ from nomadpy.daemon.task_gauges import TaskGauges
 from nomadpy.daemon.watchdog import Watchdog
 from nomadpy.entropy import SystemEntropy
 from nomadpy.errors import ConfigError, NomadError
+from nomadpy.faults.sockets import bind_source
 from nomadpy.metrics import Registry
 from nomadpy.models.node import Node as NodeFacts
 from nomadpy.models.root_key import RootKey
@@ -97,7 +98,7 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.guard import Guard
 from nomadpy.rpc.pool import Pool
-from nomadpy.rpc.tls_network import TLSNetwork
+from nomadpy.rpc.tls_network import TLSNetwork, split_address
 
 log = logs.get(__name__)
 
@@ -112,7 +113,7 @@ class Node:
 
     def __init__(self, config: Config) -> None:
         """Build the parts; nothing is started. Raises ConfigError and CorruptionError."""
-        self._clock = SystemClock()
+        self._clock = SkewedClock()
         self._runtime = RuntimeGauges(self._clock)
         self._entropy = SystemEntropy()
         self.config = config
@@ -125,7 +126,10 @@ class Node:
         self.metrics = Registry(self._clock, _metric_labels(config))
         role = "server" if config.server.enabled else "client"
         self.network = TLSNetwork(
-            self._material if config.tls.rpc else None, role=role, region=config.region
+            self._material if config.tls.rpc else None,
+            role=role,
+            region=config.region,
+            prepare=self._bind_source if config.chaos.enabled else None,
         )
         interfaces = network_interfaces()
         self._listen = {
@@ -350,12 +354,25 @@ class Node:
     def _serve_faults(self) -> None:
         agent, config = self.agent, self.config
         faults = SelfFaults(
-            config, config.name, lambda: {} if agent is None else agent.sync.runners, self._clock
+            config,
+            lambda: {} if agent is None else agent.sync.runners,
+            self._server_addresses,
+            self._clock,
+            self._entropy,
         )
+        faults.remove_leftovers()
         if self.server is not None:
             faults.serve_server(self.server.server)
         if agent is not None:
             faults.serve_node(self._agent_calls)
+
+    def _server_addresses(self) -> list[str]:
+        if self.server is not None:
+            return [member.hello.rpc for member in self.server.server.members.all()]
+        return [] if self.servers is None else self.servers.ordered()
+
+    def _bind_source(self, connection: socket.socket, peer_host: str) -> None:
+        bind_source(split_address(self._rpc)[0], connection, peer_host)
 
     def _held_allocations(self) -> HeldAllocations:
         return HeldAllocations({} if self.agent is None else self.agent.sync.runners)

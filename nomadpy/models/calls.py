@@ -6,6 +6,7 @@ from typing import Any, Literal
 
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.envelope import QueryOptions, Shown, WriteOptions
+from nomadpy.models.faults import NodeFault
 from nomadpy.models.host_volume import HostVolume
 from nomadpy.models.job import JobSubmission
 from nomadpy.models.namespace import Namespace
@@ -227,7 +228,7 @@ class Inspect(_Call, frozen=True, kw_only=True, omit_defaults=True):
 class FaultStart(_Call, frozen=True, kw_only=True, omit_defaults=True):
     """Have a node break itself for a time: a client agent by node_id, a server by server_id.
 
-    fault: kill-agent, pause-agent, restart-agent or kill-task. job, namespace: whose task. duration: nanoseconds.
+    fault: one of faults.KINDS. amount: how strong, such as 200ms. job, namespace: whose task. duration: nanoseconds.
     """
 
     node_id: str = ""
@@ -237,6 +238,27 @@ class FaultStart(_Call, frozen=True, kw_only=True, omit_defaults=True):
     namespace: str = ""
     duration: int = 0
     token: str = ""
+    amount: str = ""
+
+
+class FaultStop(_Call, frozen=True, kw_only=True, omit_defaults=True):
+    """End a running fault before its time is up."""
+
+    id: str = ""
+    token: str = ""
+
+
+class FaultReport(_Call, frozen=True, kw_only=True, omit_defaults=True):
+    """The process of a fault says that it runs, or that it is undone."""
+
+    fault: NodeFault = NodeFault()
+    ended: bool = False
+
+
+class FaultReportReply(_Call, frozen=True, kw_only=True, omit_defaults=True):
+    """stop: somebody has asked to end the fault."""
+
+    stop: bool = False
 
 
 class SchedulerConfigWrite(_Call, frozen=True, kw_only=True, omit_defaults=True):

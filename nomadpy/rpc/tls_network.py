@@ -70,12 +70,15 @@ class TLSNetwork:
         region: str = "global",
         minimum: str = RPC_MINIMUM,
         handshake_timeout_s: float = HANDSHAKE_TIMEOUT_S,
+        prepare: Callable[[socket.socket, str], None] | None = None,
     ) -> None:
         """tls None: bare TCP on loopback, and `role` and `region` are what we claim. With TLS the certificate says them.
 
-        minimum: tls12 | tls13. Raises ConfigError when the material cannot be used.
+        minimum: tls12 | tls13. prepare: gets each outgoing socket and the peer's host before it connects.
+        Raises ConfigError when the material cannot be used.
         """
         self._minimum = minimum
+        self._prepare = prepare
         self._timeout_s = handshake_timeout_s
         self._refusals = Refusals()
         self._handshakes: dict[str, int] = {}
@@ -178,7 +181,7 @@ class TLSNetwork:
         stream = TransportStream(address, paused=self._client_context is not None)
         proven = False
         try:
-            await asyncio.get_running_loop().create_connection(lambda: stream, *place)
+            await self._connect(stream, place)
             if self._client_context is not None:
                 name = common_name(role, self.identity.region)
                 await self._secure(stream, self._client_context, server_hostname=name)
@@ -199,6 +202,23 @@ class TLSNetwork:
             if not proven:
                 stream.abort()
         return stream
+
+    async def _connect(self, stream: TransportStream, place: tuple[str, int]) -> None:
+        loop = asyncio.get_running_loop()
+        if self._prepare is None:
+            await loop.create_connection(lambda: stream, *place)
+            return
+        family = socket.AF_INET6 if ":" in place[0] else socket.AF_INET
+        # asyncio sets TCP_NODELAY only on sockets that name their protocol.
+        connection = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+        try:
+            connection.setblocking(False)
+            self._prepare(connection, place[0])
+            await loop.sock_connect(connection, place)
+        except BaseException:
+            connection.close()
+            raise
+        await loop.create_connection(lambda: stream, sock=connection)
 
     def _check_peer(self, peer: Identity, role: str | None) -> None:
         if peer.region != self.identity.region:

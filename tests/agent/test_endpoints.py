@@ -65,9 +65,10 @@ async def until_running(world: World) -> None:
 async def test_every_method_of_a_node_is_served() -> None:
     world = World()
     async with world.running() as agent:
-        # The process answers what is about itself (nomadpy/daemon/inspection.py, nomadpy/daemon/faults.py).
+        # The process answers what is about itself (nomadpy/daemon/inspection.py, nomadpy/daemon/faults/).
         served = set(Node(agent).dispatcher.methods) | {
             "Client.Fault",
+            "Client.FaultCheck",
             "Client.Host",
             "Client.Log",
             "Client.Profile",

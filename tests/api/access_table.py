@@ -291,6 +291,9 @@ ROWS = [
     Row("GET", "/v1/agent/pprof/goroutine", "agent:write"),
     # Ours: no level of a policy brings this capability. The agents of the test do not allow faults.
     Row("PUT POST", "/v1/agent/fault", "operator:inject-faults", 400, body={"Fault": "x"}),
+    Row("PUT POST", "/v1/agent/fault/check", "operator:inject-faults", 400, body={"Fault": "x"}),
+    Row("GET", "/v1/agent/faults", "operator:read|operator:inject-faults"),
+    Row("DELETE", "/v1/agent/faults/none", "operator:inject-faults", 404),
     Row("GET", "/debug/pprof/", OPEN, 404),
     Row("GET", "/debug/pprof/cmdline", OPEN, 404),
     # -- evaluations and deployments

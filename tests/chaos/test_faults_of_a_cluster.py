@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 from real_cluster import SECOND, RealCluster, group, job, shell
 
@@ -132,3 +133,16 @@ def test_faults_need_their_right_and_a_listed_target_and_end_by_themselves(
         what="the agent's next process",
     )
     assert restarts(other["ID"]) == 0
+
+
+def test_a_fault_whose_process_was_killed_can_still_be_stopped(cluster: RealCluster) -> None:
+    api = cluster.any_api
+    begun = api.put(
+        "/v1/agent/fault", {"Fault": "memory-pressure", "Amount": "1MiB", "Duration": 60 * SECOND}
+    )
+    until(lambda: api.get("/v1/agent/faults")["Faults"], seconds=30, what="the listed fault")
+    children = psutil.Process(pid_of(cluster.servers[0])).children()
+    (holder,) = (child for child in children if "nomadpy.faults.process" in child.cmdline())
+    holder.kill()
+    assert api.delete(f"/v1/agent/faults/{begun['ID']}")["Node"] == "server-1"
+    assert api.get("/v1/agent/faults")["Faults"] == []

@@ -31,6 +31,8 @@ def stage() -> Iterator[Stage]:
     config = {
         "ports": {"http": http, "rpc": rpc},
         "acl": {"enabled": True},
+        "name": "stage",
+        "chaos": {"enabled": True, "targets": ["stage"]},
         "log_level": "WARN",
     }
     with running(Path(tempfile.mkdtemp(prefix="nomadpy-ui-")), config, is_well) as address:

@@ -138,3 +138,27 @@ def test_a_snapshot_is_saved(stage: Stage, page: Page) -> None:
         page.get_by_role("button", name="Save a snapshot").click()
     assert saved.value.suggested_filename.endswith(".snap")
     assert saved.value.path().stat().st_size > 1000
+
+
+def test_a_running_fault_is_shown_and_only_the_right_stops_it(
+    stage: Stage, page: Page, stranger: Page
+) -> None:
+    api = stage.api
+    api.put("/v1/acl/policy/looks", {"Name": "looks", "Rules": 'operator { policy = "read" }'})
+    looker = api.put("/v1/acl/token", {"Type": "client", "Policies": ["looks"]})["SecretID"]
+    api.put(
+        "/v1/agent/fault", {"Fault": "memory-pressure", "Amount": "1MiB", "Duration": 90 * 10**9}
+    )
+    button = "Stop memory-pressure on stage"
+
+    stranger.add_init_script(f"sessionStorage.setItem('nomadpy.token', {json.dumps(looker)})")
+    stranger.goto(stage.at("/faults"))
+    stranger.get_by_role("button", name=button).click()
+    stranger.get_by_text("inject-faults").wait_for()
+
+    page.goto(stage.at("/"))
+    page.get_by_role("link", name="1 running fault").click()
+    page.get_by_role("cell", name="memory-pressure 1MiB").wait_for()
+    page.get_by_role("button", name=button).click()
+    page.get_by_text("No faults run").wait_for()
+    assert api.get("/v1/agent/faults")["Faults"] == []

@@ -19,6 +19,7 @@ PAGES = [
     "/services/{service}",
     "/dependencies",
     "/events",
+    "/faults",
     "/clients",
     "/clients/{node}",
     "/clients/{node}/allocations",

@@ -8,6 +8,8 @@ import msgspec
 
 from nomadpy.chaos.history import Call
 
+VERDICTS = {True: "valid", False: "invalid", None: "unknown"}
+
 Fault = tuple[str, list[Call]]
 """Why a history is wrong, and the fewest operations that show it."""
 

@@ -133,7 +133,7 @@ class Workload(ABC):
         return f"/v1/var/{self.prefix}/{key}"
 
     def _remove_variables(self, client: NodeClient) -> int:
-        rows = client.send("GET", "/v1/vars", query={"prefix": f"{self.prefix}/"}).body or []
+        rows = client.rows("/v1/vars", f"{self.prefix}/")
         for row in rows:
             client.send("DELETE", f"/v1/var/{row['Path']}")
         return len(rows)

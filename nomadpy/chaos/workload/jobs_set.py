@@ -77,7 +77,7 @@ class JobsSet(Workload):
 
 def remove_jobs(client: NodeClient, prefix: str) -> int:
     """Purge all jobs whose ids begin so; return how many there were."""
-    rows = client.send("GET", "/v1/jobs", query={"prefix": prefix}).body or []
+    rows = client.rows("/v1/jobs", prefix)
     for row in rows:
         client.send("DELETE", f"/v1/job/{row['ID']}", query={"purge": "true"})
     return len(rows)

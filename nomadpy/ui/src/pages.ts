@@ -34,6 +34,7 @@ export const pages: Page[] = [
   { path: "/topology", title: "Topology", section: "Cluster", load: () => import("./pages/topology/index.tsx") },
   { path: "/servers/:part?", title: "Servers", section: "Cluster", load: () => import("./pages/servers/index.tsx") },
   { path: "/events", title: "Events", section: "Cluster", load: () => import("./pages/events/index.tsx") },
+  { path: "/faults", title: "Faults", section: "Cluster", load: () => import("./pages/faults/index.tsx") },
   { path: "/storage/volumes", title: "Volumes", section: "Cluster", load: () => import("./pages/volumes/index.tsx") },
   { path: "/storage/volumes/:id", title: "Volume", parent: "/storage/volumes", load: () => import("./pages/volume/index.tsx") },
   { path: "/variables", title: "Variables", section: "Administration", load: () => import("./pages/variables/index.tsx") },

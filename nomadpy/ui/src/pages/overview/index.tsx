@@ -13,6 +13,7 @@ import { mebibytes, megahertz, plural } from "../../format.ts";
 import { countsOf } from "../../job-state.ts";
 import { allocationLink, BASE, jobLink, nodeLink } from "../../router.ts";
 import { session } from "../../session.ts";
+import { FaultNotice } from "../faults/notice.tsx";
 import { attention, lately, type News, type NodeStub, type ServerHealth } from "./news.ts";
 
 const SHOWN = 25;
@@ -49,6 +50,7 @@ export default function Overview() {
   return (
     <>
       <Head title="Overview" />
+      <FaultNotice />
       <Loaded live={jobs}>
         {(found) => {
           const wrong = attention(found, deployments.data ?? [], nodes.data, healthOf(health));

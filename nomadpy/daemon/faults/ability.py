@@ -1,0 +1,70 @@
+"""Find out whether this process can carry out a fault, and undo it."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from pathlib import Path
+
+import psutil
+
+from nomadpy.config.model import Config
+from nomadpy.daemon.lock import LOCK_FILE
+from nomadpy.faults.order import AgentProcess, Order
+from nomadpy.faults.rules import program_for
+from nomadpy.models.faults import KINDS
+
+_CAP_NET_ADMIN = 1 << 12
+
+
+def this_agent(config: Config) -> AgentProcess:
+    """This process, as a fault needs to know it."""
+    return AgentProcess(
+        pid=os.getpid(),
+        lock_file=os.path.abspath(Path(config.data_dir) / LOCK_FILE),
+        command=[] if _why_not_started_again(config) else [sys.executable, *sys.orig_argv[1:]],
+        folder=os.getcwd(),
+        supervised=os.getppid() == 1 and "INVOCATION_ID" in os.environ,
+    )
+
+
+def obstacle(config: Config, order: Order) -> str:
+    """Why the order cannot be carried out, or ""."""
+    kind, node = order.fault.fault, order.fault.node
+    family = KINDS[kind].family
+    if why := _why_left_stopped(config, order):
+        return f"{kind} would leave {node} stopped: {why}"
+    if family in ("network", "disk", "memory") and not psutil.LINUX:
+        return f"{kind} needs Linux on {node}"
+    if family == "network" and not _may_change_network():
+        return (
+            f"{kind} needs an agent that is root or has CAP_NET_ADMIN, and that of {node} lacks it"
+        )
+    if family == "network" and not program_for(order.link):
+        return f"{kind} needs iptables: install it on {node}"
+    if family == "memory" and order.amount > (available := psutil.virtual_memory().available):
+        return f"{node} has {available >> 20} MiB of memory available: ask for less than that"
+    return ""
+
+
+def _why_left_stopped(config: Config, order: Order) -> str:
+    kind = order.fault.fault
+    if kind == "restart-agent" and order.agent.supervised:
+        return "systemd does not start a unit again that ended well; use `systemctl restart`"
+    if kind in ("kill-agent", "restart-agent") or (kind == "disk-full" and config.server.enabled):
+        return _why_not_started_again(config)
+    return ""
+
+
+def _why_not_started_again(config: Config) -> str:
+    if config.dev_mode:
+        return "a development agent keeps nothing"
+    if os.getpid() == 1 or "agent" not in sys.argv:
+        return "it was not started by `nomadpy agent` on a host of its own"
+    return ""
+
+
+def _may_change_network() -> bool:
+    found = re.search(rb"^CapEff:\s*(\w+)", Path("/proc/self/status").read_bytes(), re.MULTILINE)
+    return found is not None and bool(int(found[1], 16) & _CAP_NET_ADMIN)

@@ -1,0 +1,57 @@
+"""Read how strong a fault is to be. Pure."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import NamedTuple
+
+from nomadpy.config.byte_sizes import parse_size
+from nomadpy.errors import InvalidRequestError
+from nomadpy.hcl.durations import SECOND, parse_duration
+from nomadpy.models.faults import KINDS
+
+MOST_CHARACTERS = 32
+
+
+class _Scale(NamedTuple):
+    read: Callable[[str], float]
+    least: float
+    most: float
+    words: str
+
+
+def _seconds(text: str) -> float:
+    return parse_duration(text) / SECOND
+
+
+def _share(text: str) -> float:
+    if not text.endswith("%"):
+        raise ValueError("0.3 could mean 30 % or 0.3 %")
+    return float(text[:-1]) / 100
+
+
+_SCALES = {
+    "packet-slow": _Scale(_seconds, 0.001, 10, "a delay from 1ms to 10s"),
+    "packet-loss": _Scale(_share, 0.0001, 1, "a share from 0.01% to 100%"),
+    "clock-skew": _Scale(_seconds, -3600, 3600, "an offset from -1h to 1h, and not 0"),
+    "memory-pressure": _Scale(parse_size, 1 << 20, 1 << 40, "a size from 1MiB to 1TiB"),
+    "cpu-pressure": _Scale(int, 1, 256, "a number of threads from 1 to 256"),
+}
+
+
+def parse_amount(fault: str, text: str) -> float:
+    """Seconds, a share of 1, bytes or threads; 0 for a fault without an amount. Raises InvalidRequestError."""
+    scale, shown = _SCALES.get(fault), text[:MOST_CHARACTERS]
+    if scale is None:
+        if text:
+            raise InvalidRequestError(f"{fault} takes no amount: leave out {shown!r}")
+        return 0.0
+    if text == shown and text.isprintable():
+        with contextlib.suppress(ValueError, OverflowError):
+            amount = scale.read(text.strip())
+            if amount and scale.least <= amount <= scale.most:
+                return amount
+    raise InvalidRequestError(
+        f"{fault} needs {scale.words}, such as {KINDS[fault].example}; it got {shown!r}"
+    )

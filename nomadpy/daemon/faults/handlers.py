@@ -1,0 +1,175 @@
+"""Break this node for a time when somebody with the right asks for it, and the operator's configuration allows it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Callable, Mapping
+from typing import Protocol
+
+import msgspec
+
+from nomadpy import logs
+from nomadpy.config.addresses import advertise_address, listen_addresses
+from nomadpy.config.load import network_interfaces
+from nomadpy.config.model import Config
+from nomadpy.daemon.faults.ability import obstacle, this_agent
+from nomadpy.daemon.faults.amounts import parse_amount
+from nomadpy.daemon.faults.board import serve_board
+from nomadpy.daemon.faults.launch import launch, remove_abandoned_rules
+from nomadpy.daemon.faults.skewed_clock import SkewedClock
+from nomadpy.daemon.inspection import passed_on
+from nomadpy.entropy import Entropy
+from nomadpy.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
+from nomadpy.faults.order import BEGIN_S, Contact, Link, Order, lock_path
+from nomadpy.faults.rules import link_of
+from nomadpy.models.allocation import Allocation
+from nomadpy.models.calls import FaultStart
+from nomadpy.models.envelope import DEFAULT_NAMESPACE, Answer
+from nomadpy.models.faults import KILL_TASK, KINDS, LONGEST_S, NodeFault
+from nomadpy.rpc.dispatch import CallContext, Dispatcher
+from nomadpy.rpc.methods import faults
+from nomadpy.rpc.tls_network import split_address
+from nomadpy.server.server import Server
+
+log = logs.get(__name__)
+
+
+class Runner(Protocol):
+    """What a fault needs of an allocation on this node."""
+
+    alloc: Allocation
+
+    @property
+    def is_terminal(self) -> bool:
+        """Whether all its tasks have ended."""
+        ...
+
+    async def signal(self, signal: str, task: str = "") -> None:
+        """Send a signal to the tasks that run."""
+        ...
+
+
+def job_target(job: str, namespace: str) -> str:
+    """How `targets` names a job."""
+    return f"job/{job}" + ("" if namespace in ("", DEFAULT_NAMESPACE) else f"@{namespace}")
+
+
+def refusal(config: Config, node: str, request: FaultStart) -> str:
+    """Why a fault is not allowed here, or "". Pure."""
+    if not config.chaos.enabled:
+        return f"{node} carries out no faults: its configuration lacks chaos {{ enabled = true }}"
+    target = node if request.fault != KILL_TASK else job_target(request.job, request.namespace)
+    if target not in config.chaos.targets:
+        return f'{node} refuses: "{target}" is not among the targets of the block chaos in its configuration'
+    return ""
+
+
+class SelfFaults:
+    """The handlers of one process."""
+
+    def __init__(
+        self,
+        config: Config,
+        runners: Callable[[], Mapping[str, Runner]],
+        servers: Callable[[], list[str]],
+        clock: SkewedClock,
+        entropy: Entropy,
+    ) -> None:
+        """runners: of the allocations here. servers: the rpc addresses of all servers."""
+        self._config = config
+        self._node = config.name
+        self._data_dir = os.path.abspath(config.data_dir)
+        self._runners = runners
+        self._servers = servers
+        self._clock = clock
+        self._entropy = entropy
+
+    def serve_node(self, dispatcher: Dispatcher) -> None:
+        """Answer for the client agent of this process."""
+        dispatcher.register(faults.NODE_FAULT, self._begin)
+        dispatcher.register(faults.NODE_CHECK, self._check)
+
+    def serve_server(self, server: Server) -> None:
+        """Answer for the server of this process, and pass on what is for another one."""
+        for method, handler in ((faults.FAULT, self._begin), (faults.CHECK, self._check)):
+            server.router.register(method, passed_on(server, method, handler))
+        serve_board(server)
+
+    def remove_leftovers(self) -> None:
+        """At the start: clean up after a fault whose process was killed together with the last agent."""
+        if lock_path(self._data_dir, "network").exists():
+            with contextlib.suppress(InvalidRequestError):
+                remove_abandoned_rules(self._data_dir, self._link())
+
+    async def _check(self, _: CallContext, request: FaultStart) -> Answer:
+        fault = self._allowed(request)
+        if request.fault != KILL_TASK:
+            self._order(fault)
+        return Answer(body=msgspec.json.encode(fault))
+
+    async def _begin(self, _: CallContext, request: FaultStart) -> Answer:
+        fault = self._allowed(request)
+        if request.fault == KILL_TASK:
+            await self._kill_task(request)
+        else:
+            fault = msgspec.structs.replace(
+                fault, id=self._entropy.uuid(), remaining=fault.duration
+            )
+            await asyncio.to_thread(launch, self._order(fault), self._clock)
+        log.warning(
+            "a fault was asked for",
+            fault=fault.fault,
+            id=fault.id,
+            amount=fault.amount,
+            job=request.job,
+        )
+        return Answer(body=msgspec.json.encode(fault))
+
+    def _allowed(self, request: FaultStart) -> NodeFault:
+        if request.fault not in KINDS:
+            raise InvalidRequestError(
+                f'there is no fault "{request.fault[:80]}": use {", ".join(KINDS)}'
+            )
+        if why := refusal(self._config, self._node, request):
+            raise PermissionDeniedError(f"Permission denied: {why}")
+        parse_amount(request.fault, request.amount)
+        return NodeFault(
+            node=self._node, fault=request.fault, amount=request.amount, duration=request.duration
+        )
+
+    async def _kill_task(self, request: FaultStart) -> None:
+        wanted = request.job, request.namespace or DEFAULT_NAMESPACE
+        for _, runner in sorted(self._runners().items()):
+            if (runner.alloc.job_id, runner.alloc.namespace) == wanted and not runner.is_terminal:
+                await runner.signal("SIGKILL")
+                return
+        raise NotFoundError(f"no allocation of {request.job} runs on {self._node}")
+
+    def _order(self, fault: NodeFault) -> Order:
+        """Raises InvalidRequestError when this node cannot carry the fault out."""
+        if not 1 <= fault.duration / 1e9 <= LONGEST_S:
+            raise InvalidRequestError(f"a fault lasts from 1 to {LONGEST_S:g} seconds")
+        config, tls = self._config, self._config.tls
+        files = [tls.ca_file, tls.cert_file, tls.key_file] if tls.rpc else []
+        order = Order(
+            fault=fault,
+            amount=parse_amount(fault.fault, fault.amount),
+            begin_by=self._clock.monotonic() + BEGIN_S,
+            data_dir=self._data_dir,
+            agent=this_agent(config),
+            contact=Contact(servers=self._servers(), region=config.region, tls_files=files),
+            link=self._link() if KINDS[fault.fault].family == "network" else Link(),
+        )
+        if why := obstacle(config, order):
+            raise InvalidRequestError(why)
+        return order
+
+    def _link(self) -> Link:
+        config, interfaces = self._config, network_interfaces()
+        places = [
+            advertise_address(config, "rpc", interfaces),
+            *listen_addresses(config, "rpc", interfaces),
+        ]
+        return link_of([split_address(place)[0] for place in places], config.ports.http, interfaces)

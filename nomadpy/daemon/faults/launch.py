@@ -1,0 +1,93 @@
+"""Start the process of a fault, and do the agent's part when it ends."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import subprocess
+import sys
+import threading
+from typing import IO
+
+import msgspec
+
+from nomadpy import logs
+from nomadpy.daemon.faults.skewed_clock import SkewedClock
+from nomadpy.errors import ConfigError, InvalidRequestError
+from nomadpy.faults.order import BEGUN, Link, Order
+from nomadpy.faults.reporter import Reporter
+from nomadpy.faults.rules import Rules
+
+log = logs.get(__name__)
+
+
+def launch(order: Order, clock: SkewedClock) -> None:
+    """Block until the fault has begun. Raises InvalidRequestError with the reason why it has not."""
+    refused = f"{order.fault.node} did not begin {order.fault.fault}"
+    try:
+        process, answers = _start(order)
+    except OSError as cause:
+        raise InvalidRequestError(f"{refused}: {cause}") from cause
+    if (line := answers.readline()) != BEGUN:
+        answers.close()
+        code = _await_exit(order, process)
+        why = line.decode().strip() or f"its process ended with code {code}; see the agent's log"
+        raise InvalidRequestError(f"{refused}: {why}")
+    if order.fault.fault == "clock-skew":
+        clock.offset_ns = int(order.amount * 1e9)
+    # A daemon thread, because the agent must be able to end while the fault lasts.
+    threading.Thread(
+        target=_follow, args=(order, process, answers, clock), name="fault", daemon=True
+    ).start()
+
+
+def remove_abandoned_rules(data_dir: str, link: Link) -> None:
+    """Remove the rules of a network fault whose process was killed. They have no effect, so a failure is only logged."""
+    try:
+        Rules(data_dir, link).remove_abandoned()
+    except OSError as error:
+        log.warning("the rules of an ended fault were not removed", error=str(error))
+
+
+def _start(order: Order) -> tuple[subprocess.Popen[bytes], IO[bytes]]:
+    """The process writes where this one does, because it may become the next agent."""
+    ours, theirs = os.pipe()
+    try:
+        process = subprocess.Popen(
+            [sys.executable, "-P", "-m", "nomadpy.faults.process", str(theirs)],
+            stdin=subprocess.PIPE,
+            pass_fds=(theirs,),
+            start_new_session=True,
+        )
+        assert process.stdin is not None
+        with process.stdin as orders:
+            orders.write(msgspec.json.encode(order))
+    except OSError:
+        os.close(ours)
+        raise
+    finally:
+        os.close(theirs)
+    return process, os.fdopen(ours, "rb")
+
+
+def _follow(
+    order: Order, process: subprocess.Popen[bytes], answers: IO[bytes], clock: SkewedClock
+) -> None:
+    with answers:
+        answers.read()
+    if order.fault.fault == "clock-skew":
+        clock.offset_ns = 0
+    code = _await_exit(order, process)
+    log.info("a fault has ended", fault=order.fault.fault, id=order.fault.id, exit_code=code)
+    if code < 0:
+        # A process that was killed, as for lack of memory, could not report its end.
+        with contextlib.suppress(ConfigError):
+            asyncio.run(Reporter(order.fault, order.contact, lambda: None).report_end())
+
+
+def _await_exit(order: Order, process: subprocess.Popen[bytes]) -> int:
+    code = process.wait()
+    if order.link.address:
+        remove_abandoned_rules(order.data_dir, order.link)
+    return code

@@ -1,0 +1,77 @@
+"""What an agent tells the process of a fault, and the lock that this process holds."""
+
+from __future__ import annotations
+
+import fcntl
+from pathlib import Path
+from typing import IO
+
+import msgspec
+
+from nomadpy.models.faults import Family, NodeFault
+
+BEGIN_S = 12.0
+"""How long a fault may take to begin. It is below the time limit of a call between servers."""
+ANSWERED_S = 0.5
+"""Time for the agent's answer to leave it before its process, network or disk is struck."""
+BEGUN = b"begun\n"
+"""The process's answer when the fault is in effect. Any other line says why it is not."""
+
+
+class AgentProcess(msgspec.Struct, frozen=True, kw_only=True):
+    """command, folder: how it was started; no command when it cannot be started again. supervised: systemd does that."""
+
+    pid: int
+    lock_file: str
+    command: list[str]
+    folder: str
+    supervised: bool = False
+
+
+class Contact(msgspec.Struct, frozen=True, kw_only=True):
+    """How the node reaches the servers. tls_files: authority, certificate and key; none without TLS."""
+
+    servers: list[str]
+    region: str
+    tls_files: list[str] = []
+
+
+class Link(msgspec.Struct, frozen=True, kw_only=True):
+    """Which packets are the node's: those of an interface, or without one those of its loopback address."""
+
+    address: str = ""
+    interface: str = ""
+    http_port: int = 0
+
+
+class Order(msgspec.Struct, frozen=True, kw_only=True):
+    """amount: the fault's, as a number. link: only for faults of the network.
+
+    begin_by: by the machine's monotonic clock. A later fault would strike after its caller has given up.
+    """
+
+    fault: NodeFault
+    amount: float
+    begin_by: float
+    data_dir: str
+    agent: AgentProcess
+    contact: Contact
+    link: Link = Link()
+
+
+def lock_path(data_dir: str, family: Family) -> Path:
+    """The file that a running fault of this family holds locked."""
+    return Path(data_dir) / f"fault-{family}.lock"
+
+
+def try_lock(data_dir: str, family: Family) -> IO[bytes] | None:
+    """Take the family's lock until the file is closed; None when a fault has it. It outlasts restarts of the agent."""
+    path = lock_path(data_dir, family)
+    path.touch(mode=0o600)
+    file = path.open("ab")
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        file.close()
+        return None
+    return file

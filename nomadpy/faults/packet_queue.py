@@ -1,0 +1,104 @@
+"""A queue of netfilter: the kernel holds packets until this process accepts or drops them.
+
+Only their numbers are read, never their contents. The messages are those of linux/netfilter/nfnetlink_queue.h.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import struct
+from collections.abc import Iterator
+
+MOST_HELD = 65_536
+"""Packets beyond these pass at once."""
+BURST = 256
+
+_NETLINK_NETFILTER, _SOL_NETLINK, _NO_ENOBUFS, _SO_RCVBUFFORCE = 12, 270, 5, 33
+_REQUEST, _ACKNOWLEDGE = 1, 4
+_ERROR, _PACKET, _VERDICT, _CONFIG = 2, 0x300, 0x301, 0x302
+_COMMAND, _PARAMETERS, _MAX_LENGTH, _MASK, _FLAGS = 1, 2, 3, 4, 5
+_BIND, _COPY_META, _FAIL_OPEN, _UNSEGMENTED = 1, 1, 1, 4
+_PACKET_HEADER, _VERDICT_HEADER = 1, 2
+_MESSAGE = struct.Struct("=IHHII")
+_SUBJECT = struct.Struct("!BBH")
+_ATTRIBUTE = struct.Struct("=HH")
+
+
+class PacketQueue:
+    """One queue, by its number. Packets that are held when it is closed are dropped."""
+
+    def __init__(self, number: int) -> None:
+        """Raises OSError without CAP_NET_ADMIN, when the queue is taken, and when the kernel has no queues."""
+        self._number = number
+        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER)
+        try:
+            self._bind()
+        except OSError:
+            self.close()
+            raise
+
+    def fileno(self) -> int:
+        """Readable when packets have arrived."""
+        return self._socket.fileno()
+
+    def arrived(self) -> Iterator[int]:
+        """The numbers of up to BURST new packets."""
+        for _ in range(BURST):
+            try:
+                message = self._socket.recv(4096, socket.MSG_DONTWAIT)
+            except BlockingIOError:
+                return
+            if (packet := packet_number(message)) is not None:
+                yield packet
+
+    def decide(self, packet: int, *, accept: bool) -> None:
+        """Let a packet go on, or drop it."""
+        self._send(_VERDICT, 0, {_VERDICT_HEADER: struct.pack("!II", accept, packet)})
+
+    def close(self) -> None:
+        """Give up the queue."""
+        self._socket.close()
+
+    def _bind(self) -> None:
+        self._socket.setsockopt(_SOL_NETLINK, _NO_ENOBUFS, 1)
+        # The root of a user namespace keeps the usual buffer.
+        with contextlib.suppress(PermissionError):
+            self._socket.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 32 << 20)
+        flags = struct.pack("!I", _FAIL_OPEN | _UNSEGMENTED)
+        settings = {
+            _COMMAND: struct.pack("!BxH", _BIND, 0),
+            _PARAMETERS: struct.pack("!IB", 0, _COPY_META),
+            _MAX_LENGTH: struct.pack("!I", MOST_HELD),
+            _MASK: flags,
+            _FLAGS: flags,
+        }
+        self._send(_CONFIG, _ACKNOWLEDGE, settings)
+        answer = self._socket.recv(4096)
+        (code,) = struct.unpack_from("=i", answer, _MESSAGE.size)
+        if _MESSAGE.unpack_from(answer)[1] == _ERROR and code:
+            raise OSError(f"queue {self._number} of netfilter cannot be used: {os.strerror(-code)}")
+
+    def _send(self, kind: int, flags: int, attributes: dict[int, bytes]) -> None:
+        body = _SUBJECT.pack(socket.AF_UNSPEC, 0, self._number)
+        for name, value in attributes.items():
+            body += (
+                _ATTRIBUTE.pack(_ATTRIBUTE.size + len(value), name) + value + bytes(-len(value) % 4)
+            )
+        self._socket.send(
+            _MESSAGE.pack(_MESSAGE.size + len(body), kind, _REQUEST | flags, 0, 0) + body
+        )
+
+
+def packet_number(message: bytes) -> int | None:
+    """The number of the packet that a message announces; None for any other message."""
+    offset = _MESSAGE.size + _SUBJECT.size
+    if len(message) < offset or _MESSAGE.unpack_from(message)[1] != _PACKET:
+        return None
+    while offset + _ATTRIBUTE.size + 4 <= len(message):
+        length, name = _ATTRIBUTE.unpack_from(message, offset)
+        if name == _PACKET_HEADER:
+            return int(struct.unpack_from("!I", message, offset + _ATTRIBUTE.size)[0])
+        offset += max(_ATTRIBUTE.size, length + -length % 4)
+    return None

@@ -1,0 +1,46 @@
+/** The faults that nodes carry out on purpose, and a button that stops each. */
+import { path, remove } from "../../api/client.ts";
+import { Action } from "../../components/dialog.tsx";
+import { Head } from "../../components/page.tsx";
+import { Empty, Loaded } from "../../components/states.tsx";
+import { Table } from "../../components/table.tsx";
+import { duration } from "../../format.ts";
+import { type Fault, useFaults } from "./running.ts";
+
+const named = (fault: Fault): string => `${fault.Fault} on ${fault.Node}`;
+
+export default function Faults() {
+  const live = useFaults(1000);
+  const stop = async (fault: Fault) => {
+    await remove(path`/v1/agent/faults/${fault.ID}`);
+    live.reload();
+    return `${named(fault)} is undone.`;
+  };
+  return (
+    <>
+      <Head title="Faults" />
+      <Loaded live={live}>
+        {({ Faults: faults }) =>
+          faults.length ? (
+            <Table
+              what="fault"
+              rows={faults}
+              rowKey={(fault) => fault.ID}
+              columns={[
+                { title: "Node", cell: (fault) => <b>{fault.Node}</b>, sort: (fault) => fault.Node },
+                { title: "Fault", cell: (fault) => `${fault.Fault} ${fault.Amount}`, sort: (fault) => fault.Fault },
+                { title: "Lasts", cell: (fault) => duration(fault.Duration / 1e9), right: true, minor: true },
+                { title: "Ends in", cell: (fault) => duration(fault.Remaining / 1e9), sort: (fault) => fault.Remaining, right: true, minor: true },
+                { title: "Action", cell: (fault) => <Action label="Stop" name={`Stop ${named(fault)}`} run={() => stop(fault)} />, right: true },
+              ]}
+            />
+          ) : (
+            <Empty title="No faults run">
+              <code>nomadpy chaos</code> has nodes break themselves for a time, and measures how your service stands it.
+            </Empty>
+          )
+        }
+      </Loaded>
+    </>
+  );
+}
