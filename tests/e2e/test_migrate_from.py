@@ -191,6 +191,7 @@ class Recorded(HTTPServer):
             "/v1/vars": recording("variables", "list"),
             "/v1/var/app/config": recording("variables", "read"),
             "/v1/jobs": [],
+            "/v1/volumes": None,  # an empty body, as from Nomad 1.3
         }
 
     def add(self, one: Json) -> None:
@@ -208,9 +209,8 @@ class Replay(BaseHTTPRequestHandler):
         self.send_response_only(200 if url.path in self.server.answers else 404)
         self.send_header("X-Nomad-NextToken", self.server.next_token)
         self.end_headers()
-        self.wfile.write(
-            json.dumps([] if elsewhere else self.server.answers.get(url.path)).encode()
-        )
+        body = [] if elsewhere else self.server.answers.get(url.path)
+        self.wfile.write(b"" if body is None else json.dumps(body).encode())
 
 
 @pytest.fixture

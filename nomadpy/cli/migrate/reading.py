@@ -64,7 +64,8 @@ def one_of(client: Client, path: str, query: Query | None = None) -> Json | None
 
 def _decoded(body: bytes, where: str) -> list[Json]:
     try:
-        rows = json.loads(body) or []
+        # A Nomad without dynamic host volumes answers for their list with an empty body.
+        rows = json.loads(body or b"[]") or []
     except (ValueError, RecursionError):
         rows = None
     if not (isinstance(rows, list) and all(isinstance(row, dict) for row in rows)):
