@@ -6,6 +6,8 @@ Five fields are minute, hour, day of month, month, day of week; a sixth is the y
 
 Daylight saving: a fixed time that the clock skips runs at the first moment after the gap, and one that comes twice runs the
 first time only; expressions whose minute or hour starts with `*` follow the clock as it goes.
+
+An ISO 8601 repeating interval may stand in the place of an expression: see repeats.py.
 """
 
 from __future__ import annotations
@@ -16,6 +18,8 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from functools import lru_cache
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from nomadpy.jobspec.repeats import Repeats, is_repeat, parse_repeats
 
 SECOND_NS = 1_000_000_000
 
@@ -92,8 +96,11 @@ def next_launch(spec: str, after_ns: int, zone: str = "UTC") -> int | None:
 
     zone: IANA name. Raises CronError for a bad expression or an unknown zone.
     """
-    schedule = parse(spec)
+    schedule = _parse_either(spec)
     tz = _zone(zone)
+    if isinstance(schedule, Repeats):
+        launch_s = schedule.next_s(after_ns // SECOND_NS, tz)
+        return None if launch_s is None else launch_s * SECOND_NS
     after = _EPOCH + timedelta(seconds=after_ns // SECOND_NS)
     found = _next(schedule, after, tz)
     if found is None:
@@ -104,7 +111,7 @@ def next_launch(spec: str, after_ns: int, zone: str = "UTC") -> int | None:
 def fault_of(spec: str) -> str:
     """Return why `spec` is no cron expression, or ""."""
     try:
-        parse(spec)
+        _parse_either(spec)
     except CronError as fault:
         return str(fault)
     return ""
@@ -117,6 +124,15 @@ def known_zone(zone: str) -> bool:
     except CronError:
         return False
     return True
+
+
+def _parse_either(spec: str) -> Schedule | Repeats:
+    if not is_repeat(spec):
+        return parse(spec)
+    try:
+        return parse_repeats(spec)
+    except ValueError as cause:
+        raise CronError(str(cause)) from cause
 
 
 @lru_cache(maxsize=1024)
