@@ -13,6 +13,7 @@ import msgspec
 
 from nomadpy.models.allocation import TaskState
 from nomadpy.models.base import ZERO_TIME
+from nomadpy.models.lifecycle import START_AFTER
 from nomadpy.models.task import Task
 
 PENDING = "pending"
@@ -43,11 +44,16 @@ def is_sidecar(task: Task) -> bool:
 
 def may_start(tasks: Sequence[Task], states: Mapping[str, TaskState]) -> list[str]:
     """Names of the tasks whose turn has come (those that run or are dead among them), in the group's order."""
-    prestart_done = all(
-        _has_started(states[t.name]) if is_sidecar(t) else _ended_well(states[t.name])
-        for t in tasks
-        if hook(t) == "prestart"
-    )
+    unfinished: set[str] = set()
+    waiting: set[str] = set()
+    for task in (t for t in tasks if hook(t) == "prestart"):
+        # Only earlier tasks count, so no circle can hold the group.
+        if unfinished.intersection((task.meta or {}).get(START_AFTER, "").split()):
+            waiting.add(task.name)
+        state = states[task.name]
+        if not (_has_started(state) if is_sidecar(task) else _ended_well(state)):
+            unfinished.add(task.name)
+    prestart_done = not unfinished
     main_started = prestart_done and all(_has_started(states[t.name]) for t in tasks if not hook(t))
     rest_dead = all(states[t.name].state == DEAD for t in tasks if hook(t) != "poststop")
     turn = {
@@ -56,7 +62,7 @@ def may_start(tasks: Sequence[Task], states: Mapping[str, TaskState]) -> list[st
         "poststart": main_started,
         "poststop": rest_dead,
     }
-    return [t.name for t in tasks if turn.get(hook(t), False)]
+    return [t.name for t in tasks if turn.get(hook(t), False) and t.name not in waiting]
 
 
 def kill_cause(tasks: Sequence[Task], states: Mapping[str, TaskState]) -> KillCause | None:

@@ -105,3 +105,14 @@ def test_the_allocations_status_follows_from_its_tasks(
     known: list[TaskState], expected: tuple[str, str]
 ) -> None:
     assert client_status({str(n): state for n, state in enumerate(known)}) == expected
+
+
+def test_a_prestart_task_waits_for_the_earlier_ones_that_it_names() -> None:
+    before = TaskLifecycle(hook="prestart")
+    tasks = [
+        Task(name="one", lifecycle=before, meta={"nomadpy_start_after": "two"}),
+        Task(name="two", lifecycle=before, meta={"nomadpy_start_after": "one unknown"}),
+    ]
+    assert may_start(tasks, {"one": RUNNING, "two": PENDING}) == ["one"]
+    assert may_start(tasks, {"one": FAILED, "two": PENDING}) == ["one"]
+    assert may_start(tasks, {"one": DONE, "two": PENDING}) == ["one", "two"]
