@@ -39,7 +39,7 @@ from nomadpy.agent.network.alloc_networks import (
 )
 from nomadpy.agent.network.plugins import PluginError
 from nomadpy.agent.network.settings import NetworkSettings
-from nomadpy.agent.proxy.residents import Residents, guarded_ports, upstream_variables
+from nomadpy.agent.proxy.residents import Residents, guarded_ports, redirects, upstream_variables
 from nomadpy.jobspec.interpolate import interpolate
 from nomadpy.jobspec.patterns import valid_hostname
 from nomadpy.models.allocation import Allocation, AllocNetworkStatus
@@ -86,6 +86,7 @@ class NetworkHook(AllocHook):
             record = await self._present(state) or await self._make(subject.alloc, wanted, state)
             if record.isolated:
                 await asyncio.to_thread(self._networks.guard, record, guarded_ports(subject.alloc))
+                await asyncio.to_thread(self._networks.redirect, record, redirects(subject.alloc))
                 namespace = self._networks.namespace(subject.alloc.id)
                 await self._residents.join(subject.alloc, namespace, addresses(record))
                 if record.bridge and not record.name_server and not has_servers(wanted):

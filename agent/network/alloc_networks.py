@@ -132,6 +132,11 @@ class AllocNetworks:
             v6 = any(":" in address for address in addresses(record))
             self._firewall.guard(self.namespace(record.container), ports, v6=v6)
 
+    def redirect(self, record: Record, ports: list[tuple[str, int, int]]) -> None:
+        """See Firewall.redirect, for the namespace of an allocation. Raises PluginError."""
+        if ports:
+            self._firewall.redirect(self.namespace(record.container), ports)
+
     def remove(self, record: Record) -> None:
         """Take everything away, also what was only begun. Raises PluginError or NamespaceError when something stays."""
         self._expected.pop(record.container, None)

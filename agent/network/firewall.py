@@ -85,6 +85,15 @@ class Firewall:
                 if self._run([program, "-w", "-C", "INPUT", *rule], inside, may_fail=True) is None:
                     self._run([program, "-w", "-A", "INPUT", *rule], inside, may_fail=may_fail)
 
+    def redirect(self, inside: str, ports: list[tuple[str, int, int]]) -> None:
+        """Have connections within a namespace to an address and port go to another port there. Raises PluginError."""
+        present = self._run(["iptables", "-w", "-t", "nat", "-S", "OUTPUT"], inside) or ""
+        for address, port, instead in ports:
+            if f"--to-destination {address}:{instead}\n" not in present:
+                rule = ["-d", address, "-p", "tcp", "--dport", str(port), "-j", "DNAT"]
+                rule += ["--to-destination", f"{address}:{instead}"]
+                self._run(["iptables", "-w", "-t", "nat", "-A", "OUTPUT", *rule], inside)
+
     def rules(self) -> frozenset[str]:
         """Every rule of the host. Raises PluginError."""
         lines: list[str] = []

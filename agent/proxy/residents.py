@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 from collections.abc import Collection, Iterator
 
 import msgspec
@@ -16,6 +17,7 @@ from nomadpy.agent import task_env
 from nomadpy.agent.proxy.table import Resident, Upstream
 from nomadpy.agent.pulse import Pulse
 from nomadpy.models.allocation import Allocation
+from nomadpy.models.proxy import REDIRECTED_PREFIX
 from nomadpy.models.service import Service
 from nomadpy.pki.workload import job_identity
 
@@ -24,6 +26,9 @@ log = logs.get(__name__)
 SERVED_S = 10.0
 """How long the start of an allocation waits for its upstreams."""
 LOCAL = "127.0.0.1"
+SPARE_PORTS = range(63000, 65536)
+"""For redirected upstreams; above the ports that Linux gives to outgoing connections."""
+_REDIRECTED = re.compile(re.escape(REDIRECTED_PREFIX) + r"[0-9]{1,3}\.[0-9]{1,3}")
 
 
 class Residents:
@@ -127,17 +132,32 @@ def resident_of(
             if service.meshed and (port := _port(alloc, task, service.port_label))
         },
         secrets=secrets,
-        upstreams=[
-            Upstream(
-                address=one.local_bind_address or LOCAL,
-                port=one.local_bind_port,
+        upstreams=[listener for _, listener in _upstreams(alloc)],
+    )
+
+
+def redirects(alloc: Allocation) -> list[tuple[str, int, int]]:
+    """Address, the port that tasks connect to and the port at which the proxy listens, where the two differ."""
+    return [(one.address, port, one.port) for port, one in _upstreams(alloc) if port != one.port]
+
+
+def _upstreams(alloc: Allocation) -> Iterator[tuple[int, Upstream]]:
+    """The port that tasks connect to, and the listener behind it.
+
+    A listener at port 80 of any address keeps tasks from listening at port 80 of all addresses. A redirected one does not.
+    """
+    spare = iter(SPARE_PORTS)
+    for _, service in _services(alloc):
+        for one in service.upstreams:
+            address = one.local_bind_address or LOCAL
+            redirected = _REDIRECTED.fullmatch(address)
+            listener = Upstream(
+                address=address,
+                port=next(spare, one.local_bind_port) if redirected else one.local_bind_port,
                 namespace=one.destination_namespace or alloc.namespace,
                 service=one.destination_name,
             )
-            for _, service in services
-            for one in service.upstreams
-        ],
-    )
+            yield one.local_bind_port, listener
 
 
 def guarded_ports(alloc: Allocation) -> list[tuple[str, int]]:

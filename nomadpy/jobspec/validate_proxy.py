@@ -68,7 +68,7 @@ def proxied_job_faults(job: Job) -> list[str]:
     launches = job.periodic is not None or (
         job.parameterized_job is not None and not job.dispatched
     )
-    if not launches or not proxied_services_of(job):
+    if not launches or all(one.proxy is None for one in proxied_services_of(job)):
         return []
     return [
         "a periodic or parameterized job cannot have services with a proxy block, because each job that it starts would claim "

@@ -10,6 +10,8 @@ import zlib
 
 import msgspec
 
+REDIRECTED_PREFIX = "127.77."
+"""Upstreams at these addresses leave their port free for the tasks."""
 DEFAULT_WAIT_S = 30.0
 """How long a connection waits for an instance where the job does not say."""
 

@@ -6,8 +6,11 @@ Remove a line here when its feature is added.
 
 from __future__ import annotations
 
+from collections import Counter
+
 from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.service import Service
+from nomadpy.models.proxy import REDIRECTED_PREFIX
+from nomadpy.models.service import ConsulUpstream, Service
 from nomadpy.models.task import Task
 
 NO_CONSUL = (
@@ -41,12 +44,12 @@ def _refused_of(service: Service) -> list[str]:
         "expose": proxy is not None and proxy.expose is not None,
     }
     found = [f"connect has {name}, {NO_CONNECT}" for name, there in parts.items() if there]
-    ports = [one.local_bind_port for one in service.upstreams]
+    places = Counter(map(_place, service.upstreams))
     for one in service.upstreams:
         elsewhere = one.datacenter or one.destination_peer or one.destination_partition
         if not one.destination_name or not 0 < one.local_bind_port < 65536:
             found.append("an upstream needs destination_name and local_bind_port")
-        elif ports.count(one.local_bind_port) > 1:
+        elif places[_place(one)] > 1:
             found.append(f"two upstreams have the local_bind_port {one.local_bind_port}")
         elif elsewhere or one.local_bind_socket_path or one.destination_type == "prepared_query":
             found.append(
@@ -54,6 +57,12 @@ def _refused_of(service: Service) -> list[str]:
                 "datacenter, destination_peer, destination_partition, destination_type and local_bind_socket_path"
             )
     return list(dict.fromkeys(found))
+
+
+def _place(upstream: ConsulUpstream) -> tuple[str, int]:
+    """What no two upstreams may share: the port, unless they are redirected and have different addresses."""
+    address = upstream.local_bind_address
+    return address if address.startswith(REDIRECTED_PREFIX) else "", upstream.local_bind_port
 
 
 def without_effect(job: Job) -> list[str]:
