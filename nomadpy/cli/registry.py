@@ -74,6 +74,7 @@ COMMANDS: dict[str, Entry] = {
     "eval list": Entry("evaluation", "list_", "List evaluations"),
     "eval status": Entry("evaluation", "status", "Show an evaluation"),
     "event stream": Entry("events", "stream", "Show what changes in the cluster, as it happens"),
+    "export": Entry("exporting", "export_", "Write jobs for Compose or Kubernetes"),
     "fmt": Entry("job_source", "format_files", "Format HCL files"),
     "framework list": Entry("framework", "list_", "List frameworks"),
     "framework role apply": Entry(
@@ -83,6 +84,7 @@ COMMANDS: dict[str, Entry] = {
     "framework role list": Entry("framework", "role_list", "List roles and their shares"),
     "framework status": Entry("framework", "status", "Show a framework and its tasks"),
     "framework teardown": Entry("framework", "teardown", "Remove a framework and stop its tasks"),
+    "import": Entry("importing", "import_", "Turn files of another orchestrator into jobs"),
     "job action": Entry("alloc_exec", "action", "Run an action of a job's task"),
     "job allocs": Entry("job_status", "allocs", "List a job's allocations"),
     "job deployments": Entry("deployment", "of_job", "List a job's deployments"),
@@ -204,6 +206,10 @@ COMMANDS: dict[str, Entry] = {
     "simulate nodes": Entry(
         "simulate", "nodes", "Register nodes that run nothing, to measure servers"
     ),
+    "stack deploy": Entry("stack", "deploy", "Run or update the services of a Compose file"),
+    "stack ls": Entry("stack", "list_", "List stacks"),
+    "stack ps": Entry("stack", "ps", "List the allocations of a stack"),
+    "stack rm": Entry("stack", "rm", "Remove stacks"),
     "status": Entry("status", "status", "Show whatever has this id, or all jobs"),
     "system gc": Entry("status", "gc", "Collect garbage now"),
     "system reconcile summaries": Entry("status", "reconcile", "Count the job summaries anew"),

@@ -238,7 +238,7 @@ def _write(call: Call, verb: str, done: str, doing: str) -> int:
     say(f"==> {done} host volume {made['Name']} with ID {made['ID']}")
     if call.options.on("detach"):
         return 0
-    if not _told(call.client, made):
+    if not wait_until_offered(call.client, made):
         shown = proposed(
             call.client.settings, "volume status", [made["ID"]], namespace=made["Namespace"]
         )
@@ -251,7 +251,7 @@ def _write(call: Call, verb: str, done: str, doing: str) -> int:
     return 0
 
 
-def _told(client: Client, volume: Row) -> bool:
+def wait_until_offered(client: Client, volume: Row) -> bool:
     """Wait until the node offers the volume to jobs; a minute at most."""
     index = 0
     for _ in range(_WAITS):

@@ -179,9 +179,19 @@ _Loader.yaml_implicit_resolvers = {
 
 def read_yaml(text: str, name: str) -> Node:
     """Return the tree of a YAML text. Raises InvalidRequestError that says what is wrong and where."""
+    first, *more = read_yaml_documents(text, name) or [Scalar("", None, Place(1, 1))]
+    if more:
+        line = more[0].place.line
+        raise InvalidRequestError(f"{name}:{line},1: a second job begins here; a file holds one")
+    return first
+
+
+def read_yaml_documents(text: str, name: str) -> list[Node]:
+    """Return the tree of each document of a YAML text. Raises InvalidRequestError as `read_yaml` does."""
     try:
         loader = _Loader(text)
-        return _Yaml(loader, name).node(_only_document(loader, name), MAX_DEPTH)
+        reader = _Yaml(loader, name)
+        return [reader.node(one, MAX_DEPTH) for one in _documents(loader)]
     except yaml.MarkedYAMLError as cause:
         mark = cause.problem_mark
         place = f":{mark.line + 1},{mark.column + 1}" if mark else ""
@@ -193,22 +203,13 @@ def read_yaml(text: str, name: str) -> Node:
         raise InvalidRequestError(f"{name}: cannot be read: {cause}") from cause
 
 
-def _only_document(loader: _Loader, name: str) -> yaml.Node | None:
-    """The one document of a text; those that hold nothing, as before a first or after a last `---`, do not count."""
-    found: yaml.Node | None = None
+def _documents(loader: _Loader) -> Iterator[yaml.Node]:
+    """The documents of a text; those that hold nothing, as before a first or after a last `---`, do not count."""
     while loader.check_node():
         node = loader.get_node()
-        if node is None or (
-            isinstance(node, yaml.ScalarNode) and not node.value and not node.style
-        ):
-            continue
-        if found is not None:
-            line = node.start_mark.line + 1
-            raise InvalidRequestError(
-                f"{name}:{line},1: a second job begins here; a file holds one"
-            )
-        found = node
-    return found
+        empty = isinstance(node, yaml.ScalarNode) and not node.value and not node.style
+        if node is not None and not empty:
+            yield node
 
 
 def _yaml_hint(text: str, line: int, problem: str) -> str:
@@ -228,12 +229,10 @@ class _Yaml:
         self._name = name
         self._left = MAX_ALIASED_NODES
 
-    def node(self, raw: yaml.Node | None, depth: int) -> Node:
+    def node(self, raw: yaml.Node, depth: int) -> Node:
         self._left -= 1
         if depth == 0 or self._left < 0:
             raise InvalidRequestError(f"{self._name}: nested too deep or too large")
-        if raw is None:
-            return Scalar("", None, Place(1, 1))
         place = Place(raw.start_mark.line + 1, raw.start_mark.column + 1)
         if isinstance(raw, yaml.SequenceNode) and raw.tag == f"{_TAG}seq":
             return Items(tuple(self.node(one, depth - 1) for one in raw.value), place)

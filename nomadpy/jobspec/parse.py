@@ -26,14 +26,19 @@ def parse(
     lowered = name.lower()
     yaml = lowered.endswith((".yaml", ".yml"))
     if not yaml and (lowered.endswith(".json") or text.lstrip().startswith("{")):
-        try:
-            load_json(text.encode("utf-8", "replace"))
-        except InvalidRequestError as error:
-            raise InvalidRequestError(f"{name}{_json_place(text)}: {error.message}") from error
-        document = read_json(text, name)
+        document = checked_json(text, name)
     else:
         document = read_yaml(text, name)
     return decode(job_fields(unwrap(document, name), Job, name, schemas), Job, path="Job")
+
+
+def checked_json(text: str, name: str) -> Node:
+    """Return the tree of a JSON text. Raises InvalidRequestError that says what is wrong and where."""
+    try:
+        load_json(text.encode("utf-8", "replace"))
+    except InvalidRequestError as error:
+        raise InvalidRequestError(f"{name}{_json_place(text)}: {error.message}") from error
+    return read_json(text, name)
 
 
 def unwrap(document: Node, name: str = "job") -> Fields:

@@ -1,0 +1,44 @@
+"""`export`: write jobs as a Compose file or as Kubernetes manifests."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+from nomadpy.cli import job_file
+from nomadpy.cli.client import escaped
+from nomadpy.cli.command import Call, command
+from nomadpy.cli.errors import CliError
+from nomadpy.cli.hcl_job import VARIABLES, variables
+from nomadpy.cli.importing import STRICT, show_report
+from nomadpy.cli.lookup import find_job, in_namespace
+from nomadpy.cli.output import say
+from nomadpy.errors import NomadError
+from nomadpy.importers.export.registry import TARGETS, export
+
+
+@command(
+    "export [options] <format> <job>...",
+    f"""Print jobs of the cluster, or job files, for another orchestrator. Formats: {", ".join(TARGETS)}.
+
+A report on standard error names each setting that is not taken. Variables are never exported.""",
+    flags=(STRICT, *VARIABLES),
+    operands=(2, None),
+)
+def export_(call: Call) -> int:
+    """Read, convert, print."""
+    try:
+        text, report = export(call.operand(), [_job(call, one) for one in call.operands[1:]])
+    except NomadError as error:
+        raise CliError(f"Error exporting: {error.message}") from error
+    show_report(call, report)
+    say(text.rstrip("\n"))
+    return 0
+
+
+def _job(call: Call, name: str) -> dict[str, Any]:
+    if name == "-" or name.endswith((".hcl", ".nomad")) or os.path.isfile(name):
+        return job_file.read(name, variables(call.options)).job
+    stub = find_job(call.client, name)
+    path = f"/v1/job/{escaped(stub['ID'])}"
+    return dict(call.client.get(path, in_namespace(stub), doing="querying job"))

@@ -1,0 +1,109 @@
+"""`stack deploy`, `ls`, `ps`, `rm`: the jobs of one import as a whole, in the words of Docker Swarm."""
+
+from __future__ import annotations
+
+import os
+
+from nomadpy.cli.client import escaped
+from nomadpy.cli.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.errors import CliError, UsageError
+from nomadpy.cli.flags import many
+from nomadpy.cli.importing import APPLYING, converted
+from nomadpy.cli.output import age, say, short, table
+from nomadpy.cli.stack_apply import Row, apply, listed_jobs, remove, stack_name
+from nomadpy.importers.model import slug
+
+_USUAL_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
+
+
+@command(
+    "stack deploy [options] [<stack>]",
+    """Run the services of a Compose file as jobs, with their secrets and volumes, or update them.
+
+Without -c the file is compose.yaml or docker-compose.yml. Without a name the stack is called like the project.
+The path of a file may stand in the place of the name.""",
+    flags=(
+        many("c", "A Compose file; - is standard input. Later ones override earlier ones.", "path"),
+        many("compose-file", "The same as -c.", "path"),
+        *APPLYING,
+    ),
+    operands=(0, 1),
+)
+def deploy(call: Call) -> int:
+    """Import and apply."""
+    name, paths = call.operand(), [*call.options.many("c"), *call.options.many("compose-file")]
+    if name.lower().endswith((".yaml", ".yml", ".json")):
+        name, paths = "", [*paths, name]
+    paths = paths or [one for one in _USUAL_FILES if os.path.exists(one)][:1]
+    if not paths:
+        raise UsageError("This folder has no compose.yaml: name the file with -c")
+    return apply(call, converted(call, "compose", paths, name))
+
+
+@command("stack ls [options]", "List the stacks, with their jobs.", flags=(JSON,))
+def list_(call: Call) -> int:
+    """One row for each stack and namespace."""
+    stacks: dict[tuple[str, str], list[str]] = {}
+    for job in listed_jobs(call.client):
+        if stack_name(job) and not job.get("ParentID"):
+            stacks.setdefault((stack_name(job), job["Namespace"]), []).append(job["ID"])
+    rows = [(*key, jobs) for key, jobs in sorted(stacks.items())]
+    if not call.formatted(
+        [dict(zip(("Name", "Namespace", "Jobs"), row, strict=True)) for row in rows]
+    ):
+        shown = [(name, namespace, ", ".join(jobs)) for name, namespace, jobs in rows]
+        say(table("Name|Namespace|Jobs", shown) if rows else "No stacks")
+    return 0
+
+
+@command(
+    "stack ps [options] <stack>",
+    "List the allocations of a stack.",
+    flags=(JSON, VERBOSE),
+    operands=(1, 1),
+)
+def ps(call: Call) -> int:
+    """A job without allocations has a row too."""
+    found: list[Row] = []
+    rows: list[tuple[object, ...]] = []
+    for job in _jobs_of(call, call.operand()):
+        path = f"/v1/job/{escaped(job['ID'])}/allocations"
+        allocs = (
+            call.client.get(path, {"namespace": job["Namespace"]}, doing="listing allocations")
+            or []
+        )
+        found += allocs
+        for one in sorted(allocs, key=lambda one: (one["Name"], -one["CreateIndex"])):
+            cells = [
+                one[key]
+                for key in ("Name", "NodeName", "JobVersion", "DesiredStatus", "ClientStatus")
+            ]
+            rows.append((short(one["ID"], call.id_length), *cells, age(one["CreateTime"])))
+        if not allocs:
+            status = "periodic" if job["Periodic"] else job["Status"]
+            rows.append(("-", job["ID"], "-", "-", "-", status, age(job["SubmitTime"])))
+    if not call.formatted(found):
+        say(table("ID|Name|Node|Version|Desired|Status|Created", rows))
+    return 0
+
+
+@command(
+    "stack rm [options] <stack>...",
+    "Stop and purge the jobs of stacks, and delete the secrets that came from their files. Volumes stay.",
+    operands=(1, None),
+)
+def rm(call: Call) -> int:
+    """All stacks are looked up before one is removed."""
+    remove(
+        call.client, [job for name in dict.fromkeys(call.operands) for job in _jobs_of(call, name)]
+    )
+    return 0
+
+
+def _jobs_of(call: Call, name: str) -> list[Row]:
+    found = [job for job in listed_jobs(call.client) if stack_name(job) == slug(name)]
+    if not found:
+        raise CliError(
+            f"There is no stack \"{name}\" in this namespace. `nomadpy stack ls -namespace='*'` lists all."
+        )
+    return found

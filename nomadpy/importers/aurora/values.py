@@ -1,0 +1,148 @@
+"""The values of an Aurora file, and the operations on them. Every result is paid for from one budget."""
+
+from __future__ import annotations
+
+import ast
+import operator
+import re
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+MAX_STEPS = 2_000_000
+"""Expressions, items and characters that one file may compute."""
+MAX_NUMBER = 2**63
+_PERCENT = re.compile(r"%(?:\((\w+)\))?(0?\d{0,2}(?:\.\d)?[sdif]|%)?")
+_BRACES = re.compile(r"\{\{|\}\}|\{([^{}]*)\}")
+_ARITHMETIC: dict[type[ast.operator], Callable[[Any, Any], Any]] = {
+    ast.Add: operator.add,
+    ast.Sub: operator.sub,
+    ast.Mult: operator.mul,
+    ast.Div: operator.truediv,
+    ast.FloorDiv: operator.floordiv,
+    ast.Mod: operator.mod,
+}
+
+
+@dataclass(frozen=True, eq=False, repr=False)
+class Struct:
+    """An object such as a Job. places: file and line of each field, and under "" its own. scopes: what `bind` gave it, the first wins."""
+
+    kind: str
+    fields: dict[str, Any] = field(default_factory=dict)
+    places: dict[str, tuple[str, int]] = field(default_factory=dict)
+    scopes: tuple[dict[str, Any], ...] = ()
+
+    def bind(self, *scopes: Any, **names: Any) -> Struct:
+        """A copy whose `{{...}}` may use further names."""
+        given = [one.fields if isinstance(one, Struct) else dict(one) for one in scopes]
+        return replace(self, scopes=(names, *reversed(given), *self.scopes))
+
+
+class Budget:
+    """Bounds time and memory."""
+
+    def __init__(self) -> None:
+        self._left = MAX_STEPS
+
+    def spend(self, steps: int) -> None:
+        """Raises ValueError when nothing is left."""
+        self._left -= max(1, steps)
+        if self._left < 0:
+            raise ValueError(f"the file takes more than {MAX_STEPS} steps to read")
+
+    def pay(self, value: Any) -> Any:
+        """Return a value after paying for its whole size, so that comparing or copying it is bounded too."""
+        self.spend(len(value) if isinstance(value, str) else 10)
+        if isinstance(value, int | float) and not abs(value) <= MAX_NUMBER:
+            raise ValueError("a number is too large")
+        if isinstance(value, dict):
+            self.pay([*value, *value.values()])
+        elif isinstance(value, list | tuple):
+            for one in value:
+                self.pay(one)
+        return value
+
+    def text(self, value: Any) -> str:
+        """A text or number as text."""
+        if not isinstance(value, str | int | float):
+            raise TypeError("only texts and numbers can be put into a text")
+        self.pay(value)
+        return str(value)
+
+
+def calculate(kind: ast.operator, left: Any, right: Any, budget: Budget) -> Any:
+    """A binary operation as in Python 2, which Aurora's client runs."""
+    if isinstance(kind, ast.Mod) and isinstance(left, str):
+        return _percent(left, right, budget)
+    if type(kind) not in _ARITHMETIC:
+        raise ValueError("of the operators only + - * / // % are read")
+    if isinstance(kind, ast.Div) and isinstance(left, int) and isinstance(right, int):
+        return left // right
+    for items, times in ((left, right), (right, left)):
+        if isinstance(kind, ast.Mult) and isinstance(items, str | list | tuple):
+            budget.spend(len(items) * operator.index(times))
+    return _ARITHMETIC[type(kind)](left, right)
+
+
+def _percent(template: str, given: Any, budget: Budget) -> str:
+    waiting = list(given) if isinstance(given, tuple) else [given]
+
+    def one(found: re.Match[str]) -> str:
+        if found[2] is None:
+            raise ValueError("of the formats only %s, %d and %f are read")
+        if found[2] == "%":
+            return "%"
+        value = given[found[1]] if found[1] else waiting.pop(0)
+        budget.text(value)
+        return budget.text(f"%{found[2]}" % value)
+
+    return _PERCENT.sub(one, template)
+
+
+def method(owner: Any, name: str, budget: Budget) -> Callable[..., Any]:
+    """A method of a value, from a fixed list. No other attribute of any object can be reached."""
+    if isinstance(owner, Struct):
+        if name == "bind":
+            budget.spend(len(owner.scopes))
+            return owner.bind
+        if name in owner.fields:
+            return lambda: owner.fields[name]
+    elif isinstance(owner, str):
+        if name == "format":
+            return lambda *given, **named: _format(owner, given, named, budget)
+        if name == "join":
+            return lambda parts: _join(owner, list(parts), budget)
+        if name == "replace":
+            return lambda old, new: _join(new, owner.split(old), budget)
+        if name in ("lower", "upper", "strip", "split", "startswith", "endswith"):
+            return lambda *given: getattr(owner, name)(*given)
+    elif isinstance(owner, dict) and name in ("items", "keys", "values"):
+        return lambda: list(getattr(owner, name)())
+    elif (type(owner), name) in (
+        (dict, "get"),
+        (dict, "update"),
+        (list, "append"),
+        (list, "extend"),
+    ):
+        return lambda *given: getattr(owner, name)(*given)
+    raise ValueError(f".{name} is not read: write out its result")
+
+
+def _join(between: str, parts: list[str], budget: Budget) -> str:
+    budget.spend(len(between) * len(parts))
+    return str.join(between, parts)
+
+
+def _format(template: str, given: tuple[Any, ...], named: dict[str, Any], budget: Budget) -> str:
+    waiting = list(given)
+
+    def one(found: re.Match[str]) -> str:
+        key = found[1]
+        if key is None:
+            return found[0][0]
+        if not key:
+            return budget.text(waiting.pop(0))
+        return budget.text(given[int(key)] if key.isdecimal() else named[key])
+
+    return _BRACES.sub(one, template)

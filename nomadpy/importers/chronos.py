@@ -1,0 +1,183 @@
+"""Read Chronos jobs: a scheduled job becomes a periodic one, and those that depend on it further groups of it.
+
+So each launch runs the whole graph in order, as each run of a parent starts its children in Chronos.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from graphlib import CycleError, TopologicalSorter
+
+from nomadpy.importers import mesos
+from nomadpy.importers.docker import SHELL
+from nomadpy.importers.inputs import Inputs
+from nomadpy.importers.model import Container, Group, Restart, Schedule, Wait, Workload, slug
+from nomadpy.importers.source import Field
+from nomadpy.jobspec.cron import SECOND_NS, known_zone, next_launch
+from nomadpy.jobspec.repeats import parse_repeats
+
+REASONS = {
+    "epsilon": "a launch that was missed is made up once, however late",
+    "async": "a job is complete when its command ends",
+    "softError": "jobs that depend on a failed one do not run",
+    "executor executorFlags taskInfoData": "the command runs without an executor",
+}
+START_DELAY_S = 15
+"""An empty start means at once, and the job has to be registered before it."""
+_STATUS = ("successCount", "errorCount", "lastSuccess", "lastError", "errorsSinceLastSuccess")
+_JAVA_ZONES = {
+    "PST": "America/Los_Angeles",
+    "CST": "America/Chicago",
+    "IST": "Asia/Kolkata",
+    "JST": "Asia/Tokyo",
+}
+_HIGH_PRIORITY = 70
+
+
+def read(inputs: Inputs) -> list[Workload]:
+    """Files hold a job or a list of jobs."""
+    homes: dict[str, Workload] = {}
+    for name, spec in _in_order(inputs.documents()):
+        parents = spec["parents"].texts()
+        if parents and spec["schedule"].text():
+            raise spec.error("has both schedule and parents: keep one of them")
+        if not parents:
+            homes[name] = Workload(
+                slug(name), spec, [_group(spec)], "batch", schedule=_schedule(spec, inputs.now_ns)
+            )
+            homes[name].priority = _HIGH_PRIORITY * spec["highPriority"].flag()
+        elif spec["disabled"].flag() or not all(one in homes for one in parents):
+            spec.skip("it is disabled, or depends on a job that is")
+        else:
+            homes[name] = _join(spec, parents, homes)
+    return list({id(one): one for one in homes.values()}.values())
+
+
+def _in_order(documents: list[Field]) -> list[tuple[str, Field]]:
+    """Each job after its parents."""
+    specs: dict[str, Field] = {}
+    for spec in documents:
+        first = specs.setdefault(spec["name"].required(), spec)
+        if first is not spec:
+            raise spec["name"].error(f"is also that of the job at {first.place}")
+    for parent in (one for spec in documents for one in spec["parents"].each()):
+        if parent.text() not in specs:
+            raise parent.error(
+                f'names "{parent.text()}", which is not in the files: import them together'
+            )
+    order = TopologicalSorter({name: spec["parents"].texts() for name, spec in specs.items()})
+    try:
+        return [(name, specs[name]) for name in order.static_order()]
+    except CycleError as cause:
+        circle = cause.args[1]
+        raise specs[circle[0]]["parents"].error(
+            f"lead in a circle: {' -> '.join(circle)}"
+        ) from cause
+
+
+def _join(spec: Field, parents: list[str], homes: dict[str, Workload]) -> Workload:
+    """Add a dependent job to the job of the parent that runs least often, which sets its pace."""
+    home = max((homes[one] for one in parents), key=lambda one: (_period_s(one), one.id))
+    group = _group(spec)
+    spec.accept(highPriority="false", concurrent="false")
+    for parent in parents:
+        other = homes[parent]
+        if other is not home and other.schedule == home.schedule:
+            home.groups += other.groups
+            homes.update({name: home for name, one in homes.items() if one is other})
+            _rename(homes, other.id, home)
+        elif other is not home:
+            spec["parents"].differs(
+                f'it runs with each launch of "{home.id}", after the newest one of "{other.id}"'
+            )
+        group.waits.append(
+            Wait("" if homes[parent] is home else other.id, "complete", slug(parent))
+        )
+    home.groups.append(group)
+    return home
+
+
+def _rename(homes: dict[str, Workload], former: str, home: Workload) -> None:
+    """Let what waits for a job wait for the one that it has become a part of."""
+    for group in (group for one in homes.values() for group in one.groups):
+        group.waits = [
+            one._replace(job=home.id) if one.job == former else one for one in group.waits
+        ]
+
+
+def _period_s(workload: Workload) -> int:
+    return parse_repeats(workload.schedule.spec).period.about_s if workload.schedule else 0
+
+
+def _schedule(spec: Field, now_ns: int) -> Schedule:
+    said, zone = spec["schedule"], spec["scheduleTimeZone"].text()
+    zone = _JAVA_ZONES.get(zone, zone)
+    if zone and not known_zone(zone):
+        raise spec["scheduleTimeZone"].invalid("a time zone such as Europe/Berlin")
+    soon = datetime.fromtimestamp(now_ns // SECOND_NS + START_DELAY_S, UTC)
+    text = said.required().strip().replace("//", f"/{soon:%Y-%m-%dT%H:%M:%SZ}/")
+    try:
+        start = parse_repeats(text).start
+    except ValueError as cause:
+        raise said.error(f"is not an ISO 8601 repeat: {cause}") from cause
+    if "//" in said.text():
+        said.differs(f"it has no start, so it starts {START_DELAY_S} seconds after each import")
+    elif zone:
+        # The zone wins over the offset of the start.
+        count, _, period = text.split("/")
+        text = f"{count}/{start.replace(tzinfo=None).isoformat()}/{period}"
+    if next_launch(text, now_ns, zone or "UTC") is None:
+        said.differs("no launch is left; `nomadpy job periodic force` runs the job")
+    return Schedule(text, zone, spec["concurrent"].flag(), enabled=not spec["disabled"].flag())
+
+
+def _group(spec: Field) -> Group:
+    spec.ignore(*_STATUS)
+    spec.accept(
+        softError="false",
+        dataProcessingJobType="false",
+        executorFlags="",
+        taskInfoData="",
+        **{"async": "false"},
+    )
+    container = _container(spec)
+    group = Group(
+        container.name,
+        [container],
+        network=spec["container"]["network"].choice(
+            {"HOST": "host", "BRIDGE": "bridge", "USER": "bridge"}, "host"
+        ),
+        restart=Restart(0),
+        reschedules=spec["retries"].integer(2),
+        disk_mb=spec["disk"].number(),
+        meta={
+            key: spec[key].text()
+            for key in ("description", "owner", "ownerName")
+            if spec[key].text()
+        },
+    )
+    if spec["owner"].text():
+        spec["owner"].differs("it is kept as meta, and no mail is sent")
+    mesos.add_constraints(spec["constraints"], group)
+    return group
+
+
+def _container(spec: Field) -> Container:
+    docker, name = spec["container"], spec["name"].text()
+    docker.ignore("type")
+    container = mesos.sandboxed(spec, slug(name), docker["image"].text(), cores=0.1)
+    command = spec["command"].text()
+    if spec["shell"].flag(True) and command:
+        container.entrypoint, container.args = SHELL, [command]
+    else:
+        container.args = [*filter(None, [command]), *spec["arguments"].texts()]
+    container.user = spec["runAsUser"].text()
+    container.env |= {"CHRONOS_JOB_NAME": name, "mesos_task_id": container.env["MESOS_TASK_ID"]}
+    container.env |= {
+        one["name"].required(): one["value"].text() for one in spec["environmentVariables"]
+    }
+    container.options["force_pull"] = docker["forcePullImage"].flag()
+    mesos.add_parameters(docker["parameters"], container)
+    for volume in docker["volumes"]:
+        mesos.add_host_volume(volume, container)
+    return container

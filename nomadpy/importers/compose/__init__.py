@@ -1,0 +1,1 @@
+"""Compose files, as Docker Compose and Docker Swarm read them."""

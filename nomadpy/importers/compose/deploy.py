@@ -1,0 +1,132 @@
+"""How a Compose service is run: its mode, resources, restarts, updates and placement."""
+
+from __future__ import annotations
+
+import re
+
+from nomadpy.importers.compose.storage import size_bytes
+from nomadpy.importers.model import (
+    ARCHITECTURES,
+    MIB,
+    Container,
+    Group,
+    JobType,
+    Restart,
+    Rule,
+    Update,
+    Workload,
+)
+from nomadpy.importers.source import Field
+
+MODES: dict[str, JobType] = {
+    "replicated": "service",
+    "global": "system",
+    "replicated-job": "batch",
+    "global-job": "sysbatch",
+}
+ATTRIBUTES = {
+    "node.hostname": "node.unique.name",
+    "node.platform.os": "attr.kernel.name",
+    "node.platform.arch": "attr.cpu.arch",
+}
+_ALL_AT_ONCE = 1000
+
+
+def add_deployment(service: Field, workload: Workload, *, awaited: bool) -> None:
+    """awaited: whether another service waits for this one to end."""
+    deploy, group = service["deploy"], workload.groups[0]
+    workload.type = deploy["mode"].choice(MODES, "service")
+    ends, group.restart = _restart(service, is_job=awaited or "batch" in workload.type)
+    if ends and workload.type == "service":
+        workload.type = "batch"
+    if workload.type in ("service", "batch"):
+        group.count = (deploy["replicas"] or service["scale"]).integer(1)
+    if workload.type in ("service", "system"):
+        group.update = _update(deploy["update_config"])
+    group.meta = deploy["labels"].mapping()
+    deploy.accept(endpoint_mode="vip")
+    _resources(service, group.containers[0])
+    _placement(deploy["placement"], group)
+
+
+def _restart(service: Field, *, is_job: bool) -> tuple[bool, Restart]:
+    """Whether the service runs once, and its restarts."""
+    policy = service["deploy"]["restart_policy"]
+    said = policy["condition"] or service["restart"]
+    found = re.fullmatch(
+        r"(no|none|false)|(on[-_]failure)(?::(\d{1,6}))?|any|always|unless-stopped|",
+        said.text().lower(),
+    )
+    if found is None:
+        raise said.invalid("one of no, always, on-failure, unless-stopped, none, any")
+    if found[1] or (is_job and not said and not service["deploy"]["mode"]):
+        return True, Restart(0)
+    if found[2] and not is_job:
+        said.differs(
+            "it also restarts after exit code 0; for a task that ends, set deploy.mode to replicated-job"
+        )
+    attempts = policy["max_attempts"].integer(int(found[3] or 0))
+    return is_job, Restart(attempts or None, policy["delay"].seconds(5))
+
+
+def _update(config: Field) -> Update:
+    parallel = config["parallelism"].integer(1) or _ALL_AT_ONCE
+    early = config["order"].choice({"stop-first": False, "start-first": True}, False)
+    action = config["failure_action"]
+    if action.text() == "continue":
+        action.skip("a failed update stops or rolls back")
+    return Update(
+        parallel,
+        extra=parallel * early,
+        healthy_s=max(config["monitor"].seconds(), config["delay"].seconds()),
+        revert=action.choice({"pause": False, "continue": False, "rollback": True}, False),
+    )
+
+
+def _resources(service: Field, container: Container) -> None:
+    limits, reserved = (service["deploy"]["resources"][key] for key in ("limits", "reservations"))
+    most = limits["cpus"] or service["cpus"]
+    container.cores = (
+        reserved["cpus"].number(most.number()) or service["cpu_shares"].number() / 1024
+    )
+    most.differs("CPU is shared by weight, without a hard limit")
+    container.set_memory(
+        size_bytes(reserved["memory"] or service["mem_reservation"]) / MIB,
+        size_bytes(limits["memory"] or service["mem_limit"]) / MIB,
+        service,
+    )
+    container.options["pids_limit"] = max(
+        0, (limits["pids"] or service["pids_limit"]).integer(least=-1)
+    )
+    for device in reserved["devices"]:
+        device.accept(driver="nvidia")
+        if "gpu" not in device["capabilities"].texts():
+            device.skip("of devices only GPUs are taken")
+        elif device["count"].text("all") in ("all", "-1"):
+            device.differs("the task gets one GPU")
+            container.gpus += 1
+        else:
+            container.gpus += device["count"].integer()
+
+
+def _placement(placement: Field, group: Group) -> None:
+    for entry in placement["constraints"]:
+        found = re.fullmatch(r"([^\s=!]+)\s*(==|!=)\s*(.+)", entry.text().strip())
+        if found is None:
+            raise entry.invalid("NAME==VALUE or NAME!=VALUE")
+        if attribute := _attribute(found[1], entry):
+            value = ARCHITECTURES.get(found[3], found[3]) if "cpu" in attribute else found[3]
+            group.rules.append(Rule(attribute, found[2].replace("==", "="), value))
+    for entry in placement["preferences"]:
+        if attribute := _attribute(entry["spread"].required(), entry):
+            group.spreads.append(attribute)
+    if most := placement["max_replicas_per_node"].integer():
+        group.rules.append(Rule("node.unique.id", "distinct_property", str(most)))
+
+
+def _attribute(name: str, entry: Field) -> str:
+    if name.lower().startswith(("node.labels.", "engine.labels.")):
+        return f"meta.{name.split('.', 2)[2]}"
+    if name.lower() not in ATTRIBUTES:
+        entry.skip("nodes have no role or id of Swarm: use node.labels.NAME, which is their meta")
+    return ATTRIBUTES.get(name.lower(), "")

@@ -1,0 +1,147 @@
+"""The network of a Compose service: its names, the ports that others reach, and those that it publishes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from nomadpy.importers.compose.project import Project
+from nomadpy.importers.model import Endpoint, Group, Workload, slug
+from nomadpy.importers.source import Field
+
+MAX_RANGE = 100
+USUAL_PORTS = {
+    "elasticsearch": 9200, "httpd": 80, "mariadb": 3306, "memcached": 11211, "minio": 9000, "mongo": 27017, "mysql": 3306,
+    "nats": 4222, "nginx": 80, "postgis": 5432, "postgres": 5432, "rabbitmq": 5672, "redis": 6379, "valkey": 6379,
+    "zookeeper": 2181,
+}  # fmt: skip
+"""By the name of an image. Compose files seldom list the ports that only other services use."""
+_SHORT = re.compile(r"(?:(?:(.*):)?([\d-]*):)?([\d-]+)(?:/(tcp|udp))?", re.IGNORECASE)
+_MENTION = re.compile(r"(?<![\w.-])(?:(https?)://)?([\w.-]++)(?::(\d{2,5})\b)?", re.ASCII)
+_LOOPBACK = ("127.0.0.1", "::1", "[::1]")
+
+
+class _Mapping(NamedTuple):
+    inside: int
+    outside: int = 0
+    udp: bool = False
+    address: str = ""
+    on_host: bool = False
+
+
+def connect(project: Project, workloads: dict[str, Workload]) -> None:
+    """Give the workloads, by the names of their services, ports and endpoints."""
+    mentioned = {one for workload in workloads.values() for one in _mentions(workload.groups[0])}
+    links = [one.partition(":") for s in project.services.values() for one in s["links"].texts()]
+    for name, workload in workloads.items():
+        service, group = workload.origin, workload.groups[0]
+        hosts = _names(name, service, group)
+        hosts += [alias for linked, _, alias in links if linked == name and alias]
+        group.own_names = hosts
+        mappings = [one for entry in service["ports"] for one in _mappings(entry)]
+        mappings += [one for entry in service["expose"] for one in _mappings(entry)]
+        guessed = {port for host, port in mentioned if host in hosts}
+        image = re.split("[:@]", group.containers[0].image.rpartition("/")[2])[0]
+        guessed |= {USUAL_PORTS[image]} if image in USUAL_PORTS else set()
+        mappings += [_Mapping(port) for port in sorted(guessed)]
+        for mapping in dict.fromkeys(mappings):
+            _add(mapping, workload, hosts)
+        if not mappings and len(workloads) > 1 and workload.type in ("service", "system"):
+            service.differs("no port of it is known: if other services connect to it, add `expose`")
+
+
+def _names(name: str, service: Field, group: Group) -> list[str]:
+    mode = service["network_mode"]
+    if mode.text() in ("host", "none"):
+        group.network = mode.text()
+    elif mode.text() not in ("bridge", "default"):
+        mode.skip("each service has a network of its own; put both tasks into one group")
+    names = [name, f"tasks.{name}", service["container_name"].text()]
+    if group.network == "bridge" and "{{" not in str(service["hostname"].value):
+        group.hostname = service["hostname"].text().replace("_", "-")
+        names.append(service["hostname"].text())
+    for network in service["networks"].entries().values():
+        names += network["aliases"].texts()
+    if set(service["networks"].entries()) - {"default"}:
+        service["networks"].differs("networks do not keep services apart: all reach each other")
+    return list(dict.fromkeys(filter(None, names)))
+
+
+def _mentions(group: Group) -> Iterator[tuple[str, int]]:
+    """Hosts and ports in the settings of a service: `db:5432`, `http://web`, or DB_HOST with DB_PORT."""
+    container = group.containers[0]
+    texts = [*container.env.values(), *container.entrypoint, *container.args]
+    for file in container.files:
+        content = file.content if isinstance(file.content, bytes) else file.content.content
+        texts.append((content or b"").decode(errors="replace"))
+    for name, host in container.env.items():
+        if name.endswith("HOST"):
+            texts.append(f"{host}:{container.env.get(name.removesuffix('HOST') + 'PORT', '')}")
+    for scheme, host, digits in _MENTION.findall("\n".join(texts)):
+        port = int(digits) if digits else {"http": 80, "https": 443}.get(scheme, 0)
+        if 0 < port < 65536:
+            yield host, port
+
+
+def _mappings(entry: Field) -> list[_Mapping]:
+    if entry.is_text:
+        found = _SHORT.fullmatch(entry.text().strip())
+        if found is None:
+            raise entry.invalid("[[ADDRESS:]PUBLISHED:]PORT[/udp], such as 8080:80")
+        address, published, target, protocol = found.groups("")
+        udp, on_host = protocol.lower() == "udp", False
+    else:
+        entry.ignore("name", "app_protocol")
+        address, published = entry["host_ip"].text(), entry["published"].text()
+        target = entry["target"].required()
+        udp = entry["protocol"].choice({"tcp": False, "udp": True}, False)
+        on_host = entry["mode"].choice({"ingress": False, "host": True}, False)
+    inside = _numbers(target, entry)
+    outside = [0] * len(inside) if published in ("", "0") else _numbers(published, entry)
+    if len(inside) not in (1, len(outside)):
+        raise entry.error("has ranges of different lengths")
+    if len(inside) < len(outside):
+        entry.differs("only the first port of the range is published")
+    if address in ("0.0.0.0", "::", "[::]"):  # noqa: S104 - compared, not bound
+        address = ""
+    if address and address not in _LOOPBACK:
+        entry.differs(
+            "an address cannot be chosen, so the port is published to each node itself only"
+        )
+    if udp:
+        entry.differs("other services reach a UDP port where it is published, not by name")
+    return [_Mapping(*pair, udp, address, on_host) for pair in zip(inside, outside, strict=False)]
+
+
+def _numbers(text: str, entry: Field) -> list[int]:
+    found = re.fullmatch(r"(\d{1,5})(?:-(\d{1,5}))?", text)
+    first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
+    if not 0 < first <= last < min(65536, first + MAX_RANGE):
+        raise entry.error(f"needs a port from 1 to 65535, or a range of at most {MAX_RANGE}")
+    return list(range(first, last + 1))
+
+
+def _add(mapping: _Mapping, workload: Workload, hosts: list[str]) -> None:
+    group = workload.groups[0]
+    label = group.port(mapping.inside)
+    published = 0 if mapping.on_host or group.network == "host" else mapping.outside
+    if mapping.on_host:
+        group.ports[label].static = mapping.outside
+    same = [one for one in group.endpoints if (one.label, one.udp) == (label, mapping.udp)]
+    if same and (not published or any(one.published == published for one in same)):
+        return
+    # A service has one published port, so a second one needs a second service.
+    suffix = [mapping.inside, "udp" * mapping.udp, published if same else ""]
+    name = slug(workload.id, *suffix, longest=63) if group.endpoints else workload.id
+    group.endpoints.append(
+        Endpoint(
+            name,
+            label,
+            mapping.inside,
+            [] if same else hosts,
+            mapping.udp,
+            published,
+            local=bool(mapping.address),
+        )
+    )

@@ -1,0 +1,170 @@
+"""Read a Compose project: each service becomes the job STACK-SERVICE."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from nomadpy.importers.compose.deploy import add_deployment
+from nomadpy.importers.compose.ports import connect
+from nomadpy.importers.compose.project import Project
+from nomadpy.importers.compose.storage import add_storage, size_bytes
+from nomadpy.importers.docker import health_command, privileged, words
+from nomadpy.importers.inputs import Inputs
+from nomadpy.importers.model import Check, Container, Group, Wait, Workload, reference, slug
+from nomadpy.importers.source import Field
+
+REASONS = {
+    "build develop": "images are not built here: push them to a registry that the nodes reach",
+    "networks ipv4_address ipv6_address": "there is no overlay network: services reach each other by name",
+    "rollback_config": "a rollback follows update_config",
+    "include": "name the included files on the command line",
+    "driver driver_opts": "volumes are folders of one node",
+    "volumes_from": "mount the same named volume in both services",
+    "secrets configs volumes": "no service uses them",
+    "window": "restarts are counted over the life of the task",
+}
+LISTS = {
+    "cap_add": "cap_add",
+    "cap_drop": "cap_drop",
+    "dns": "dns_servers",
+    "dns_opt": "dns_options",
+    "dns_search": "dns_search_domains",
+    "group_add": "group_add",
+    "security_opt": "security_opt",
+}
+FLAGS = {"init": "init", "read_only": "readonly_rootfs", "stdin_open": "interactive", "tty": "tty"}
+"""Compose's keys, and those of the `docker` driver."""
+CONDITIONS = {
+    "service_started": "running",
+    "service_healthy": "healthy",
+    "service_completed_successfully": "complete",
+}
+_PLACEHOLDER = re.compile(r"\{\{\s*\.((?:Node|Service|Task)\.\w+)\s*\}\}")
+_PLACEHOLDERS = {
+    "Node.Hostname": "node.unique.name",
+    "Node.ID": "node.unique.id",
+    "Service.ID": "NOMAD_JOB_ID",
+    "Service.Name": "NOMAD_JOB_NAME",
+    "Task.ID": "NOMAD_ALLOC_ID",
+    "Task.Name": "NOMAD_ALLOC_NAME",
+    "Task.Slot": "NOMAD_ALLOC_INDEX",
+}
+
+
+def read(inputs: Inputs) -> list[Workload]:
+    """Later files override earlier ones."""
+    project = Project(inputs)
+    found: dict[str, Workload] = {}
+    for name, service in project.services.items():
+        group = Group(
+            slug(name), [_container(project, name, service)], waits=_waits(project, service)
+        )
+        found[name] = Workload(project.scoped(name), service, [group])
+    waits = [wait for one in found.values() for wait in one.groups[0].waits]
+    for one in found.values():
+        add_deployment(one.origin, one, awaited=Wait(one.id, "complete") in waits)
+    connect(project, found)
+    return list(found.values())
+
+
+def _waits(project: Project, service: Field) -> list[Wait]:
+    found = []
+    for name, entry in service["depends_on"].entries().items():
+        required = entry["required"].flag(True)
+        entry.accept(restart="false")
+        if name in project.services:
+            found.append(
+                Wait(project.scoped(name), entry["condition"].choice(CONDITIONS, "running"))
+            )
+        elif required:
+            raise entry.error("is not a service of the project, or its profile is not active")
+    return found
+
+
+def _container(project: Project, name: str, service: Field) -> Container:
+    if service["build"] and not service["image"]:
+        raise service.error("has no image: build it, push it to a registry, and name it in `image`")
+    container = Container(
+        slug(name),
+        image=service["image"].required(),
+        # An empty entrypoint takes away that of the image, which Docker wants to hear as [""].
+        entrypoint=words(service["entrypoint"]) or ([""] if service["entrypoint"] else []),
+        args=words(service["command"]),
+        env=_environment(project, service),
+        user=service["user"].text(),
+        work_dir=service["working_dir"].text(),
+        options=_options(service),
+        stop_signal=service["stop_signal"].text(),
+        stop_wait_s=service["stop_grace_period"].seconds(10),
+    )
+    _health(service["healthcheck"], container)
+    add_storage(project, service, container)
+    return container
+
+
+def _environment(project: Project, service: Field) -> dict[str, str]:
+    found: dict[str, str] = {}
+    for entry in service["env_file"].each():
+        path = project.path((entry if entry.is_text else entry["path"]).required(), entry)
+        if entry.is_text or entry["required"].flag(True) or project.inputs.size(path):
+            found |= project.env_file(path, entry)
+    for name, entry in service["environment"].entries().items():
+        if ".Task.Slot" in entry.text():
+            entry.differs("instances are counted from 0, and Swarm's slots from 1")
+        if entry or name in project.variables:
+            found[name] = _PLACEHOLDER.sub(
+                _placeholder, entry.text(project.variables.get(name, ""))
+            )
+    service["environment"].asked.update(service["environment"].entries())
+    return found
+
+
+def _placeholder(found: re.Match[str]) -> str:
+    return reference(_PLACEHOLDERS[found[1]]) if found[1] in _PLACEHOLDERS else found[0]
+
+
+def _options(service: Field) -> dict[str, Any]:
+    hosts = service["extra_hosts"]
+    pairs = hosts.texts() if hosts.is_list else [f"{k}:{v}" for k, v in hosts.mapping().items()]
+    options: dict[str, Any] = {
+        **{ours: service[key].texts() for key, ours in LISTS.items()},
+        **{ours: service[key].flag() for key, ours in FLAGS.items()},
+        "privileged": privileged(service["privileged"]),
+        "extra_hosts": [re.sub(r"[\[\]]", "", one.replace("=", ":")) for one in pairs],
+        "labels": service["labels"].mapping(),
+        "sysctl": service["sysctls"].mapping(),
+        "shm_size": size_bytes(service["shm_size"]),
+        "runtime": service["runtime"].text(),
+        "ulimit": {name: _ulimit(one) for name, one in service["ulimits"].entries().items()},
+        "force_pull": service["pull_policy"].value == "always",
+    }
+    for policy in ("always", "missing", "if_not_present"):
+        service.accept(pull_policy=policy)
+    if logging := service["logging"]:
+        options["logging"] = {
+            "type": logging["driver"].text("json-file"),
+            "config": logging["options"].mapping(),
+        }
+    return options
+
+
+def _ulimit(limit: Field) -> str:
+    parts = [limit] if limit.is_text else [limit["soft"], limit["hard"]]
+    return ":".join(str(one.integer(least=-1, most=2**53)) for one in parts)
+
+
+def _health(health: Field, container: Container) -> None:
+    disabled = health["disable"].flag()
+    if disabled or health["test"]:
+        container.options["healthchecks"] = {"disable": True}
+    if not disabled and (command := health_command(health["test"])):
+        check = Check(
+            "script",
+            command=command,
+            interval_s=health["interval"].seconds(30),
+            timeout_s=health["timeout"].seconds(30),
+            grace_s=health["start_period"].seconds(),
+            failures=health["retries"].integer(3),
+        )
+        container.checks.append(check)

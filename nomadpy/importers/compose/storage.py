@@ -1,0 +1,120 @@
+"""Volumes, secrets and configs of a Compose service."""
+
+from __future__ import annotations
+
+import os.path
+import posixpath
+import re
+
+from nomadpy.importers.compose.project import Project
+from nomadpy.importers.docker import NEEDS_VOLUMES
+from nomadpy.importers.model import Container, File, Mount, Secret, slug
+from nomadpy.importers.source import Field
+
+MAX_CARRIED_BYTES = 16 * 1024
+"""A mounted file up to this size is copied to the nodes."""
+_SIZE = re.compile(r"(\d{1,15}(?:\.\d+)?) ?([kmgt]?)(?:i?b)?", re.IGNORECASE | re.ASCII)
+
+
+def size_bytes(field: Field) -> int:
+    """A size as Docker writes it, in units of 1024; 0 without one."""
+    found = _SIZE.fullmatch(field.text("0").strip())
+    if found is None:
+        raise field.invalid("a size such as 512M or 1.5gb")
+    return int(float(found[1]) * (1 << 10 * " kmgt".index(found[2].lower() or " ")))
+
+
+def add_storage(project: Project, service: Field, container: Container) -> None:
+    """Add what the service mounts. Of two mounts at one path the later one counts."""
+    container.options["tmpfs"] = service["tmpfs"].texts()
+    found = [_volume(project, entry, container) for entry in service["volumes"]]
+    for section in ("configs", "secrets"):
+        found += [_file(project, section, entry) for entry in service[section]]
+    by_target = {one.target: one for one in found if one is not None}
+    container.files = [one for one in by_target.values() if isinstance(one, File)]
+    container.mounts = [one for one in by_target.values() if isinstance(one, Mount)]
+
+
+def _volume(project: Project, entry: Field, container: Container) -> Mount | File | None:
+    if entry.is_text:
+        source, target, read_only = _short(entry)
+        kind = "bind" if source.startswith((".", "/", "~")) else "volume"
+    else:
+        kind, source = entry["type"].text("volume"), entry["source"].text()
+        target, read_only = entry["target"].required(), entry["read_only"].flag()
+        entry["bind"].accept(create_host_path="true")
+        entry["volume"].accept(nocopy="true")
+    if kind == "bind":
+        return _bind(project, entry, Mount("host", source, target, read_only))
+    if kind == "tmpfs":
+        size = size_bytes(entry["tmpfs"]["size"])
+        container.options["tmpfs"].append(f"{target}:size={size}" if size else target)
+    elif kind != "volume":
+        entry.skip("only volumes, binds and tmpfs can be mounted")
+    elif not source:
+        entry.skip("a volume without a name is not made: the files stay in the container")
+    else:
+        volume = project.declared("volumes", source, entry)
+        volume.accept(driver="local")
+        name = volume["name"].text()
+        if _is_external(volume):
+            volume.differs("a node needs a host volume of this name")
+            return Mount("external", name or source, target, read_only)
+        return Mount("volume", slug(name) if name else project.scoped(source), target, read_only)
+    return None
+
+
+def _short(entry: Field) -> tuple[str, str, bool]:
+    parts = entry.text().split(":")
+    source, target, *rest = parts if len(parts) > 1 else ["", *parts]
+    if len(rest) > 1 or not target.startswith("/"):
+        raise entry.invalid("[SOURCE:]/PATH[:ro] with paths of Linux")
+    modes = set(rest[0].split(",")) if rest else set()
+    if modes - {"ro", "rw", "nocopy", "cached", "delegated", "consistent"}:
+        entry.differs("of its options only ro and rw are taken")
+    return source, target, "ro" in modes
+
+
+def _bind(project: Project, entry: Field, mount: Mount) -> Mount | File:
+    path = project.path(mount.source, entry)
+    size = None if mount.source.startswith("/") else project.inputs.size(path)
+    if size is None or size > MAX_CARRIED_BYTES:
+        entry.differs(NEEDS_VOLUMES)
+        return mount._replace(source=os.path.abspath(path))
+    if not mount.read_only:
+        entry.differs("the container gets a read-only copy of the file")
+    # It may be a key or a script, so it is kept as a secret and may be executed.
+    content = project.inputs.content(path, entry)
+    mode = 0o755 if content.startswith(b"#!") else 0o644
+    return File(mount.target, Secret(f"file{mount.target}", content), mode)
+
+
+def _is_external(declared: Field) -> bool:
+    external = declared["external"]
+    return external.flag() if external.is_text else bool(external)
+
+
+def _file(project: Project, section: str, entry: Field) -> File:
+    name = (entry if entry.is_text else entry["source"]).required()
+    held = _content(project, project.declared(section, name, entry))
+    content = Secret(name, held) if section == "secrets" or held is None else held
+    folder = "/run/secrets" if section == "secrets" else "/"
+    if entry.is_text:
+        return File(posixpath.join(folder, name), content, 0o444)
+    uid, gid = (entry[key].integer() if entry[key] else None for key in ("uid", "gid"))
+    target = posixpath.join(folder, entry["target"].text(name))
+    return File(target, content, entry["mode"].file_mode(0o444), uid, gid)
+
+
+def _content(project: Project, declared: Field) -> bytes | None:
+    declared.ignore("name")
+    if _is_external(declared):
+        return None
+    if declared["content"]:
+        return declared["content"].text().encode()
+    if variable := declared["environment"].text():
+        if variable not in project.variables:
+            raise declared.error(f"needs the variable {variable}: set it, or add it to .env")
+        return os.fsencode(project.variables[variable])
+    file = declared["file"]
+    return project.inputs.content(project.path(file.required(), file), file)

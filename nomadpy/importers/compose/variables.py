@@ -1,0 +1,101 @@
+"""Compose's `${NAME:-default}` and its files of environment variables."""
+
+from __future__ import annotations
+
+import re
+from collections import ChainMap
+from collections.abc import Mapping
+
+from nomadpy.importers.source import Field
+
+MAX_NESTING = 20
+MAX_LENGTH = 1024 * 1024
+_TOKEN = re.compile(r"\$\$|\$([A-Za-z_]\w*)|\$\{", re.ASCII)
+_INSIDE = re.compile(r"([A-Za-z_]\w*)(?:(:?)([-+?])(.*))?", re.ASCII | re.DOTALL)
+_BRACE = re.compile(r"[{}]")
+_BLANK = re.compile(r"(?:\s|#.*)*+")
+_ENTRY = re.compile(
+    r"""(?:export[ \t]+)?(?P<name>[\w.\[\]-]+)[ \t]*+
+    (?:[=:](?:[ \t]*'(?P<single>(?:\\'|[^'])*)'|[ \t]*"(?P<double>(?:\\[\s\S]|[^"\\])*+)"|(?![ \t]*['"])(?P<bare>.*+)))?
+    [ \t]*(?:\#.*)?(?:\n|$)""",
+    re.VERBOSE,
+)
+_LETTERS = {"n": "\n", "r": "\r", "t": "\t", "\\": "\\", '"': '"', "$": "$$"}
+
+
+def substitute(text: str, known: Mapping[str, str], where: Field, depth: int = 0) -> str:
+    """The text with its variables replaced. One that is not set is empty, and reported at `where`."""
+    result, at = "", 0
+    while found := _TOKEN.search(text, at):
+        result += text[at : found.start()]
+        at = found.end()
+        if found[0] == "${":
+            end = _closing(text, at, where)
+            result += _value(text[at:end], known, where, depth)
+            at = end + 1
+        else:
+            result += _value(found[1], known, where, depth) if found[1] else "$"
+        if len(result) > MAX_LENGTH:
+            raise where.error("is longer than 1 MiB with its variables")
+    return result + text[at:]
+
+
+def _closing(text: str, start: int, where: Field) -> int:
+    opened = 1
+    for brace in _BRACE.finditer(text, start):
+        opened += 1 if brace[0] == "{" else -1
+        if not opened:
+            return brace.start()
+    raise where.error("has a ${ without its }: write $$ for a dollar sign")
+
+
+def _value(inside: str, known: Mapping[str, str], where: Field, depth: int) -> str:
+    found = _INSIDE.fullmatch(inside)
+    if found is None:
+        raise where.error("has a ${...} that names no variable: write $$ for a dollar sign")
+    if depth > MAX_NESTING:
+        raise where.error(f"has more than {MAX_NESTING} variables within each other")
+    name, colon, operator, other = found.groups("")
+    is_set = bool(known.get(name)) if colon else name in known
+    if operator == "+":
+        return substitute(other, known, where, depth + 1) if is_set else ""
+    if is_set:
+        return known[name]
+    if operator == "?":
+        raise where.error(f"needs the variable {name}: {other or 'set it, or add it to .env'}")
+    if not operator:
+        # What follows a $ in a password is a part of it.
+        shown = f"the variable {name}" if name.isupper() else "a variable in it"
+        where.differs(f"{shown} is not set, so it is empty; write $$ for a dollar sign")
+    return substitute(other, known, where, depth + 1)
+
+
+def read_env(
+    text: str, path: str, known: Mapping[str, str], reported: list[Field]
+) -> dict[str, str]:
+    """The variables of a file. Values may use `known` and earlier lines. Its lines are added to `reported`."""
+    found: dict[str, str] = {}
+    visible = ChainMap(dict(known), found)
+    at, line = 0, 1
+    while (blank := _BLANK.match(text, at)) and blank.end() < len(text):
+        line += blank[0].count("\n")
+        entry = _ENTRY.match(text, blank.end())
+        where = Field({}, path, line, entry["name"] if entry else "the line")
+        if entry is None:
+            raise where.error("is not NAME=VALUE, or a quote is not closed")
+        reported.append(where)
+        if (value := _entry_value(entry, visible, where)) is not None:
+            found[entry["name"]] = value
+        at, line = entry.end(), line + entry[0].count("\n")
+    return found
+
+
+def _entry_value(entry: re.Match[str], known: Mapping[str, str], where: Field) -> str | None:
+    if entry["single"] is not None:
+        return entry["single"].replace("\\'", "'")
+    if entry["double"] is not None:
+        plain = re.sub(r"\\(.)", lambda one: _LETTERS.get(one[1], one[0]), entry["double"])
+        return substitute(plain, known, where)
+    if entry["bare"] is not None:
+        return substitute(entry["bare"].partition(" #")[0].strip(), known, where)
+    return known.get(entry["name"])

@@ -1,0 +1,35 @@
+"""Settings of Docker that several formats hold in the same way."""
+
+from __future__ import annotations
+
+import shlex
+
+from nomadpy.importers.source import Field
+
+SHELL = ["/bin/sh", "-c"]
+NEEDS_VOLUMES = "it is a path of the node, whose docker plugin needs volumes { enabled = true }"
+
+
+def words(command: Field) -> list[str]:
+    """A list, or a text that is split as a shell would."""
+    try:
+        return shlex.split(command.text()) if command.is_text else command.texts()
+    except ValueError as cause:
+        raise command.error("has a quote that is not closed") from cause
+
+
+def health_command(test: Field) -> list[str]:
+    """What a HEALTHCHECK runs; nothing for NONE."""
+    kind, *rest = ["CMD-SHELL", test.text()] if test.is_text else test.texts() or ["NONE"]
+    if kind == "NONE":
+        return []
+    if kind not in ("CMD", "CMD-SHELL") or not rest:
+        raise test.error("must be CMD or CMD-SHELL with a command, or NONE")
+    return rest if kind == "CMD" else [*SHELL, " ".join(rest)]
+
+
+def privileged(field: Field) -> bool:
+    """The flag, with a remark on what it needs."""
+    if field.flag():
+        field.differs("the node's docker plugin needs allow_privileged = true")
+    return field.flag()

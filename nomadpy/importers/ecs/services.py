@@ -1,0 +1,196 @@
+"""Read ECS files: a service becomes a job of its name, and a task definition without a service a batch job."""
+
+from __future__ import annotations
+
+import math
+import re
+
+from nomadpy.importers.ecs.tasks import read_task
+from nomadpy.importers.inputs import Inputs
+from nomadpy.importers.model import (
+    DISTINCT_HOSTS,
+    Endpoint,
+    Group,
+    Restart,
+    Rule,
+    Update,
+    Workload,
+    one_of,
+    slug,
+)
+from nomadpy.importers.source import Field
+
+REASONS = {
+    "executionRoleArn taskRoleArn role roleArn": "there is no IAM: tasks have an identity of their own",
+    "logConfiguration firelensConfiguration": "logs stay on the node, for `nomadpy alloc logs`",
+    "cluster clusterArn launchType requiresCompatibilities platformVersion capacityProviderStrategy": (
+        "jobs run on the nodes of this cluster"
+    ),
+    "networkConfiguration": "there are no subnets and security groups",
+    "serviceRegistries": "the job is registered as a service of its own name",
+    "efsVolumeConfiguration": "the volume is an empty folder of one node",
+    "environmentFiles": "files in S3 are not read: add their lines to environment",
+    "repositoryCredentials": "give the task or the docker plugin an auth block",
+}
+_STATUS = (
+    "serviceArn status runningCount pendingCount deployments events createdAt createdBy".split()
+)
+_ATTRIBUTES = {
+    "instanceId": "node.unique.id",
+    "host": "node.unique.id",
+    "ecs.availability-zone": "node.datacenter",
+    "ecs.os-type": "attr.kernel.name",
+}
+_CLAUSE = re.compile(
+    r"attribute:([\w./-]+) *(?:(==|!=|=~) *([^\s()]+)| in *\[([^\]]+)\]| (!?exists))"
+)
+
+
+def read(inputs: Inputs) -> list[Workload]:
+    """Files hold what the AWS command line takes, or what its describe commands print."""
+    tasks: dict[str, Field] = {}
+    services: list[Field] = []
+    for document in inputs.documents():
+        _lower_keys(document)
+        for one in (document["services"] or document["service"] or document).each():
+            if one["taskDefinition"].is_text:
+                services.append(one)
+                continue
+            task = one["taskDefinition"] or one
+            if tasks.setdefault(task["family"].required(), task) is not task:
+                raise task["family"].error("is defined twice: keep one revision")
+    found = [_service(one, tasks) for one in services]
+    used = {_family(one) for one in services}
+    return found + [_single_run(task) for family, task in tasks.items() if family not in used]
+
+
+def _lower_keys(document: Field) -> None:
+    """CloudFormation writes the same keys with a capital."""
+    for one in document.walk():
+        if isinstance(one.value, dict) and not one.path.lower().endswith("labels"):
+            lowered = {key[:1].lower() + key[1:]: value for key, value in one.value.items()}
+            if len(lowered) < len(one.value):
+                raise one.error("has a key twice, with a small and with a capital letter")
+            one.value = lowered
+
+
+def _family(service: Field) -> str:
+    return service["taskDefinition"].text().rpartition("/")[2].partition(":")[0]
+
+
+def _single_run(task: Field) -> Workload:
+    group = read_task(task)
+    group.restart = Restart(0)
+    _constraints(task["placementConstraints"], group)
+    task["family"].differs("no service in the files runs it, so it runs once, as by run-task")
+    main = [one for one in group.containers if not one.stage]
+    if main and len(group.containers) > 1:
+        main[0].leader = True
+    if len(main) > 1:
+        task["family"].differs(f'it ends with "{main[0].name}", not with any essential container')
+    return Workload(group.name, task, [group], "batch")
+
+
+def _service(service: Field, tasks: dict[str, Field]) -> Workload:
+    task = tasks.get(_family(service))
+    if task is None:
+        raise service["taskDefinition"].error(
+            f'names "{_family(service)}": add the file of that task definition'
+        )
+    service.ignore(*_STATUS, "enableExecuteCommand")
+    service["deploymentController"].accept(type="ECS")
+    group = read_task(task)
+    workload = Workload(slug(service["serviceName"].required()), service, [group])
+    if service["schedulingStrategy"].choice({"REPLICA": False, "DAEMON": True}, False):
+        workload.type = "system"
+    else:
+        group.count = service["desiredCount"].integer(1)
+    for holder in (task, service):
+        _constraints(holder["placementConstraints"], group)
+    for one in service["placementStrategy"]:
+        if one["type"].text() == "spread":
+            group.spreads.append(_attribute(one["field"].required()))
+        else:
+            one.skip("the scheduler's own algorithm chooses among the nodes")
+    group.update = _update(service["deploymentConfiguration"], group)
+    group.meta |= {one["key"].required(): one["value"].text() for one in service["tags"]}
+    for check in (one for container in group.containers for one in container.checks):
+        check.grace_s = max(check.grace_s, service["healthCheckGracePeriodSeconds"].integer())
+    _endpoints(service, workload.id, group)
+    return workload
+
+
+def _update(config: Field, group: Group) -> Update:
+    kept = math.ceil(group.count * config["minimumHealthyPercent"].integer(100) / 100)
+    most = group.count * config["maximumPercent"].integer(200, least=100) // 100
+    breaker = config["deploymentCircuitBreaker"]
+    extra = 0 if DISTINCT_HOSTS in group.rules else most - group.count
+    return Update(
+        group.count - kept, extra, revert=breaker["enable"].flag() & breaker["rollback"].flag()
+    )
+
+
+def _endpoints(service: Field, name: str, group: Group) -> None:
+    balanced = set()
+    for one in service["loadBalancers"]:
+        one.ignore("containerName", "targetGroupArn", "loadBalancerName")
+        one["containerPort"].required()
+        balanced.add(group.port(one["containerPort"].port()))
+        one.differs(
+            "no load balancer is changed: the nodes answer at the container's port, or its hostPort"
+        )
+    for at, (label, port) in enumerate(group.ports.items()):
+        published = label in balanced and not port.static and group.network != "host"
+        group.endpoints.append(
+            Endpoint(
+                slug(name, port.inside) if at else name, label, published=port.inside * published
+            )
+        )
+    connect = service["serviceConnectConfiguration"]
+    if not connect["enabled"].flag():
+        return
+    domain = connect["namespace"].text()
+    for one in connect["services"]:
+        label = one["portName"].required().replace("-", "_")
+        if label not in group.ports:
+            raise one["portName"].invalid("the name of a port mapping")
+        usual = f"{one['discoveryName'].text(one['portName'].text())}.{domain}".rstrip(".")
+        aliases = [
+            (alias["dnsName"].text(usual), alias["port"].port()) for alias in one["clientAliases"]
+        ]
+        for host, number in aliases or [(usual, group.ports[label].inside)]:
+            if ":" in host:
+                raise one.error("needs a dnsName in clientAliases, because the namespace is an ARN")
+            group.endpoints.append(Endpoint(slug(name, host, number), label, number, [host]))
+
+
+def _attribute(name: str) -> str:
+    name = name.removeprefix("attribute:")
+    return _ATTRIBUTES.get(name, f"meta.{name}")
+
+
+def _constraints(constraints: Field, group: Group) -> None:
+    for one in constraints:
+        if one["type"].choice({"distinctInstance": True, "memberOf": False}, False):
+            group.rules.append(DISTINCT_HOSTS)
+            continue
+        clauses = [
+            _CLAUSE.fullmatch(part.strip())
+            for part in re.split(" and |&&", one["expression"].required())
+        ]
+        if all(clauses):
+            group.rules += [_rule(clause) for clause in clauses if clause]
+        else:
+            one.skip("only comparisons of attributes are taken, joined by `and`")
+
+
+def _rule(clause: re.Match[str]) -> Rule:
+    name, operator, value, among, exists = clause.groups("")
+    attribute = _attribute(name)
+    if exists:
+        return Rule(attribute, "is_set" if exists == "exists" else "is_not_set")
+    if among:
+        return one_of(attribute, [one.strip() for one in among.split(",")])
+    if operator == "=~":
+        return Rule(attribute, "regexp", f"^(?:{value})$")
+    return Rule(attribute, operator.replace("==", "="), value)

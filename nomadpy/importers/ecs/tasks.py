@@ -1,0 +1,240 @@
+"""Read a task definition into a group."""
+
+from __future__ import annotations
+
+import re
+from graphlib import CycleError, TopologicalSorter
+from typing import Any
+
+from nomadpy.importers.docker import NEEDS_VOLUMES, health_command, privileged
+from nomadpy.importers.model import (
+    ARCHITECTURES,
+    MIB,
+    Check,
+    Container,
+    Group,
+    Mount,
+    Restart,
+    Rule,
+    Secret,
+    slug,
+)
+from nomadpy.importers.source import Field
+
+_STATUS = "taskDefinitionArn revision status requiresAttributes compatibilities registeredAt registeredBy".split()
+_NETWORKS = {"bridge": "bridge", "awsvpc": "bridge", "host": "host", "none": "none"}
+_UNITS_PER_CORE = 1024
+
+
+def read_task(task: Field) -> Group:
+    """The containers share one network in every mode, as with awsvpc."""
+    task.ignore(*_STATUS)
+    group = Group(
+        slug(task["family"].required()), network=task["networkMode"].choice(_NETWORKS, "bridge")
+    )
+    specs = {one["name"].required(): one for one in task["containerDefinitions"]}
+    if not specs or len(specs) < len(list(task["containerDefinitions"])):
+        raise task["containerDefinitions"].error("needs containers with different names")
+    containers = {name: _container(one, task) for name, one in specs.items()}
+    for spec in specs.values():
+        _ports(spec, group, own_address=task["networkMode"].text().lower() == "awsvpc")
+        group.own_names += [link.rpartition(":")[2] for link in spec["links"].texts()]
+    for name, spec in specs.items():
+        for source in spec["volumesFrom"]:
+            mounts = containers[_known(source["sourceContainer"], specs)].mounts
+            read_only = source["readOnly"].flag()
+            containers[name].mounts += [
+                one._replace(read_only=read_only or one.read_only) for one in mounts
+            ]
+            source.differs("its mount points are shared, and volumes of its image are not")
+    _resources(task, specs, containers)
+    group.containers = _in_order(specs, containers)
+    group.disk_mb = task["ephemeralStorage"]["sizeInGiB"].integer() * 1024
+    group.meta = {one["key"].required(): one["value"].text() for one in task["tags"]}
+    task["runtimePlatform"].accept(operatingSystemFamily="LINUX")
+    if machine := task["runtimePlatform"]["cpuArchitecture"].text().lower():
+        group.rules.append(Rule("attr.cpu.arch", "=", ARCHITECTURES.get(machine, machine)))
+    return group
+
+
+def _known(name: Field, specs: dict[str, Field]) -> str:
+    if name.text() not in specs:
+        raise name.invalid("the name of a container of the task")
+    return name.text()
+
+
+def _container(spec: Field, task: Field) -> Container:
+    container = Container(
+        slug(spec["name"].text()),
+        image=spec["image"].required(),
+        entrypoint=[one.text() for one in spec["entryPoint"]],
+        args=[one.text() for one in spec["command"]],
+        env={one["name"].required(): one["value"].text() for one in spec["environment"]},
+        user=spec["user"].text(),
+        work_dir=spec["workingDirectory"].text(),
+        options=_options(spec),
+        stop_wait_s=spec["stopTimeout"].integer(30),
+        mounts=[_mount(one, task) for one in spec["mountPoints"]],
+    )
+    for one in spec["secrets"]:
+        container.env[one["name"].required()] = container.reveal(_secret(one, container.name, task))
+    for one in spec["resourceRequirements"]:
+        if one["type"].text() == "GPU":
+            container.gpus = one["value"].integer()
+    health = spec["healthCheck"]
+    if command := health_command(health["command"]):
+        check = Check(
+            "script",
+            command=command,
+            interval_s=health["interval"].integer(30),
+            timeout_s=health["timeout"].integer(5),
+            grace_s=health["startPeriod"].integer(),
+            failures=health["retries"].integer(3),
+        )
+        container.checks.append(check)
+    return container
+
+
+def _secret(entry: Field, container: str, task: Field) -> Secret:
+    """It is called like its variable; with the container's name where that variable has several sources."""
+    name = entry["name"].required()
+    entries = [one for spec in task["containerDefinitions"] for one in spec["secrets"]]
+    sources = {one["valueFrom"].required() for one in entries if one["name"].text() == name}
+    return Secret(name if len(sources) == 1 else f"{container}_{name}")
+
+
+def _options(spec: Field) -> dict[str, Any]:
+    linux = spec["linuxParameters"]
+    return {
+        "privileged": privileged(spec["privileged"]),
+        "readonly_rootfs": spec["readonlyRootFilesystem"].flag(),
+        "interactive": spec["interactive"].flag(),
+        "tty": spec["pseudoTerminal"].flag(),
+        "labels": spec["dockerLabels"].mapping(),
+        "dns_servers": spec["dnsServers"].texts(),
+        "dns_search_domains": spec["dnsSearchDomains"].texts(),
+        "security_opt": spec["dockerSecurityOptions"].texts(),
+        "extra_hosts": [
+            f"{one['hostname'].required()}:{one['ipAddress'].required()}"
+            for one in spec["extraHosts"]
+        ],
+        "sysctl": {
+            one["namespace"].required(): one["value"].text() for one in spec["systemControls"]
+        },
+        "ulimit": {
+            one["name"].required(): ":".join(
+                str(one[key].integer(least=-1)) for key in ("softLimit", "hardLimit")
+            )
+            for one in spec["ulimits"]
+        },
+        "init": linux["initProcessEnabled"].flag(),
+        "cap_add": linux["capabilities"]["add"].texts(),
+        "cap_drop": linux["capabilities"]["drop"].texts(),
+        "shm_size": linux["sharedMemorySize"].integer() * MIB,
+        "tmpfs": [
+            f"{one['containerPath'].required()}:size={one['size'].integer()}m"
+            for one in linux["tmpfs"]
+        ],
+        # ECS does not look at the HEALTHCHECK of an image.
+        "healthchecks": {"disable": True},
+    }
+
+
+def _mount(point: Field, task: Field) -> Mount:
+    name = point["sourceVolume"].required()
+    volume = next((one for one in task["volumes"] if one["name"].text() == name), None)
+    if volume is None:
+        raise point["sourceVolume"].invalid("the name of one of the task's volumes")
+    mount = Mount("scratch", name, point["containerPath"].required(), point["readOnly"].flag())
+    if path := volume["host"]["sourcePath"].text():
+        volume.differs(NEEDS_VOLUMES)
+        return mount._replace(kind="host", source=path)
+    docker = volume["dockerVolumeConfiguration"]
+    docker.accept(driver="local", autoprovision="true")
+    if docker["scope"].choice({"task": False, "shared": True}, False):
+        return mount._replace(kind="volume", source=slug(name))
+    if volume["efsVolumeConfiguration"]:
+        return mount._replace(kind="volume", source=slug(task["family"].text(), name))
+    return mount
+
+
+def _ports(spec: Field, group: Group, *, own_address: bool) -> None:
+    """own_address: whether hostPort is a port of the task's own interface, and not of the node."""
+    others = {one.inside for one in group.ports.values()}
+    for one in spec["portMappings"]:
+        inside = one["containerPort"].port()
+        if inside in others:
+            raise one.error(
+                f"has port {inside} as another container does, and here they share a network"
+            )
+        if inside:
+            one.ignore("protocol", "appProtocol", "hostPort")
+            label = group.port(inside, one["name"].text())
+            group.ports[label].static = 0 if own_address else one["hostPort"].port()
+
+
+def _amount(field: Field, unit: str) -> float:
+    """CPU units or MiB, which may be written as `1 vCPU` and `2 GB`."""
+    found = re.fullmatch(rf"(\d{{0,6}}\.?\d{{1,6}}) ?{unit}", field.text().strip(), re.IGNORECASE)
+    return float(found[1]) * 1024 if found else field.number()
+
+
+def _resources(task: Field, specs: dict[str, Field], containers: dict[str, Container]) -> None:
+    """Containers that name no amount share what the others leave of the task's."""
+    total_mb = _amount(task["memory"], "GB")
+    units = _shares(_amount(task["cpu"], "vCPU"), [one["cpu"].number() for one in specs.values()])
+    named = [one["memoryReservation"].number() or one["memory"].number() for one in specs.values()]
+    for (name, spec), cpu, memory_mb in zip(
+        specs.items(), units, _shares(total_mb, named), strict=True
+    ):
+        containers[name].cores = cpu / _UNITS_PER_CORE
+        containers[name].set_memory(memory_mb, spec["memory"].number() or total_mb, spec)
+
+
+def _shares(total: float, named: list[float]) -> list[float]:
+    left = max(1, total - sum(named)) if total else 0
+    return [one or left / named.count(0) for one in named]
+
+
+def _in_order(specs: dict[str, Field], containers: dict[str, Container]) -> list[Container]:
+    """Containers that others depend on become prestart tasks; others that are not essential, poststart tasks."""
+    needs: dict[str, list[str]] = {name: [] for name in specs}
+    for name, spec in specs.items():
+        for one in spec["dependsOn"]:
+            needs[name].append(_known(one["containerName"], specs))
+            needed, condition = containers[needs[name][-1]], one["condition"]
+            stays = condition.choice(
+                {"START": True, "HEALTHY": True, "COMPLETE": False, "SUCCESS": False}, True
+            )
+            needed.sidecar = stays and (needed.sidecar or not needed.stage)
+            needed.stage = "prestart"
+            if condition.text().upper() in ("HEALTHY", "COMPLETE"):
+                condition.differs(f"it counts as {'START' if stays else 'SUCCESS'}")
+    for name, container in containers.items():
+        essential = specs[name]["essential"]
+        if not essential.flag(True) and not container.stage:
+            container.stage, container.restart = "poststart", Restart()
+            essential.differs("the container is restarted when it fails")
+        if container.stage == "prestart":
+            container.after = [containers[one].name for one in needs[name]]
+    _keep_a_main_task(specs, containers)
+    try:
+        return [containers[name] for name in TopologicalSorter(needs).static_order()]
+    except CycleError as cause:
+        circle = cause.args[1]
+        raise specs[circle[0]]["dependsOn"].error(
+            f"leads in a circle: {' -> '.join(circle)}"
+        ) from cause
+
+
+def _keep_a_main_task(specs: dict[str, Field], containers: dict[str, Container]) -> None:
+    """An essential container that only poststart tasks wait for is a main task."""
+    early = [spec for name, spec in specs.items() if containers[name].stage != "poststart"]
+    awaited = {one["containerName"].text() for spec in early for one in spec["dependsOn"]}
+    for name, container in containers.items():
+        if (
+            container.stage == "prestart"
+            and name not in awaited
+            and specs[name]["essential"].flag(True)
+        ):
+            container.stage, container.sidecar, container.after = "", False, []

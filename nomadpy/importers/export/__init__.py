@@ -1,0 +1,1 @@
+"""Write jobs as the files of other orchestrators."""

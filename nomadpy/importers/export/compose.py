@@ -1,0 +1,218 @@
+"""Write jobs as a Compose file: each main container becomes a service."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.importers.compose.deploy import ATTRIBUTES, MODES
+from nomadpy.importers.compose.services import CONDITIONS, FLAGS, LISTS
+from nomadpy.importers.export.jobs import Unit, extra_hosts, given, memory_mb, seconds
+from nomadpy.importers.jobs.stack import STACK_KEY
+from nomadpy.importers.model import MHZ_PER_CORE, slug
+from nomadpy.importers.source import Field
+
+Block = dict[str, Any]
+
+
+def documents(units: list[Unit]) -> list[Block]:
+    """One project for all."""
+    project: Block = {"services": {}, "volumes": {}, "configs": {}}
+    names = _names(units)
+    for unit in units:
+        first, *others = (one for one in unit.tasks if not one["Lifecycle"])
+        name = names[unit]
+        service = _service(unit, first, project) | _network(unit, name)
+        project["services"][name] = service | given(depends_on=_dependencies(unit, names))
+        for task in others:
+            task.differs("it shares the network of the first task, which Swarm does not do")
+            beside = _service(unit, task, project) | {"network_mode": f"service:{name}"}
+            project["services"][slug(name, task["Name"].text())] = beside
+        for task in unit.tasks:
+            if task["Lifecycle"]:
+                task.skip("a service has no tasks before, beside or after it")
+    return [_escaped(given(**project))]
+
+
+def _names(units: list[Unit]) -> dict[Unit, str]:
+    """Services of a stack get their names back, unless two would be the same."""
+    short = {one: one.name.removeprefix(f"{one.job['Meta'][STACK_KEY].text()}-") for one in units}
+    return short if len(set(short.values())) == len(units) else {one: one.name for one in units}
+
+
+def _escaped(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _escaped(one) for key, one in value.items()}
+    if isinstance(value, list):
+        return [_escaped(one) for one in value]
+    return value.replace("$", "$$") if isinstance(value, str) else value
+
+
+def _service(unit: Unit, task: Field, project: Block) -> Block:
+    config = task["Config"]
+    task.ignore("Name")
+    return given(
+        image=unit.text(config["image"]),
+        entrypoint=unit.words(config["entrypoint"]),
+        command=unit.words(config["command"], config["args"]),
+        environment=unit.environment(task),
+        user=unit.text(task["User"]),
+        working_dir=unit.text(config["work_dir"]),
+        network_mode=config["network_mode"].text(),
+        privileged=config["privileged"].flag(),
+        extra_hosts=extra_hosts(task),
+        tmpfs=config["tmpfs"].texts(),
+        **{key: config[ours].texts() for key, ours in LISTS.items()},
+        **{key: config[ours].flag() for key, ours in FLAGS.items()},
+        stop_signal=task["KillSignal"].text(),
+        stop_grace_period=f"{seconds(task['KillTimeout'])}s",
+        healthcheck=_health(unit, task),
+        **_storage(unit, task, project),
+        deploy=_deploy(unit, task),
+    )
+
+
+def _health(unit: Unit, task: Field) -> Block:
+    found = given(
+        disable=any(one["disable"].flag() for one in task["Config"]["healthchecks"].each())
+    )
+    for check, _ in unit.checks(task):
+        if "test" in found or check["Type"].text() != "script":
+            check.skip("a service has one check, which is a command")
+            continue
+        found = {
+            "test": ["CMD", *unit.words(check["Command"], check["Args"])],
+            "interval": f"{seconds(check['Interval'])}s",
+            "timeout": f"{seconds(check['Timeout'])}s",
+            "start_period": f"{seconds(check['CheckRestart']['Grace'])}s",
+            "retries": max(
+                1,
+                check["CheckRestart"]["Limit"].integer(),
+                check["FailuresBeforeCritical"].integer(),
+            ),
+        }
+    return found
+
+
+def _storage(unit: Unit, task: Field, project: Block) -> Block:
+    files, binds = unit.storage(task)
+    volumes, configs = [], []
+    for target, content in files.items():
+        name = slug(unit.name, len(project["configs"]))
+        project["configs"][name] = {"content": content}
+        configs.append({"source": name, "target": target})
+    for bind in binds:
+        if bind.source.startswith("/"):
+            volumes.append(f"{bind.source}:{bind.target}{':ro' * bind.read_only}")
+        else:
+            bind.origin.skip("there is no folder of the allocation")
+    for mount in task["VolumeMounts"]:
+        name = unit.volume(mount)
+        project["volumes"][name] = {"name": name}
+        volumes.append(
+            f"{name}:{unit.text(mount['Destination'])}{':ro' * mount['ReadOnly'].flag()}"
+        )
+    return {"volumes": volumes, "configs": configs}
+
+
+def _network(unit: Unit, name: str) -> Block:
+    ports = [
+        {"target": unit.ports[label], "published": port, "mode": "host"}
+        for label, port in unit.static.items()
+        if port
+    ]
+    served = [one for one in unit.services if unit.port(one["PortLabel"])]
+    for service in served:
+        proxy = service["Proxy"]
+        if published := proxy["Port"].port():
+            address = "" if proxy["Publish"].flag() else "127.0.0.1"
+            target = unit.port(service["PortLabel"])
+            ports.append(
+                given(
+                    target=target,
+                    published=published,
+                    protocol=proxy["Protocol"].text(),
+                    host_ip=address,
+                )
+            )
+    aliases = sorted(
+        {one["Name"].text() for one in served if "${" not in one["Name"].text()} - {name}
+    )
+    if any(one["Config"]["network_mode"] for one in unit.tasks):
+        aliases = []
+    return given(
+        expose=[str(one) for one in unit.ports.values()],
+        ports=ports,
+        networks={"default": {"aliases": aliases}} if aliases else None,
+    )
+
+
+def _dependencies(unit: Unit, names: dict[Unit, str]) -> Block:
+    conditions = {ours: key for key, ours in CONDITIONS.items()}
+    found = {}
+    for wait in (*unit.job["DependsOn"], *unit.group["DependsOn"]):
+        job, group = wait["Job"].text() or unit.job["ID"].text(), wait["Group"].text()
+        others = [
+            one
+            for one in names
+            if one.job["ID"].text() == job and group in ("", one.group["Name"].text())
+        ]
+        if not others:
+            wait.skip("the other job is not exported with it")
+        for other in others:
+            usual = "complete" if "batch" in other.job["Type"].text() else "running"
+            found[names[other]] = {
+                "condition": wait["Condition"].choice(conditions, conditions[usual])
+            }
+    return found
+
+
+def _deploy(unit: Unit, task: Field) -> Block:
+    kind, update = unit.job["Type"].text(), unit.group["Update"]
+    reserved_mb, limit_mb = memory_mb(task)
+    cores = task["Resources"]["CPU"].integer() / MHZ_PER_CORE
+    update.accept(AutoPromote="true")
+    rollout = {
+        "parallelism": update["MaxParallel"].integer(),
+        "monitor": f"{seconds(update['MinHealthyTime'])}s",
+        "order": "start-first" if update["Canary"].integer() else "stop-first",
+        "failure_action": "rollback" if update["AutoRevert"].flag() else "pause",
+    }
+    return given(
+        mode=unit.job["Type"].choice({ours: key for key, ours in MODES.items()}, ""),
+        replicas=unit.group["Count"].integer() if kind in ("service", "batch") else None,
+        labels=unit.group["Meta"].mapping(),
+        resources=given(
+            reservations={"cpus": str(cores), "memory": f"{reserved_mb}M"},
+            limits={"memory": f"{limit_mb}M"} if limit_mb else None,
+        ),
+        restart_policy=_restart(unit.group["RestartPolicy"], ends="batch" in kind),
+        update_config=rollout if update else None,
+        placement=_placement(unit),
+    )
+
+
+def _restart(policy: Field, *, ends: bool) -> Block:
+    policy.ignore("Interval")
+    attempts, limited = policy["Attempts"].integer(), policy["Mode"].text() == "fail" and ends
+    condition = "none" if limited and not attempts else "on-failure" if ends else "any"
+    return given(
+        condition=condition, delay=f"{seconds(policy['Delay'])}s", max_attempts=limited and attempts
+    )
+
+
+def _placement(unit: Unit) -> Block:
+    names = {ours: key for key, ours in ATTRIBUTES.items() if ours != "attr.cpu.arch"}
+    found: Block = {}
+    for field, attribute, operator, value in unit.constraints():
+        name = (
+            f"node.labels.{attribute[5:]}"
+            if attribute.startswith("meta.")
+            else names.get(attribute)
+        )
+        if operator == "distinct_hosts" and value != "false":
+            found["max_replicas_per_node"] = 1
+        elif name and operator in ("=", "==", "!="):
+            found.setdefault("constraints", []).append(f"{name}{operator[0]}={value}")
+        else:
+            field.skip("Swarm compares only a node's name, system and labels, for equality")
+    return found

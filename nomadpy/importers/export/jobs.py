@@ -1,0 +1,218 @@
+"""A job as fields that record being read, and the parts of it that every target reads in the same way."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+import msgspec
+
+from nomadpy.hcl.durations import SECOND
+from nomadpy.importers.jobs.stack import STACK_KEY
+from nomadpy.importers.model import slug
+from nomadpy.importers.source import Field, field_of
+from nomadpy.jobspec.canonicalize import canonicalize
+from nomadpy.jobspec.decode import decode
+from nomadpy.jobspec.document import read_json
+from nomadpy.jobspec.interpolate import interpolate, references
+from nomadpy.models.job import Job
+from nomadpy.models.proxy import REDIRECTED_PREFIX
+
+FIRST_CHOSEN_PORT = 20000
+_STATE = "Name Region Status StatusDescription Stable Version SubmitTime CreateIndex ModifyIndex JobModifyIndex Update".split()
+_FOLDERS = {
+    "NOMAD_TASK_DIR": "/local",
+    "NOMAD_ALLOC_DIR": "/alloc",
+    "NOMAD_SECRETS_DIR": "/secrets",
+}
+_OF_NODES = ("NOMAD_", "attr.", "meta.", "node.", "secret.")
+
+
+def job_fields(raw: dict[str, Any]) -> Field:
+    """The fields of a job in wire case. Those that have their default count as read."""
+    job = _fields(raw)
+    service = {"Name": "-", "Checks": [{"Name": "-"}]}
+    task = {
+        "Name": "-",
+        "Services": [service],
+        "Templates": [{"DestPath": "-"}],
+        "VolumeMounts": [{"Volume": "-"}],
+    }
+    port = [{"Label": "-"}]
+    group = {
+        "Name": "-",
+        "Tasks": [task],
+        "Services": [service],
+        "Networks": [{"DynamicPorts": port, "ReservedPorts": port}],
+    }
+    _accept_defaults(job, _fields({"ID": "-", "Type": job["Type"].text(), "TaskGroups": [group]}))
+    job.ignore(*_STATE)
+    job["Meta"].ignore(STACK_KEY)
+    return job
+
+
+def _fields(raw: dict[str, Any]) -> Field:
+    job = canonicalize(decode(raw, Job))
+    found = field_of(read_json(msgspec.json.encode(job).decode(), job.id), job.id)
+    for one in found.walk():
+        one.line = 0
+    return found
+
+
+def _accept_defaults(field: Field, usual: Field | None) -> None:
+    known = usual.value if usual is not None else None
+    if isinstance(field.value, dict):
+        for key, one in field.value.items():
+            _accept_defaults(one, known.get(key) if isinstance(known, dict) else None)
+    elif isinstance(field.value, list):
+        for one in field.value:
+            _accept_defaults(one, known[0] if known and isinstance(known, list) else None)
+    else:
+        field.read = field.value in (("", "0", "false") if known is None else (known,))
+
+
+def seconds(field: Field) -> int:
+    """A duration of a job in whole seconds."""
+    return round(field.number(most=2**63) / SECOND)
+
+
+def given(**values: Any) -> dict[str, Any]:
+    """The values that are not None, false or empty."""
+    return {k: v for k, v in values.items() if v is not False and v not in (None, "", [], {})}
+
+
+class Bind(NamedTuple):
+    """An entry of a container's `volumes`."""
+
+    source: str
+    target: str
+    read_only: bool
+    origin: Field
+
+
+class Unit:
+    """A group with its containers. ports: inside, by label. static: those of the node."""
+
+    def __init__(self, job: Field, group: Field) -> None:
+        self.job, self.group = job, group
+        parts = job["ID"].text(), group["Name"].text()
+        self.name = slug(*parts[: len(list(job["TaskGroups"]))])
+        self.tasks = [one for one in group["Tasks"] if one["Driver"].text() == "docker"]
+        for task in group["Tasks"]:
+            task["Config"].ignore("ports")
+            _accept_defaults(task["RestartPolicy"], group["RestartPolicy"])
+            if task not in self.tasks:
+                task.skip("only tasks of the docker driver have an image")
+        self.ports: dict[str, int] = {}
+        self.static: dict[str, int] = {}
+        for network in group["Networks"]:
+            for mode in ("bridge", "host"):
+                network.accept(Mode=mode)
+            for port in (*network["ReservedPorts"], *network["DynamicPorts"]):
+                label, inside = port["Label"].text(), max(0, port["To"].integer(least=-1))
+                self.static[label] = port["Value"].port()
+                self.ports[label] = (
+                    inside or self.static[label] or FIRST_CHOSEN_PORT + len(self.ports)
+                )
+        self.services = [one for holder in (group, *self.tasks) for one in holder["Services"]]
+        for one in self.services:
+            one["Connect"].skip("services are reached by their names there")
+            one.ignore("Name", "Provider", "TaskName")
+
+    def port(self, label: Field) -> int:
+        """The port inside that a label or number stands for; 0 for none."""
+        return label.port() if label.text().isdecimal() else self.ports.get(label.text(), 0)
+
+    def text(self, field: Field) -> str:
+        """A text as the task gets it, as far as that is known before it runs."""
+        known = _FOLDERS | self._port_variables()
+        if any(one.startswith(_OF_NODES) and one not in known for one in references(field.text())):
+            field.differs("nothing fills in its ${...} there")
+        return interpolate(field.text(), known)
+
+    def _port_variables(self) -> dict[str, str]:
+        return {f"NOMAD_PORT_{label}": str(port) for label, port in self.ports.items()}
+
+    def words(self, *fields: Field) -> list[str]:
+        """A command with its arguments."""
+        return [self.text(one) for field in fields for one in field.each()]
+
+    def environment(self, task: Field) -> dict[str, str]:
+        """With the ports, which programs may read there."""
+        return self._port_variables() | {
+            key: self.text(one) for key, one in task["Env"].entries().items()
+        }
+
+    def checks(self, task: Field) -> Iterator[tuple[Field, int]]:
+        """The checks of a task with their ports. Those that name no task belong to the first main one."""
+        first = next((one for one in self.tasks if not one["Lifecycle"]), task)
+        for service in self.services:
+            for check in service["Checks"]:
+                check.ignore("Name")
+                owner = (
+                    check["TaskName"].text() or service["TaskName"].text() or first["Name"].text()
+                )
+                if owner == task["Name"].text():
+                    yield check, self.port(check["PortLabel"]) or self.port(service["PortLabel"])
+
+    def storage(self, task: Field) -> tuple[dict[str, str], list[Bind]]:
+        """Templates that are plain text by their paths in the container, and all other binds."""
+        files = {}
+        for one in task["Templates"]:
+            data = one["EmbeddedTmpl"].text()
+            if not data or one["Envvars"].flag() or (one["LeftDelim"].text() or "{{") in data:
+                one.skip("nothing renders a template there; variables are never exported")
+            else:
+                files[posixpath.join("/", self.text(one["DestPath"]))] = data
+        binds = []
+        moved = {}
+        for one in task["Config"]["volumes"]:
+            source, target, mode = [*self.text(one).split(":"), "", ""][:3]
+            if (path := posixpath.join("/", source)) in files:
+                moved[target] = path
+            else:
+                binds.append(Bind(source, target, "ro" in mode.split(","), one))
+        kept = {path: data for path, data in files.items() if path not in moved.values()}
+        return kept | {target: files[path] for target, path in moved.items()}, binds
+
+    def volume(self, mount: Field) -> str:
+        """The name of the volume that a task mounts."""
+        volume = self.group["Volumes"][mount["Volume"].text()]
+        volume.ignore("Name", "Type")
+        return slug(volume["Source"].text())
+
+    def constraints(self) -> Iterator[tuple[Field, str, str, str]]:
+        """Each with attribute, operator and value; the caller reports those that it does not take."""
+        for one in (
+            one for holder in (self.job, self.group, *self.tasks) for one in holder["Constraints"]
+        ):
+            attribute = re.sub(r"^\$\{|\}$", "", one["LTarget"].text())
+            yield one, attribute, one["Operand"].text(), one["RTarget"].text()
+
+
+def memory_mb(task: Field) -> tuple[int, int]:
+    """The reservation, and the limit or 0."""
+    reserved = task["Resources"]["MemoryMB"].integer()
+    most = task["Config"]["memory_hard_limit"].integer() or task["Resources"][
+        "MemoryMaxMB"
+    ].integer(least=-1)
+    return reserved, 0 if most < 0 else max(most, reserved)
+
+
+def extra_hosts(task: Field) -> list[str]:
+    """Without the names that an import has added."""
+    hosts = task["Config"]["extra_hosts"].texts()
+    return [one for one in hosts if f":{REDIRECTED_PREFIX}" not in one and "${" not in one]
+
+
+def units_of(jobs: list[Field]) -> list[Unit]:
+    """The groups that have a main container."""
+    found: dict[str, Unit] = {}
+    for unit in (Unit(job, group) for job in jobs for group in job["TaskGroups"]):
+        if all(one["Lifecycle"] for one in unit.tasks):
+            unit.group.skip("only tasks of the docker driver have an image")
+        elif found.setdefault(unit.name, unit) is not unit:
+            raise unit.group.error(f'would be the second "{unit.name}": export them apart')
+    return list(found.values())

@@ -1,0 +1,306 @@
+"""Write jobs as Kubernetes manifests: each group becomes a pod template, with its Services, ConfigMap and claims."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from nomadpy.importers.export.jobs import Unit, extra_hosts, given, memory_mb, seconds
+from nomadpy.importers.kubernetes.placement import ATTRIBUTES
+from nomadpy.importers.model import slug
+from nomadpy.importers.source import Field
+from nomadpy.models.lifecycle import START_AFTER
+
+Block = dict[str, Any]
+_CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+
+
+def documents(units: list[Unit]) -> list[Block]:
+    """An object that several groups need is written once."""
+    found = (one for unit in units for one in _Manifests(unit).objects())
+    return list({(one["kind"], *one["metadata"].values()): one for one in found}.values())
+
+
+def _escaped(text: str) -> str:
+    return re.sub(r"\$(?=[$(])", "$$", text)
+
+
+class _Manifests:
+    """The objects of one group."""
+
+    def __init__(self, unit: Unit) -> None:
+        self._unit = unit
+        self._labels = {"app.kubernetes.io/name": unit.name}
+        self._volumes: dict[str, Block] = {}
+        self._files: dict[str, str] = {}
+        self._member_claims: set[str] = set()
+        self._others: list[Block] = []
+
+    def objects(self) -> list[Block]:
+        metadata = given(labels=self._labels, annotations=self._unit.group["Meta"].mapping())
+        controller = self._controller({"metadata": metadata, "spec": self._pod()})
+        if self._files:
+            self._others.append(self._object("v1", "ConfigMap", data=self._files))
+        return [*self._others, controller, *self._services()]
+
+    def _object(self, version: str, kind: str, name: str = "", **body: Any) -> Block:
+        namespace = self._unit.job["Namespace"].text()
+        metadata = given(
+            name=name or self._unit.name, namespace=namespace != "default" and slug(namespace)
+        )
+        return {"apiVersion": version, "kind": kind, "metadata": metadata, **body}
+
+    def _controller(self, template: Block) -> Block:
+        kind, group = self._unit.job["Type"].text(), self._unit.group
+        if "batch" in kind:
+            return self._job(template)
+        update = group["Update"]
+        spec = {
+            "selector": {"matchLabels": self._labels},
+            "minReadySeconds": seconds(update["MinHealthyTime"]),
+            "template": template,
+        }
+        if kind == "system":
+            return self._object("apps/v1", "DaemonSet", spec=spec)
+        spec = {"replicas": group["Count"].integer(), **spec}
+        if self._member_claims:
+            claims = [
+                {"metadata": {"name": one}, "spec": _CLAIM} for one in sorted(self._member_claims)
+            ]
+            spec |= {
+                "serviceName": self._unit.name,
+                "podManagementPolicy": "Parallel",
+                "volumeClaimTemplates": claims,
+            }
+            return self._object("apps/v1", "StatefulSet", spec=spec)
+        update.accept(AutoPromote="true")
+        rolling = {
+            "maxUnavailable": update["MaxParallel"].integer() or "100%",
+            "maxSurge": update["Canary"].integer(),
+        }
+        return self._object(
+            "apps/v1", "Deployment", spec=spec | {"strategy": {"rollingUpdate": rolling}}
+        )
+
+    def _job(self, template: Block) -> Block:
+        job, group = self._unit.job, self._unit.group
+        if job["Type"].text() == "sysbatch":
+            job["Type"].differs("a Job runs once, not on every node")
+        template["spec"]["restartPolicy"] = "Never"
+        restarts, moves = (
+            group[key]["Attempts"].integer() for key in ("RestartPolicy", "ReschedulePolicy")
+        )
+        spec = given(
+            completions=group["Count"].integer(),
+            parallelism=group["Count"].integer(),
+            backoffLimit=(restarts + 1) * (moves + 1) - 1,
+            activeDeadlineSeconds=seconds(group["MaxRunDuration"]) or None,
+            template=template,
+        )
+        periodic = job["Periodic"]
+        if not periodic:
+            return self._object("batch/v1", "Job", spec=spec)
+        periodic.ignore("SpecType")
+        schedule = next(iter(periodic["Specs"]), periodic["Spec"])
+        text = schedule.text().strip()
+        if not re.fullmatch(r"@\w+|((?:[\d*?,/-]|[A-Za-z]{3})+(\s+|$)){5}", text):
+            raise schedule.invalid("five plain fields of cron for a CronJob")
+        cron = given(
+            schedule=text,
+            timeZone=periodic["TimeZone"].text(),
+            concurrencyPolicy="Forbid" if periodic["ProhibitOverlap"].flag() else "Allow",
+            suspend=not periodic["Enabled"].flag(),
+            jobTemplate={"spec": spec},
+        )
+        return self._object("batch/v1", "CronJob", spec=cron)
+
+    def _pod(self) -> Block:
+        unit = self._unit
+        early, main = [], []
+        for task in unit.tasks:
+            hook = task["Lifecycle"]["Hook"].text()
+            if hook == "prestart":
+                task["Meta"].ignore(START_AFTER)
+                early.append(
+                    self._container(task)
+                    | given(restartPolicy=task["Lifecycle"]["Sidecar"].flag() and "Always")
+                )
+            elif hook:
+                task.skip("a pod has no containers that start after its main ones")
+            else:
+                main.append(self._container(task) | self._probes(task))
+            task["Config"].accept(network_mode="host")
+        main[0] |= given(
+            ports=[
+                given(containerPort=port, hostPort=unit.static[label] or None)
+                for label, port in unit.ports.items()
+            ]
+        )
+        hosts = sorted({one.partition(":") for task in unit.tasks for one in extra_hosts(task)})
+        return given(
+            initContainers=early,
+            containers=main,
+            volumes=[{"name": name, **source} for name, source in self._volumes.items()],
+            nodeSelector=self._node_selector(),
+            hostNetwork=any(one["Config"]["network_mode"].value == "host" for one in unit.tasks),
+            hostAliases=[{"ip": address, "hostnames": [name]} for name, _, address in hosts],
+            terminationGracePeriodSeconds=max(seconds(one["KillTimeout"]) for one in unit.tasks),
+        )
+
+    def _node_selector(self) -> Block:
+        labels = {ours: key for key, ours in ATTRIBUTES.items()}
+        found = {}
+        for field, attribute, operator, value in self._unit.constraints():
+            label = attribute[5:] if attribute.startswith("meta.") else labels.get(attribute)
+            if label and operator in ("=", "=="):
+                found[label] = value
+            else:
+                field.skip("only constraints that fit a nodeSelector are written")
+        return found
+
+    def _container(self, task: Field) -> Block:
+        unit, config = self._unit, task["Config"]
+        config.ignore("healthchecks")
+        reserved_mb, limit_mb = memory_mb(task)
+        return given(
+            name=slug(task["Name"].text()),
+            image=unit.text(config["image"]),
+            imagePullPolicy=config["force_pull"].flag() and "Always",
+            command=[_escaped(one) for one in unit.words(config["entrypoint"])],
+            args=[_escaped(one) for one in unit.words(config["command"], config["args"])],
+            workingDir=unit.text(config["work_dir"]),
+            env=[
+                {"name": key, "value": _escaped(value)}
+                for key, value in unit.environment(task).items()
+            ],
+            resources=given(
+                requests={
+                    "cpu": f"{task['Resources']['CPU'].integer()}m",
+                    "memory": f"{reserved_mb}Mi",
+                },
+                limits={"memory": f"{limit_mb}Mi"} if limit_mb else None,
+            ),
+            securityContext=_security(task),
+            volumeMounts=self._mounts(task),
+        )
+
+    def _mounts(self, task: Field) -> list[Block]:
+        unit, found = self._unit, []
+        files, binds = unit.storage(task)
+        for target, content in files.items():
+            key = slug(len(self._files), target)
+            self._files[key] = content
+            self._volumes["config-files"] = {"configMap": {"name": unit.name}}
+            found.append(given(name="config-files", mountPath=target, subPath=key))
+        for bind in binds:
+            if not bind.source.startswith(("/", "../alloc/")):
+                bind.origin.skip("there is no folder of the task")
+                continue
+            on_node = bind.source.startswith("/")
+            self._volumes[slug(bind.source)] = (
+                {"hostPath": {"path": bind.source}} if on_node else {"emptyDir": {}}
+            )
+            found.append(
+                given(name=slug(bind.source), mountPath=bind.target, readOnly=bind.read_only)
+            )
+        return found + [
+            given(
+                name=self._claim(one),
+                mountPath=unit.text(one["Destination"]),
+                readOnly=one["ReadOnly"].flag(),
+            )
+            for one in task["VolumeMounts"]
+        ]
+
+    def _claim(self, mount: Field) -> str:
+        name, volume = self._unit.volume(mount), self._unit.group["Volumes"][mount["Volume"].text()]
+        volume.differs("the claim asks for 1Gi, and begins empty")
+        if self._unit.job["Type"].text() == "service" and volume["PerAlloc"].flag():
+            self._member_claims.add(name)
+        else:
+            self._volumes[name] = {
+                "persistentVolumeClaim": given(claimName=name, readOnly=volume["ReadOnly"].flag())
+            }
+            self._others.append(self._object("v1", "PersistentVolumeClaim", name, spec=_CLAIM))
+        return name
+
+    def _probes(self, task: Field) -> Block:
+        found: Block = {}
+        for check, port in self._unit.checks(task):
+            restart = check["CheckRestart"]
+            limits = {
+                "readinessProbe": check["FailuresBeforeCritical"].integer() or 1,
+                "livenessProbe": restart["Limit"].integer(),
+            }
+            new = {
+                key: self._probe(check, port, limit)
+                for key, limit in limits.items()
+                if limit and key not in found
+            }
+            if "livenessProbe" in new:
+                new["livenessProbe"]["initialDelaySeconds"] = seconds(restart["Grace"])
+            if not new:
+                check.skip("a container has one probe of each kind")
+            found |= new
+        return found
+
+    def _probe(self, check: Field, port: int, failures: int) -> Block:
+        actions: dict[str, Block] = {
+            "script": {"exec": {"command": self._unit.words(check["Command"], check["Args"])}},
+            "http": {
+                "httpGet": given(
+                    path=self._unit.text(check["Path"]),
+                    port=port,
+                    scheme=check["Protocol"].text().upper(),
+                )
+            },
+            "tcp": {"tcpSocket": {"port": port}},
+            "grpc": {"grpc": {"port": port}},
+        }
+        times = {
+            "periodSeconds": seconds(check["Interval"]),
+            "timeoutSeconds": seconds(check["Timeout"]),
+        }
+        return {**check["Type"].choice(actions, {}), **times, "failureThreshold": failures}
+
+    def _services(self) -> list[Block]:
+        specs: dict[str, Block] = {}
+        for service in self._unit.services:
+            name, proxy, target = (
+                service["Name"].text(),
+                service["Proxy"],
+                self._unit.port(service["PortLabel"]),
+            )
+            if "${" in name:
+                service.skip("a Service needs a fixed name")
+            elif target:
+                spec = specs.setdefault(slug(name), {"selector": self._labels, "ports": []})
+                spec |= given(type=proxy["Publish"].flag() and "LoadBalancer")
+                port = proxy["Port"].port() or target
+                spec["ports"].append(
+                    given(
+                        name=f"p{port}",
+                        port=port,
+                        targetPort=target,
+                        protocol=proxy["Protocol"].text().upper(),
+                    )
+                )
+        return [self._object("v1", "Service", name, spec=spec) for name, spec in specs.items()]
+
+
+def _security(task: Field) -> Block:
+    config = task["Config"]
+    ids = re.fullmatch(r"(\d{1,10})?(?::(\d{1,10}))?", task["User"].text())
+    if ids is None:
+        task["User"].skip("Kubernetes takes the number of a user, not a name")
+    user, group = (int(one) if one else None for one in (ids.groups() if ids else ("", "")))
+    capabilities = {
+        key: [one.upper() for one in config[f"cap_{key}"].texts()] for key in ("add", "drop")
+    }
+    return given(
+        runAsUser=user,
+        runAsGroup=group,
+        privileged=config["privileged"].flag(),
+        readOnlyRootFilesystem=config["readonly_rootfs"].flag(),
+        capabilities=given(**capabilities),
+    )

@@ -1,0 +1,40 @@
+"""Every format that jobs can be written in."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import yaml
+
+from nomadpy.errors import InvalidRequestError
+from nomadpy.importers.export import compose, kubernetes
+from nomadpy.importers.export.jobs import job_fields, units_of
+from nomadpy.importers.registry import ALIASES
+from nomadpy.importers.report import Finding, findings
+
+TARGETS = {"compose": compose.documents, "kubernetes": kubernetes.documents}
+
+
+class _Dumper(yaml.SafeDumper):
+    def ignore_aliases(self, data: Any) -> bool:  # noqa: ARG002
+        return True
+
+
+# Go's readers take more words for numbers and flags than PyYAML does; this has them quoted.
+_Dumper.add_implicit_resolver(
+    "tag:yaml.org,2002:float", re.compile(r"([yYnN]|[-+]?[\d._]+([eE][-+]?\d+)?|0o\d+)$"), None
+)
+
+
+def export(name: str, jobs: list[dict[str, Any]]) -> tuple[str, list[Finding]]:
+    """The YAML for jobs in wire case, and the report. Raises InvalidRequestError."""
+    write = TARGETS.get(ALIASES.get(name.lower(), name.lower()))
+    if write is None:
+        raise InvalidRequestError(f'"{name}" is not a format; use one of {", ".join(TARGETS)}')
+    fields = [job_fields(one) for one in jobs]
+    units = units_of(fields)
+    if not units:
+        raise InvalidRequestError("no main task has the docker driver, so there is no image to run")
+    text = yaml.dump_all(write(units), Dumper=_Dumper, sort_keys=False, width=120)
+    return text, findings(fields, {}, usual="it is not exported")

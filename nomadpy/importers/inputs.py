@@ -1,0 +1,91 @@
+"""What an import may read: the files that the user named, those that they refer to, the environment and the time."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from nomadpy.errors import InvalidRequestError
+from nomadpy.hcl.text_files import read_text
+from nomadpy.importers.source import Field, field_of
+from nomadpy.jobspec.document import read_yaml_documents
+from nomadpy.jobspec.parse import checked_json
+
+MAX_FILE_BYTES = 4 * 1024 * 1024
+MAX_FILES = 2000
+
+
+@dataclass
+class Inputs:
+    """load: the first MAX_FILE_BYTES + 1 bytes of a file; raises OSError. name: of the stack, "" leaves it to the files."""
+
+    paths: list[str]
+    load: Callable[[str], bytes]
+    now_ns: int = 0
+    name: str = ""
+    namespace: str = ""
+    environment: Mapping[str, str] = field(default_factory=dict)
+    reported: list[Field] = field(default_factory=list)
+    """The documents that the report covers."""
+    _opened: int = 0
+
+    def content(self, path: str, named_by: Field | None = None) -> bytes:
+        """The bytes of a file. Raises InvalidRequestError."""
+        self._opened += 1
+        if self._opened > MAX_FILES:
+            raise InvalidRequestError(f"{path}: an import reads at most {MAX_FILES} files")
+        try:
+            found = self.load(path)
+        except OSError as cause:
+            what = f"cannot be read: {cause.strerror}"
+            if named_by is not None:
+                raise named_by.error(f"names {path}, which {what}") from cause
+            raise InvalidRequestError(f"{path} {what}") from cause
+        if len(found) > MAX_FILE_BYTES:
+            raise InvalidRequestError(f"{path} is larger than 4 MiB: split it")
+        return found
+
+    def size(self, path: str) -> int | None:
+        """The length of a file; None for a folder and for what is not there."""
+        try:
+            return len(self.load(path))
+        except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
+            return None
+        except OSError as cause:
+            raise InvalidRequestError(f"{path} cannot be read: {cause.strerror}") from cause
+
+    def text(self, path: str, named_by: Field | None = None) -> str:
+        """The text of a file in any encoding that says what it is."""
+        try:
+            return read_text(self.content(path, named_by))
+        except ValueError as fault:
+            raise InvalidRequestError(f"{path} {fault}") from fault
+
+    def parse(self, path: str, named_by: Field | None = None) -> list[Field]:
+        """The documents of a file in JSON or YAML; at least one."""
+        text = self.text(path, named_by)
+        name = "standard input" if path == "-" else path
+        if _is_json(text) or (text.strip() and path.lower().endswith(".json")):
+            nodes = [checked_json(text, name)]
+            if not _is_json(text):
+                raise InvalidRequestError(f"{name} is not one JSON value: put several in a list")
+        else:
+            nodes = read_yaml_documents(text, name)
+        if not nodes:
+            raise InvalidRequestError(f"{name} is empty")
+        return [field_of(node, name) for node in nodes]
+
+    def documents(self) -> list[Field]:
+        """The objects of all named files, where a list stands for its items. The report covers them."""
+        found = [one for path in self.paths for whole in self.parse(path) for one in whole.each()]
+        self.reported += found
+        return found
+
+
+def _is_json(text: str) -> bool:
+    try:
+        json.loads(text)
+    except (ValueError, RecursionError):
+        return False
+    return True

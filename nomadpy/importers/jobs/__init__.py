@@ -1,0 +1,1 @@
+"""Write the intermediate form as job files, with their variables and volumes."""

@@ -1,0 +1,195 @@
+"""Write a group as a `group` block: placement, policies, network and services."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+
+from nomadpy.importers.jobs.hcl_text import Block, Verbatim, duration
+from nomadpy.importers.jobs.names import Names, member_service
+from nomadpy.importers.jobs.tasks import VOLUME_KINDS, Variables, restart_block, task_block
+from nomadpy.importers.model import (
+    Check,
+    Endpoint,
+    Group,
+    Rule,
+    Scaling,
+    Update,
+    Workload,
+    reference,
+    slug,
+)
+
+_USUAL_DISK_MB = 300
+_LOGS_MB = 100
+"""What the logs of one task may take of the allocation's disk."""
+
+
+def group_block(group: Group, workload: Workload, names: Names, variables: Variables) -> Block:
+    """The whole group, with its tasks."""
+    block = Block(
+        "group",
+        group.name,
+        count=group.count if workload.type in ("service", "batch") else None,
+        max_run_duration=duration(group.longest_s) if group.longest_s else None,
+        meta=group.meta,
+    )
+    for wait in group.waits:
+        # A service that is repaired later should still let the others start.
+        failure = "" if wait.condition == "complete" and wait.group else "wait"
+        block.add(
+            "depends_on",
+            job=wait.job,
+            group=wait.group,
+            condition=wait.condition,
+            on_failure=failure,
+        )
+    block.blocks += map(rule_block, dict.fromkeys(group.rules))
+    for attribute in dict.fromkeys(group.spreads):
+        block.add("spread", attribute=reference(attribute))
+    block.blocks += [*_policies(group, workload), *_storage(group), _network(group)]
+    block.blocks += _services(group, workload, names)
+    block.blocks += [task_block(one, group, names.hosts, variables) for one in group.containers]
+    return block
+
+
+def rule_block(rule: Rule) -> Block:
+    """A constraint or an affinity."""
+    return Block(
+        "affinity" if rule.weight else "constraint",
+        attribute=rule.attribute and reference(rule.attribute),
+        operator=rule.operator,
+        value=Verbatim(rule.value),
+        weight=rule.weight or None,
+    )
+
+
+def _policies(group: Group, workload: Workload) -> Iterator[Block]:
+    yield restart_block(group.restart)
+    if workload.type in ("service", "batch") and group.restart.attempts is not None:
+        again = Block("reschedule", attempts=group.reschedules, unlimited=False)
+        if group.reschedules:
+            again.attributes.update(interval="8760h", delay="10s", delay_function="constant")
+        yield again
+    if workload.type in ("service", "system"):
+        yield _update(group.update or Update(), group, everywhere=workload.type == "system")
+    if group.scaling is not None:
+        yield _scaling(group.scaling)
+    if group.min_up:
+        window = duration(group.min_up_window_s) if group.min_up_window_s else None
+        yield Block("availability", min_up=group.min_up, window=window)
+
+
+def _update(update: Update, group: Group, *, everywhere: bool) -> Block:
+    # A second instance cannot start beside one that holds a volume or port of its own.
+    exclusive = any(one.kind == "member" for task in group.containers for one in task.mounts)
+    exclusive |= everywhere or any(port.static for port in group.ports.values())
+    canaries = 0 if exclusive else min(update.extra, group.count)
+    block = Block(
+        "update",
+        max_parallel=max(1, update.parallel if everywhere else min(update.parallel, group.count)),
+        canary=canaries or None,
+        auto_promote=bool(canaries) or None,
+        auto_revert=update.revert or None,
+        min_healthy_time=duration(max(1, update.healthy_s)),
+    )
+    graces = (one.grace_s for task in group.containers for one in task.checks)
+    needed_s = update.healthy_s + max(graces, default=0) + 60
+    if update.deadline_s or needed_s > 300:
+        deadline_s = max(update.deadline_s, needed_s)
+        block.attributes["healthy_deadline"] = duration(deadline_s - 10)
+        block.attributes["progress_deadline"] = duration(deadline_s)
+    return block
+
+
+def _scaling(scaling: Scaling) -> Block:
+    block = Block("scaling", min=scaling.least, max=scaling.most)
+    if scaling.targets:
+        policy = block.add(
+            "policy", cooldown=duration(scaling.cooldown_s), cooldown_on_scale_up="15s"
+        )
+        for query, target in scaling.targets.items():
+            check = policy.add("check", query.removeprefix("avg_"), query=query)
+            check.add("strategy", "target-value", target=target, threshold=0.1)
+    return block
+
+
+def _storage(group: Group) -> Iterator[Block]:
+    size_mb = math.ceil(group.disk_mb) + _LOGS_MB * len(group.containers)
+    if group.disk_mb and size_mb > _USUAL_DISK_MB:
+        yield Block("ephemeral_disk", size=size_mb)
+    mounts = (one for task in group.containers for one in task.mounts)
+    for name, kind in {one.source: one.kind for one in mounts if one.kind in VOLUME_KINDS}.items():
+        yield Block("volume", name, type="host", source=name, per_alloc=kind == "member" or None)
+
+
+def _network(group: Group) -> Block:
+    own = group.network != "host"
+    block = Block("network", mode=group.network, hostname=group.hostname)
+    for label, port in group.ports.items():
+        static = port.static if own else port.static or port.inside
+        block.add(
+            "port", label, static=static or None, to=port.inside if own and port.inside else None
+        )
+    return block
+
+
+def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]:
+    checks = [(task.name, one) for task in group.containers for one in task.checks]
+    name = workload.id if len(workload.groups) == 1 else slug(workload.id, group.name)
+    for at, endpoint in enumerate(group.endpoints or ([Endpoint(name, "")] if checks else [])):
+        service = Block("service", name=endpoint.service, port=endpoint.label)
+        if endpoint.published or endpoint.web_names:
+            service.add(
+                "proxy",
+                port=endpoint.published or None,
+                protocol="udp" if endpoint.udp else "",
+                host_names=endpoint.web_names,
+                publish=not endpoint.local or None,
+            )
+        # Each port gets no traffic while a check fails, and one restart is enough.
+        for number, (task, check) in enumerate(checks, 1):
+            service.blocks.append(_check(check, task, number, restarts=check.restarts and at == 0))
+        yield service
+        if endpoint.members:
+            member = member_service(endpoint.service, reference("NOMAD_ALLOC_INDEX"))
+            yield Block("service", name=member, port=endpoint.label)
+    if names.upstreams:
+        yield _upstreams(name, workload.namespace, names)
+
+
+def _upstreams(name: str, namespace: str, names: Names) -> Block:
+    service = Block("service", name=f"{name}-upstreams")
+    proxy = service.add("connect").add("sidecar_service").add("proxy")
+    for (address, port), route in names.upstreams.items():
+        proxy.add(
+            "upstreams",
+            destination_name=route.service,
+            destination_namespace="" if route.namespace == namespace else route.namespace,
+            local_bind_address=address,
+            local_bind_port=port,
+        )
+    return service
+
+
+def _check(check: Check, task: str, number: int, *, restarts: bool) -> Block:
+    block = Block(
+        "check",
+        name=f"{task}-{number}",
+        type=check.kind,
+        task=task,
+        port=check.port,
+        path=check.path,
+        protocol="https" if check.https else "",
+        tls_skip_verify=check.https or None,
+        command=next(iter(check.command), ""),
+        args=check.command[1:],
+        interval=duration(max(1, check.interval_s)),
+        timeout=duration(max(1, check.timeout_s)),
+        failures_before_critical=check.failures if check.failures > 1 else None,
+    )
+    if check.headers:
+        block.add("header", **{name: [value] for name, value in check.headers.items()})
+    if restarts:
+        block.add("check_restart", limit=max(1, check.failures), grace=duration(check.grace_s))
+    return block

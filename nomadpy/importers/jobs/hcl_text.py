@@ -1,0 +1,110 @@
+"""Write blocks as HCL in the layout of `nomadpy fmt`, so that every text is read back as it was."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+from nomadpy.errors import InvalidRequestError
+from nomadpy.hcl.durations import MILLISECOND, format_duration
+from nomadpy.hcl.format import format_text
+from nomadpy.importers.model import MARK
+from nomadpy.printable import printable
+
+_WIDTH = 90
+_PATH = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*", re.ASCII)
+_BARE_KEY = re.compile(r"(?!(for|null|true|false)$)[A-Za-z_][\w-]*", re.ASCII)
+_ESCAPES = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "\r": "\\r", "\t": "\\t"}
+
+
+class Verbatim(str):
+    """A text in which nodes replace no `${...}`, such as a template. All others are escaped for the nodes as well."""
+
+    __slots__ = ()
+
+
+class Block:
+    """A block. Attributes that are None or empty are left out; 0 and false are written."""
+
+    def __init__(self, kind: str, label: str = "", /, **attributes: Any) -> None:
+        self._head = f"{kind} {_quoted(Verbatim(label))}" if label else kind
+        self.attributes = attributes
+        self.blocks: list[Block] = []
+
+    def add(self, kind: str, label: str = "", /, **attributes: Any) -> Block:
+        """Append a block within this one, and return it."""
+        self.blocks.append(Block(kind, label, **attributes))
+        return self.blocks[-1]
+
+    def text(self) -> str:
+        """The block as a file; one without a kind is its body alone."""
+        return format_text((self._whole() if self._head else self._body()) + "\n")
+
+    def _whole(self) -> str:
+        body = self._body()
+        return f"{self._head} {{\n{body}\n}}" if body else f"{self._head} {{}}"
+
+    def _body(self) -> str:
+        given = {k: v for k, v in self.attributes.items() if v not in (None, "", [], {})}
+        lines = "\n".join(f"{_key(key)} = {_value(value)}" for key, value in given.items())
+        return "\n\n".join(filter(None, [lines, *(one._whole() for one in self.blocks)]))
+
+
+def duration(seconds: float) -> str:
+    """As job files write it: 5m, 1m30s."""
+    return re.sub(r"(?<=[hm])(0m)?0s$", "", format_duration(round(seconds * 1000) * MILLISECOND))
+
+
+def _value(value: Any) -> str:
+    if isinstance(value, Verbatim) and _fits_heredoc(value):
+        return f"<<EOT\n{_without_sequences(value)}EOT"
+    if isinstance(value, str):
+        return _quoted(value)
+    if isinstance(value, list):
+        items = [_value(one) for one in value]
+        line = ", ".join(items)
+        return f"[{line}]" if len(line) <= _WIDTH else "[\n" + ",\n".join(items) + ",\n]"
+    if isinstance(value, dict):
+        return "{\n" + "".join(f"{_key(k)} = {_value(v)}\n" for k, v in value.items()) + "}"
+    return str(value).lower()
+
+
+def _key(name: str) -> str:
+    return name if _BARE_KEY.fullmatch(name) else _quoted(Verbatim(name))
+
+
+def _fits_heredoc(text: str) -> bool:
+    return text.endswith("\n") and "EOT" not in text and text.replace("\n", "").isprintable()
+
+
+def _without_sequences(text: str) -> str:
+    return text.replace("${", "$${").replace("%{", "%%{")
+
+
+def _quoted(text: str) -> str:
+    return f'"{"".join(_pieces(text))}"'
+
+
+def _pieces(text: str) -> Iterator[str]:
+    if isinstance(text, Verbatim):
+        yield _escaped(text)
+        return
+    parts = text.split(MARK)
+    for at, part in enumerate(parts):
+        if at % 2 == 0:
+            yield _escaped(part.replace("${", "$${"))
+        elif parts[at - 1].endswith("$"):
+            raise InvalidRequestError(f"a job cannot have a $ right before the value of {part}")
+        else:
+            yield f"${{{part}}}" if _PATH.fullmatch(part) else _escaped(f"${{{part}}}")
+
+
+def _escaped(text: str) -> str:
+    return "".join(map(_character, _without_sequences(text)))
+
+
+def _character(char: str) -> str:
+    if char in _ESCAPES:
+        return _ESCAPES[char]
+    return char if char.isprintable() and printable(char) == char else f"\\U{ord(char):08x}"

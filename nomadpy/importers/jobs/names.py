@@ -1,0 +1,98 @@
+"""Let imported containers reach each other by the host names and ports that they had at home.
+
+There is no overlay network. Each name gets a loopback address in every allocation's /etc/hosts, and each of its ports an upstream
+of the node's proxy at that address. So two services can both have port 80, on any nodes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from nomadpy.errors import InvalidRequestError
+from nomadpy.importers.model import Group, Workload, reference
+from nomadpy.models.proxy import REDIRECTED_PREFIX
+
+MAX_ROUTES = 500
+
+
+class Route(NamedTuple):
+    """A host name and port, and the service behind them."""
+
+    host: str
+    port: int
+    namespace: str
+    service: str
+
+
+class Names(NamedTuple):
+    """What one group needs. hosts: as Docker's `NAME:ADDRESS`. upstreams: by address and port."""
+
+    hosts: list[str]
+    upstreams: dict[tuple[str, int], Route]
+
+
+def member_service(service: str, index: object) -> str:
+    """The service that only the instance with an index registers."""
+    return f"{service}-i{index}"
+
+
+def routes_of(workloads: list[Workload]) -> list[Route]:
+    """All routes, sorted, so that the order in the files changes no job."""
+    found: set[Route] = set()
+    services: set[str] = set()
+    for workload in workloads:
+        for route in _routes(workload):
+            found.add(route)
+            services.add(route.service)
+            if len(services) > MAX_ROUTES:
+                raise InvalidRequestError(
+                    f"more than {MAX_ROUTES} ports are reached by name: import the files in parts"
+                )
+    return sorted(found)
+
+
+def _routes(workload: Workload) -> Iterator[Route]:
+    for group in workload.groups:
+        for one in group.endpoints:
+            if one.udp:
+                continue
+            for host in one.hosts:
+                yield Route(host, one.port, workload.namespace, one.service)
+            for host in one.members:
+                for index in range(group.count):
+                    service = member_service(one.service, index)
+                    yield Route(
+                        host.replace("{}", str(index)), one.port, workload.namespace, service
+                    )
+
+
+def names_for(group: Group, namespace: str, routes: list[Route]) -> Names:
+    """The names that a group resolves. A name without a dot counts in its own namespace only."""
+    if group.network != "bridge" or not any(one.image for one in group.containers):
+        return Names([], {})
+    by_host: dict[str, dict[int, Route]] = {}
+    for route in sorted(routes, key=lambda one: one.namespace != namespace):
+        near = route.namespace == namespace or "." in route.host
+        if near and route.host not in group.own_names:
+            by_host.setdefault(route.host, {}).setdefault(route.port, route)
+    found = Names([], {})
+    addresses: dict[frozenset[object], str] = {}
+    for host, ports in by_host.items():
+        high, low = divmod(len(addresses), 250)
+        # Names that lead to the same services share an address.
+        leads_to = frozenset(one._replace(host="") for one in ports.values())
+        address = addresses.setdefault(leads_to, f"{REDIRECTED_PREFIX}{high}.{low + 1}")
+        found.hosts.append(f"{host}:{address}")
+        found.upstreams.update({(address, port): route for port, route in ports.items()})
+    if found.hosts or group.own_names:
+        found.hosts.extend(_own_hosts(group))
+    return found
+
+
+def _own_hosts(group: Group) -> list[str]:
+    """Docker writes /etc/hosts anew for `extra_hosts`, without the allocation's own name."""
+    label = next(iter(group.ports), "")
+    address = reference(f"NOMAD_ALLOC_IP_{label}") if label else "127.0.0.1"
+    names = [*group.own_names, group.hostname or reference("NOMAD_SHORT_ALLOC_ID")]
+    return [f"{name}:{address}" for name in dict.fromkeys(names)]

@@ -1,0 +1,133 @@
+"""Write workloads as job files, and check each as `job run` and the servers would."""
+
+from __future__ import annotations
+
+from graphlib import CycleError, TopologicalSorter
+from typing import Any, NamedTuple
+
+from nomadpy.errors import InvalidRequestError, NomadError
+from nomadpy.hcl.faults import HclFaultsError, NamedText
+from nomadpy.importers.jobs.groups import group_block
+from nomadpy.importers.jobs.hcl_text import Block
+from nomadpy.importers.jobs.names import Route, names_for, routes_of
+from nomadpy.importers.jobs.tasks import OPEN_FOLDERS, Variables, scratch_names
+from nomadpy.importers.jobs.volumes import VolumeSet, volume_sets
+from nomadpy.importers.model import Workload
+from nomadpy.jobspec.canonicalize import canonicalize
+from nomadpy.jobspec.decode import decode
+from nomadpy.jobspec.hcl.job import parse_job
+from nomadpy.jobspec.validate import check
+from nomadpy.models.job import Job
+
+STACK_KEY = "nomadpy_stack"
+"""In the meta of a job: the name of its stack."""
+MAX_JOBS = 500
+MAX_VARIABLE_BYTES = 64 * 1024
+
+
+class JobText(NamedTuple):
+    """text: the file. job: the same as the API takes it."""
+
+    id: str
+    namespace: str
+    text: str
+    job: dict[str, Any]
+
+
+class Stack(NamedTuple):
+    """All that an import makes. jobs: each after those that it waits for."""
+
+    name: str
+    jobs: list[JobText]
+    variables: list[Variables]
+    volumes: list[VolumeSet]
+
+
+def stack_of(name: str, workloads: list[Workload]) -> Stack:
+    """Raises InvalidRequestError that names the workload which cannot be a job."""
+    if len(workloads) > MAX_JOBS:
+        raise InvalidRequestError(f"an import makes at most {MAX_JOBS} jobs: split the files")
+    _check_published(workloads)
+    routes = routes_of(workloads)
+    stack = Stack(name, [], [], volume_sets(workloads))
+    for workload in _ordered(workloads):
+        _adapt(workload)
+        try:
+            text = _job_block(workload, routes, stack).text()
+            job = parse_job(NamedText(f"{workload.id}.hcl", text), {})
+            check(canonicalize(decode(job, Job)))
+        except HclFaultsError as cause:
+            # The further lines quote the job, whose environment may hold a password.
+            first = cause.message.partition("\n")[0]
+            raise workload.origin.error(f"cannot become a job: {first}") from cause
+        except NomadError as cause:
+            raise workload.origin.error(f"cannot become a job: {cause.message.strip()}") from cause
+        stack.jobs.append(JobText(workload.id, workload.namespace, text, job))
+    return stack
+
+
+def _ordered(workloads: list[Workload]) -> list[Workload]:
+    known: dict[tuple[str, str], Workload] = {}
+    order: TopologicalSorter[tuple[str, str]] = TopologicalSorter()
+    for one in workloads:
+        first = known.setdefault((one.namespace, one.id), one)
+        if first is not one:
+            raise one.origin.error(
+                f'and {first.origin.place} both become the job "{one.id}": rename one'
+            )
+        waits = [(one.namespace, wait.job) for group in one.groups for wait in group.waits]
+        order.add((one.namespace, one.id), *waits)
+    try:
+        return [known[key] for key in order.static_order() if key in known]
+    except CycleError as cause:
+        circle = cause.args[1]
+        path = " -> ".join(job for _, job in reversed(circle))
+        raise known[circle[0]].origin.error(f"depends on itself: {path}") from cause
+
+
+def _check_published(workloads: list[Workload]) -> None:
+    holders: dict[tuple[int, bool], tuple[str, str]] = {}
+    for job in workloads:
+        for one in (one for group in job.groups for one in group.endpoints if one.published):
+            holder = holders.setdefault((one.published, one.udp), (job.namespace, one.service))
+            if holder != (job.namespace, one.service):
+                raise job.origin.error(
+                    f'publishes port {one.published}, as "{holder[1]}" does: all nodes answer it, so choose another one'
+                )
+
+
+def _adapt(workload: Workload) -> None:
+    """Report what the intermediate form can say and a job cannot."""
+    for group in workload.groups:
+        if workload.type == "system" and (group.spreads or any(one.weight for one in group.rules)):
+            group.spreads, group.rules = [], [one for one in group.rules if not one.weight]
+            workload.origin.differs("it runs on every node, so preferences for nodes are left out")
+        if further := scratch_names(group)[len(OPEN_FOLDERS) :]:
+            workload.origin.differs(f"only root can write to the folders {', '.join(further)}")
+
+
+def _job_block(workload: Workload, routes: list[Route], stack: Stack) -> Block:
+    block = Block(
+        "job",
+        workload.id,
+        type=workload.type,
+        namespace="" if workload.namespace == "default" else workload.namespace,
+        priority=workload.priority or None,
+        meta={STACK_KEY: stack.name},
+    )
+    if schedule := workload.schedule:
+        block.add(
+            "periodic",
+            crons=[schedule.spec],
+            time_zone=schedule.zone,
+            prohibit_overlap=not schedule.overlap or None,
+            enabled=None if schedule.enabled else False,
+        )
+    for group in workload.groups:
+        variables = Variables(workload.namespace, workload.id, group.name)
+        names = names_for(group, workload.namespace, routes)
+        block.blocks.append(group_block(group, workload, names, variables))
+        if sum(len((k + v).encode()) for k, v in variables.imported.items()) > MAX_VARIABLE_BYTES:
+            raise InvalidRequestError("its secrets are larger than the 64 KiB of a variable")
+        stack.variables.append(variables)
+    return block

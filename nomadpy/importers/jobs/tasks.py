@@ -1,0 +1,219 @@
+"""Write a container as a `task` block, and collect the items of its variables."""
+
+from __future__ import annotations
+
+import base64
+import itertools
+import math
+import posixpath
+from dataclasses import dataclass, field
+
+from nomadpy.errors import InvalidRequestError
+from nomadpy.importers.jobs.hcl_text import Block, Verbatim, duration
+from nomadpy.importers.model import (
+    MHZ_PER_CORE,
+    Container,
+    File,
+    Group,
+    Restart,
+    Secret,
+    identifier,
+    slug,
+)
+from nomadpy.models.lifecycle import START_AFTER
+
+VOLUME_KINDS = ("volume", "member", "external")
+OPEN_FOLDERS = ("data", "tmp")
+"""The folders of an allocation that every user may write to."""
+_LEAST_MEMORY_MB = 10
+_YEAR_S = 365 * 86400
+
+
+@dataclass
+class Variables:
+    """The two variables of a group; its tasks may read both without a policy.
+
+    The import writes and removes the one at `imported_path`. The user writes the one at `supplied_path`.
+    """
+
+    namespace: str
+    job: str
+    group: str
+    imported: dict[str, str] = field(default_factory=dict, repr=False)
+    supplied: set[str] = field(default_factory=set)
+
+    @property
+    def supplied_path(self) -> str:
+        """Of secrets that the files only name."""
+        return f"nomad/jobs/{self.job}"
+
+    @property
+    def imported_path(self) -> str:
+        """Of secrets that the files hold."""
+        return f"{self.supplied_path}/{self.group}"
+
+    def keep(self, secret: Secret) -> str:
+        """Add a secret, and return the path of its variable. What is not text is kept in base64."""
+        key = identifier(secret.name)
+        if secret.content is None:
+            self.supplied.add(key)
+            return self.supplied_path
+        stored = secret.content if _is_text(secret.content) else base64.b64encode(secret.content)
+        if self.imported.setdefault(key, stored.decode()) != stored.decode():
+            raise InvalidRequestError(f'two different secrets are called "{key}": rename one')
+        return self.imported_path
+
+
+def task_block(container: Container, group: Group, hosts: list[str], variables: Variables) -> Block:
+    """hosts: further lines of its /etc/hosts."""
+    wait_s = container.stop_wait_s
+    task = Block(
+        "task",
+        container.name,
+        driver="docker" if container.image else "exec",
+        user=container.user,
+        leader=container.leader or None,
+        kill_signal=container.stop_signal or ("" if container.image else "SIGTERM"),
+        kill_timeout=None if wait_s is None else duration(wait_s),
+        meta={START_AFTER: " ".join(container.after)} if container.after else None,
+        env=container.env,
+    )
+    if container.stage:
+        task.add("lifecycle", hook=container.stage, sidecar=container.sidecar or None)
+    task.blocks.append(_docker(container, group, hosts) if container.image else _exec(container))
+    for path in sorted({variables.keep(one) for one in container.secrets.values()}):
+        name = "supplied" if path == variables.supplied_path else "imported"
+        task.add("secret", name, provider="nomad", path=path)
+    task.blocks += [_template(one, at, variables) for at, one in enumerate(container.files)]
+    for one in container.mounts:
+        if one.kind in VOLUME_KINDS:
+            task.add(
+                "volume_mount",
+                volume=one.source,
+                destination=one.target,
+                read_only=one.read_only or None,
+            )
+    for download in container.downloads:
+        artifact = task.add("artifact", source=download.url, chown=True)
+        if download.name or not download.unpack:
+            artifact.add(
+                "options", archive="" if download.unpack else "false", filename=download.name
+            )
+    if container.restart is not None:
+        task.blocks.append(restart_block(container.restart))
+    task.blocks.append(_resources(container))
+    return task
+
+
+def restart_block(restart: Restart) -> Block:
+    """The policy of a group or task. Limited attempts count over a year, which stands for the task's life."""
+    attempts, delay_s = restart
+    if attempts is None:
+        attempts, interval_s, mode = 10, max(60, 12 * delay_s), "delay"
+    else:
+        interval_s, mode = max(_YEAR_S, attempts * delay_s), "fail"
+    return Block(
+        "restart",
+        attempts=attempts,
+        delay=duration(delay_s),
+        interval=duration(interval_s),
+        mode=mode,
+    )
+
+
+def _exec(container: Container) -> Block:
+    words = [*container.entrypoint, *container.args]
+    if not words:
+        raise InvalidRequestError("it has neither an image nor a command")
+    return Block("config", command=words[0], args=words[1:], work_dir=container.work_dir)
+
+
+def _docker(container: Container, group: Group, hosts: list[str]) -> Block:
+    options = {key: value for key, value in container.options.items() if value}
+    options["extra_hosts"] = [*options.get("extra_hosts", ()), *hosts]
+    if container.memory_limit_mb > _memory_mb(container):
+        # Unlike memory_max, it holds without oversubscription.
+        options["memory_hard_limit"] = math.ceil(container.memory_limit_mb)
+    return Block(
+        "config",
+        image=container.image,
+        entrypoint=container.entrypoint,
+        args=container.args,
+        work_dir=container.work_dir,
+        network_mode="host" if group.network == "host" else "",
+        volumes=_binds(container, group),
+        **options,
+    )
+
+
+def scratch_names(group: Group) -> list[str]:
+    """The folders that the tasks of a group share."""
+    mounts = (one for container in group.containers for one in container.mounts)
+    return list(dict.fromkeys(one.source for one in mounts if one.kind == "scratch"))
+
+
+def _binds(container: Container, group: Group) -> list[str]:
+    folders = dict(zip(scratch_names(group), OPEN_FOLDERS, strict=False))
+    binds = [(_destination(one, at), one.target, True) for at, one in enumerate(container.files)]
+    for one in container.mounts:
+        if one.kind == "host":
+            binds.append((one.source, one.target, one.read_only))
+        elif one.kind == "scratch":
+            folder = folders.get(one.source) or slug("scratch", one.source)
+            binds.append((f"../alloc/{folder}", one.target, one.read_only))
+    for source, target, _ in binds:
+        if ":" in source + target:
+            raise InvalidRequestError(f"the mount at {target} has a colon in a path")
+    return [f"{source}:{target}{':ro' * read_only}" for source, target, read_only in binds]
+
+
+def _destination(file: File, number: int) -> str:
+    folder = "secrets" if isinstance(file.content, Secret) else "local"
+    return f"{folder}/{slug(number, posixpath.basename(file.target))}"
+
+
+def _template(file: File, number: int, variables: Variables) -> Block:
+    block = Block(
+        "template",
+        destination=_destination(file, number),
+        perms=f"{file.mode:04o}",
+        uid=file.uid,
+        gid=file.gid,
+    )
+    content = file.content
+    if isinstance(content, Secret):
+        decoded = "" if _is_text(content.content or b"") else " | base64Decode"
+        item = f"(index . `{identifier(content.name)}`).Value{decoded}"
+        data = f"{{{{ with nomadVar `{variables.keep(content)}` }}}}{{{{ {item} }}}}{{{{ end }}}}"
+    elif not content or not _is_text(content):
+        data = f"{{{{ base64Decode `{base64.b64encode(content).decode()}` }}}}"
+    else:
+        data = content.decode()
+        if "{{" in data:
+            # With a delimiter that the file does not hold, all of it is plain text.
+            unused = (f"[[{n}[" for n in itertools.count() if f"[[{n}[" not in data)
+            block.attributes["left_delimiter"] = next(unused)
+    block.attributes["data"] = Verbatim(data)
+    return block
+
+
+def _is_text(content: bytes) -> bool:
+    return b"\0" not in content and content.decode(errors="ignore").encode() == content
+
+
+def _memory_mb(container: Container) -> int:
+    return max(_LEAST_MEMORY_MB, math.ceil(container.memory_mb)) if container.memory_mb else 0
+
+
+def _resources(container: Container) -> Block:
+    limit_mb = math.ceil(container.memory_limit_mb)
+    above = not container.image and limit_mb > _memory_mb(container)
+    block = Block(
+        "resources",
+        cpu=max(1, round(container.cores * MHZ_PER_CORE)) if container.cores else None,
+        memory=_memory_mb(container) or None,
+        memory_max=limit_mb if above or limit_mb < 0 else None,
+    )
+    if container.gpus:
+        block.add("device", "gpu", count=container.gpus)
+    return block

@@ -1,0 +1,122 @@
+"""The objects of manifests by kind and name, their quantities and their selectors."""
+
+from __future__ import annotations
+
+import base64
+import math
+import re
+
+from nomadpy.importers.inputs import Inputs
+from nomadpy.importers.source import Field
+
+_QUANTITY = re.compile(
+    r"\+?(\d{1,18}(?:\.\d*)?|\.\d+)(?:([eE][-+]?\d{1,2})|([mkMGT]|[KMGT]i))?", re.ASCII
+)
+_UNITS = {"": 1, "m": 1e-3, "k": 1e3, "M": 1e6, "G": 1e9, "T": 1e12}
+_UNITS |= {"Ki": 2**10, "Mi": 2**20, "Gi": 2**30, "Ti": 2**40}
+
+
+class Objects:
+    """All objects of the files."""
+
+    def __init__(self, inputs: Inputs) -> None:
+        self._namespace = inputs.namespace or "default"
+        self._all: dict[tuple[str, str, str], Field] = {}
+        self._used: set[Field] = set()
+        for document in inputs.documents():
+            self._add(document)
+
+    def _add(self, document: Field) -> None:
+        document.ignore("apiVersion", "status")
+        kind, metadata = document["kind"].required(), document["metadata"]
+        metadata.ignore(
+            "uid", "resourceVersion", "generation", "creationTimestamp", "managedFields", "selfLink"
+        )
+        if kind.endswith("List"):
+            for item in document["items"]:
+                self._add(item)
+            return
+        name = (metadata["name"] or metadata["generateName"]).text()
+        start = len(document.path)
+        for one in document.walk():
+            one.path = f"{kind}/{name} {one.path[start:].lstrip('.')}".strip()
+        first = self._all.setdefault((kind, self.namespace(document), name), document)
+        if first is not document:
+            raise document.error(f"is also defined at {first.place}: keep one of them")
+
+    def namespace(self, document: Field) -> str:
+        """That of an object."""
+        return document["metadata"]["namespace"].text() or self._namespace
+
+    def of_kind(self, *kinds: str) -> list[Field]:
+        """The objects of these kinds, which count as used."""
+        found = [one for key, one in self._all.items() if key[0] in kinds]
+        self._used.update(found)
+        return found
+
+    def find(self, kind: str, namespace: str, name: str) -> Field | None:
+        """One object, which counts as used."""
+        found = self._all.get((kind, namespace, name))
+        if found is not None:
+            self._used.add(found)
+        return found
+
+    def report_unused(self) -> None:
+        """Report each object that nothing has asked for as a whole."""
+        for (kind, _, _), one in self._all.items():
+            if one not in self._used:
+                known = kind in ("ConfigMap", "Secret", "PersistentVolumeClaim")
+                one.skip("no pod in the files uses it" if known else "this kind is not imported")
+
+
+def name_of(document: Field) -> str:
+    """That of an object."""
+    metadata = document["metadata"]
+    return metadata["name"].text() or metadata["generateName"].text() or metadata["name"].required()
+
+
+def data_of(document: Field) -> dict[str, bytes]:
+    """The items of a ConfigMap or Secret."""
+    document.ignore("type", "immutable")
+    secret = document["kind"].text() == "Secret"
+    encoded, plain = ("data", "stringData") if secret else ("binaryData", "data")
+    found = {}
+    for key, item in document[encoded].entries().items():
+        try:
+            found[key] = base64.b64decode("".join(item.text().split()), validate=True)
+        except ValueError:
+            raise item.error(f"is not base64: encode it, or put it below {plain}") from None
+    return found | {key: value.encode() for key, value in document[plain].mapping().items()}
+
+
+def quantity(field: Field) -> float:
+    """Cores or bytes; 0 without a value."""
+    found = _QUANTITY.fullmatch(field.text("0").strip())
+    if found is None:
+        raise field.invalid("a quantity such as 250m, 2 or 128Mi")
+    return float(found[1] + (found[2] or "")) * _UNITS[found[3] or ""]
+
+
+def share(field: Field, total: int, default: str, *, up: bool) -> int:
+    """A number, or a percentage of `total` that is rounded up or down."""
+    found = re.fullmatch(r"(\d{1,6})(%?)", field.text(default))
+    if found is None:
+        raise field.invalid("a number or a percentage")
+    exact = int(found[1]) * total / 100 if found[2] else int(found[1])
+    return math.ceil(exact) if up else math.floor(exact)
+
+
+def selects(selector: Field, labels: dict[str, str]) -> bool:
+    """Whether a label selector matches."""
+    results = [selector["matchLabels"].mapping().items() <= labels.items()]
+    for one in selector["matchExpressions"]:
+        key = one["key"].required()
+        among = labels.get(key) in one["values"].texts()
+        meanings = {
+            "In": among,
+            "NotIn": not among,
+            "Exists": key in labels,
+            "DoesNotExist": key not in labels,
+        }
+        results.append(one["operator"].choice(meanings, False))
+    return bool(selector) and all(results)

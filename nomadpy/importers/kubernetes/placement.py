@@ -1,0 +1,82 @@
+"""Where a pod may run: selectors, affinities and spreads. Labels of nodes are their meta here."""
+
+from __future__ import annotations
+
+from nomadpy.importers.kubernetes.objects import selects
+from nomadpy.importers.model import DISTINCT_HOSTS, Group, Rule, one_of
+from nomadpy.importers.source import Field
+
+ATTRIBUTES = {
+    "kubernetes.io/hostname": "node.unique.name",
+    "kubernetes.io/os": "attr.kernel.name",
+    "kubernetes.io/arch": "attr.cpu.arch",
+    "topology.kubernetes.io/zone": "node.datacenter",
+}
+_OPERATORS = {
+    "In": "=",
+    "NotIn": "!=",
+    "Exists": "is_set",
+    "DoesNotExist": "is_not_set",
+    "Gt": ">",
+    "Lt": "<",
+}
+_REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+_PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
+
+
+def add_placement(spec: Field, group: Group, labels: dict[str, str]) -> None:
+    """labels: the pod's own."""
+    for key, value in spec["nodeSelector"].mapping().items():
+        group.rules.append(Rule(_attribute(key), "=" if value else "is_set", value))
+    if name := spec["nodeName"].text():
+        group.rules.append(Rule("node.unique.name", "=", name))
+    _node_affinity(spec["affinity"]["nodeAffinity"], group)
+    apart = spec["affinity"]["podAntiAffinity"]
+    for term in apart[_REQUIRED]:
+        if key := _topology(term, labels):
+            by_host = key == "node.unique.name"
+            group.rules.append(DISTINCT_HOSTS if by_host else Rule(key, "distinct_property", "1"))
+    for entry in apart[_PREFERRED]:
+        entry.ignore("weight")
+        group.spreads += filter(None, [_topology(entry["podAffinityTerm"], labels)])
+    for entry in spec["topologySpreadConstraints"]:
+        entry.accept(maxSkew="1", whenUnsatisfiable="ScheduleAnyway")
+        group.spreads += filter(None, [_topology(entry, labels)])
+
+
+def _attribute(label: str) -> str:
+    return ATTRIBUTES.get(label.removeprefix("beta."), f"meta.{label}")
+
+
+def _topology(term: Field, labels: dict[str, str]) -> str:
+    if selects(term["labelSelector"], labels):
+        return _attribute(term["topologyKey"].required())
+    term.skip("only the instances of one job can be kept apart")
+    return ""
+
+
+def _node_affinity(affinity: Field, group: Group) -> None:
+    for at, term in enumerate(affinity[_REQUIRED]["nodeSelectorTerms"]):
+        if at:
+            term.skip("constraints have no alternatives, so only the first term counts")
+        else:
+            group.rules += _rules(term)
+    for entry in affinity[_PREFERRED]:
+        rules = _rules(entry["preference"])
+        if all(one.value for one in rules):
+            weight = entry["weight"].integer(50, least=1, most=100)
+            group.rules += [one._replace(weight=weight) for one in rules]
+        else:
+            entry.skip("an affinity needs a value to compare with")
+
+
+def _rules(term: Field) -> list[Rule]:
+    found = []
+    for one in term["matchExpressions"]:
+        attribute, values = _attribute(one["key"].required()), one["values"].texts()
+        operator = one["operator"].choice(_OPERATORS, "=")
+        if operator == "=":
+            found.append(one_of(attribute, values))
+        else:
+            found += [Rule(attribute, operator, value) for value in values or [""]]
+    return found

@@ -1,0 +1,148 @@
+"""Read the specification of a pod into a group: containers, ports, resources and probes."""
+
+from __future__ import annotations
+
+from nomadpy.importers.docker import privileged
+from nomadpy.importers.kubernetes.objects import quantity
+from nomadpy.importers.kubernetes.placement import add_placement
+from nomadpy.importers.kubernetes.pod_data import Pod, add_environment, add_mounts, expand
+from nomadpy.importers.model import MIB, Check, Container, slug
+from nomadpy.importers.source import Field
+
+
+def read_pod(pod: Pod) -> None:
+    """Fill the pod's group."""
+    spec, group = pod.spec, pod.group
+    spec.accept(
+        dnsPolicy="ClusterFirst",
+        schedulerName="default-scheduler",
+        automountServiceAccountToken="false",
+        enableServiceLinks="false",
+    )
+    if spec["hostNetwork"].flag():
+        group.network, group.hostname = "host", ""
+        spec["hostNetwork"].differs("in the node's network, services are not found by their names")
+    else:
+        group.hostname = group.hostname or spec["hostname"].text()
+    if not list(spec["containers"]):
+        raise spec["containers"].error("is missing")
+    for port in (
+        port for one in (*spec["containers"], *spec["initContainers"]) for port in one["ports"]
+    ):
+        _add_port(pod, port)
+    for one in spec["initContainers"]:
+        container = _container(pod, one)
+        container.stage = "prestart"
+        container.sidecar = one["restartPolicy"].choice({"Always": True}, False)
+        container.after = [before.name for before in group.containers[-1:]]
+        group.containers.append(container)
+    group.containers += [_container(pod, one) for one in spec["containers"]]
+    add_placement(spec, group, pod.labels)
+
+
+def _add_port(pod: Pod, port: Field) -> None:
+    port["containerPort"].required()
+    label = pod.group.port(port["containerPort"].port(), port["name"].text())
+    pod.ports[port["name"].text()] = label
+    if port["hostPort"]:
+        pod.group.ports[label].static = port["hostPort"].port()
+    for protocol in ("TCP", "UDP"):
+        port.accept(protocol=protocol)
+
+
+def _container(pod: Pod, spec: Field) -> Container:
+    container = Container(
+        slug(spec["name"].required()),
+        image=spec["image"].required(),
+        work_dir=spec["workingDir"].text(),
+        stop_wait_s=pod.spec["terminationGracePeriodSeconds"].integer(30),
+    )
+    spec.accept(terminationMessagePath="/dev/termination-log", terminationMessagePolicy="File")
+    add_environment(pod, spec, container)
+    container.entrypoint = [expand(one, container.env) for one in spec["command"]]
+    container.args = [expand(one, container.env) for one in spec["args"]]
+    aliases = pod.spec["hostAliases"]
+    container.options = {
+        "force_pull": spec["imagePullPolicy"].choice(
+            {"Always": True, "IfNotPresent": False, "Never": False}, False
+        ),
+        "tty": spec["tty"].flag(),
+        "interactive": spec["stdin"].flag(),
+        "extra_hosts": [
+            f"{name}:{one['ip'].required()}" for one in aliases for name in one["hostnames"].texts()
+        ],
+        # Kubernetes does not run the HEALTHCHECK of an image.
+        "healthchecks": {"disable": True},
+    }
+    _security(spec["securityContext"], pod.spec["securityContext"], container)
+    _resources(spec, container)
+    add_mounts(pod, spec, container)
+    _probes(pod, spec, container)
+    return container
+
+
+def _security(own: Field, shared: Field, container: Container) -> None:
+    if user := own["runAsUser"] or shared["runAsUser"]:
+        group = own["runAsGroup"] or shared["runAsGroup"]
+        container.user = ":".join(str(one.integer()) for one in (user, group) if one)
+    for context in (own, shared):
+        context["seccompProfile"].accept(type="RuntimeDefault")
+        if user.integer():
+            context.ignore("runAsNonRoot")
+    container.options |= {
+        "privileged": privileged(own["privileged"]),
+        "readonly_rootfs": own["readOnlyRootFilesystem"].flag(),
+        "cap_add": own["capabilities"]["add"].texts(),
+        "cap_drop": own["capabilities"]["drop"].texts(),
+        "group_add": [*shared["supplementalGroups"].texts(), *shared["fsGroup"].texts()],
+        "security_opt": [] if own["allowPrivilegeEscalation"].flag(True) else ["no-new-privileges"],
+    }
+    shared["fsGroup"].differs("the user gets this group; the owner of files is not changed")
+
+
+def _resources(spec: Field, container: Container) -> None:
+    requests, limits = spec["resources"]["requests"], spec["resources"]["limits"]
+    most = quantity(limits["cpu"])
+    container.cores = quantity(requests["cpu"]) or most
+    limits["cpu"].differs("CPU is shared by weight, without a hard limit")
+    for memory in (requests["memory"], limits["memory"]):
+        if 0 < quantity(memory) < MIB:
+            raise memory.invalid("at least 1Mi (a small m means thousandths of a byte)")
+    container.set_memory(quantity(requests["memory"]) / MIB, quantity(limits["memory"]) / MIB, spec)
+    container.gpus = max(one["nvidia.com/gpu"].integer() for one in (requests, limits))
+
+
+def _probes(pod: Pod, spec: Field, container: Container) -> None:
+    if spec["readinessProbe"]:
+        container.checks.append(_check(pod, spec["readinessProbe"], restarts=False))
+    if spec["livenessProbe"]:
+        container.checks.append(_check(pod, spec["livenessProbe"], restarts=True))
+        if startup := spec["startupProbe"]:
+            first = _check(pod, startup, restarts=False)
+            container.checks[-1].grace_s += first.grace_s + first.failures * first.interval_s
+            startup.differs(
+                "it is not run; the liveness probe restarts nothing for as long as it may take"
+            )
+
+
+def _check(pod: Pod, probe: Field, *, restarts: bool) -> Check:
+    probe.accept(successThreshold="1")
+    check = Check(
+        "script",
+        command=probe["exec"]["command"].texts(),
+        interval_s=probe["periodSeconds"].integer(10),
+        timeout_s=probe["timeoutSeconds"].integer(1),
+        grace_s=probe["initialDelaySeconds"].integer(),
+        failures=probe["failureThreshold"].integer(3),
+        restarts=restarts,
+    )
+    for key, kind in (("httpGet", "http"), ("tcpSocket", "tcp"), ("grpc", "grpc")):
+        if probe[key]:
+            check.kind, check.port = kind, pod.port(probe[key]["port"])
+    if http := probe["httpGet"]:
+        check.path = "/" + http["path"].text().removeprefix("/")
+        check.https = http["scheme"].choice({"HTTP": False, "HTTPS": True}, False)
+        check.headers = {one["name"].required(): one["value"].text() for one in http["httpHeaders"]}
+    if not check.port and not check.command:
+        raise probe.error("needs one of httpGet, tcpSocket, grpc and exec")
+    return check

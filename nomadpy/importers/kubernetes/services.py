@@ -1,0 +1,122 @@
+"""Objects that refer to pods: Service, HorizontalPodAutoscaler and PodDisruptionBudget."""
+
+from __future__ import annotations
+
+from nomadpy.importers.kubernetes.objects import name_of, quantity, selects, share
+from nomadpy.importers.kubernetes.pod_data import Pod
+from nomadpy.importers.model import Endpoint, Scaling, Workload, slug
+from nomadpy.importers.source import Field
+
+Targets = list[tuple[Workload, Pod]]
+"""The workloads in the namespace of the object."""
+_TYPES = {one: one for one in ("ClusterIP", "NodePort", "LoadBalancer", "ExternalName")}
+
+
+def add_service(service: Field, targets: Targets) -> None:
+    """Give each pod that it selects an endpoint for each of its ports."""
+    spec, name = service["spec"], name_of(service)
+    selector = spec["selector"].mapping()
+    chosen = [one for one in targets if selector and selector.items() <= one[1].labels.items()]
+    if not chosen:
+        service.skip("it selects no pod in the files")
+    spec.accept(
+        clusterIP="None",
+        sessionAffinity="None",
+        internalTrafficPolicy="Cluster",
+        externalTrafficPolicy="Cluster",
+    )
+    for workload, pod in chosen:
+        domains = ["", *(f".{pod.namespace}{end}" for end in ("", ".svc", ".svc.cluster.local"))]
+        hosts = [name + domain for domain in domains]
+        endpoints = [_endpoint(spec, port, pod) for port in spec["ports"]]
+        if spec["clusterIP"].value == "None":
+            # A headless service leads to the pods themselves, with all their ports.
+            udp = {one.label for one in endpoints if one.udp} - {
+                one.label for one in endpoints if not one.udp
+            }
+            ports = pod.group.ports.items()
+            endpoints = [
+                Endpoint("", label, one.inside, udp=label in udp)
+                for label, one in ports
+                if one.inside
+            ]
+        governs = workload.origin["spec"]["serviceName"]
+        for at, one in enumerate(endpoints):
+            one.service = slug(name, one.port, "udp" * one.udp) if at else slug(name)
+            one.hosts = hosts
+            if governs.value == name:
+                one.members = [f"{workload.id}-{{}}.{governs.text()}{end}" for end in domains]
+        pod.group.endpoints += endpoints
+
+
+def _endpoint(spec: Field, port: Field, pod: Pod) -> Endpoint:
+    port.ignore("name", "appProtocol")
+    port["port"].required()
+    found = Endpoint("", pod.port(port["targetPort"] or port["port"]), port["port"].port())
+    found.udp = port["protocol"].choice({"TCP": False, "UDP": True}, False)
+    if found.udp:
+        port.differs("pods reach a UDP port where it is published, not by name")
+    kind = spec["type"].choice(_TYPES, "ClusterIP")
+    if kind == "NodePort" and port["nodePort"]:
+        found.published = port["nodePort"].port()
+    elif kind in ("NodePort", "LoadBalancer"):
+        found.published = found.port
+        port.differs(f"every node answers at port {found.port}")
+    return found
+
+
+def add_autoscaler(autoscaler: Field, targets: Targets) -> None:
+    """Give its target a scaling policy."""
+    spec = autoscaler["spec"]
+    wanted = spec["scaleTargetRef"]
+    wanted.ignore("apiVersion")
+    key = wanted["kind"].required(), wanted["name"].required()
+    groups = [
+        pod.group for job, pod in targets if (job.origin["kind"].text(), name_of(job.origin)) == key
+    ]
+    if not groups:
+        autoscaler.skip("its target is not in the files")
+    for group in groups:
+        spec["maxReplicas"].required()
+        least, most = spec["minReplicas"].integer(1), spec["maxReplicas"].integer()
+        cooldown_s = spec["behavior"]["scaleDown"]["stabilizationWindowSeconds"].integer(300)
+        group.scaling = Scaling(least, most, _metrics(spec), cooldown_s)
+        group.count = min(max(group.count, least), most)
+
+
+def _metrics(spec: Field) -> dict[str, float]:
+    if not list(spec["metrics"]):
+        return {"avg_cpu-allocated": spec["targetCPUUtilizationPercentage"].integer(80)}
+    found: dict[str, float] = {}
+    for metric in spec["metrics"]:
+        resource = metric["resource"]
+        name, target = resource["name"].text(), resource["target"]
+        target.ignore("type")
+        if metric["type"].text() != "Resource" or name not in ("cpu", "memory"):
+            metric.skip("only CPU and memory are taken; a scaling block can have other sources")
+        elif percent := target["averageUtilization"] or resource["targetAverageUtilization"]:
+            found[f"avg_{name}-allocated"] = percent.integer()
+        else:
+            target["averageValue"].required()
+            found[f"avg_{name}"] = quantity(target["averageValue"]) * (100 if name == "cpu" else 1)
+    return found
+
+
+def add_budget(budget: Field, targets: Targets) -> None:
+    """Say how much of the services that it selects stays up during drains."""
+    spec = budget["spec"]
+    groups = [
+        pod.group
+        for job, pod in targets
+        if job.type == "service" and selects(spec["selector"], pod.labels)
+    ]
+    if not groups:
+        budget.skip("it selects no Deployment or StatefulSet in the files")
+    elif len(groups) > 1:
+        budget.differs("it holds for each job on its own")
+    for group in groups:
+        least = spec["minAvailable"].text()
+        least = least or str(
+            max(0, group.count - share(spec["maxUnavailable"], group.count, "1", up=True))
+        )
+        group.min_up = "" if least in ("0", "0%") else least

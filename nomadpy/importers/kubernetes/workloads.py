@@ -1,0 +1,157 @@
+"""Read Kubernetes manifests: each object with pods becomes a job of the same name and namespace."""
+
+from __future__ import annotations
+
+from nomadpy.importers.inputs import Inputs
+from nomadpy.importers.kubernetes.objects import Objects, name_of, share
+from nomadpy.importers.kubernetes.pod_data import Pod, read_claim
+from nomadpy.importers.kubernetes.pods import read_pod
+from nomadpy.importers.kubernetes.services import add_autoscaler, add_budget, add_service
+from nomadpy.importers.model import Group, Restart, Schedule, Update, Workload, reference, slug
+from nomadpy.importers.source import Field
+
+REASONS = {
+    "annotations labels": "only the labels of pods are kept, as meta of the group",
+    "serviceAccountName serviceAccount": "tasks have an identity of their own, and there is no Kubernetes API",
+    "imagePullSecrets": "give the task or the docker plugin an auth block",
+    "tolerations": "nodes have no taints; node pools keep jobs apart",
+    "storageClassName volumeName": "volumes are folders of one node",
+    "lifecycle": "hooks do not run in a container; use a poststart or poststop task",
+    "podAffinity": "put tasks that belong together into one group",
+    "priorityClassName": "set priority in the job",
+    "clusterIP clusterIPs loadBalancerIP": "services have names and ports, not addresses of their own",
+    "revisionHistoryLimit successfulJobsHistoryLimit failedJobsHistoryLimit ttlSecondsAfterFinished": (
+        "the servers' garbage collection decides what is kept"
+    ),
+    "startingDeadlineSeconds": "a launch that was missed is made up once",
+    "whenUnsatisfiable maxSkew": "a spread is a preference",
+}
+_REFERRING = {
+    "Service": add_service,
+    "HorizontalPodAutoscaler": add_autoscaler,
+    "PodDisruptionBudget": add_budget,
+}
+
+
+def read(inputs: Inputs) -> list[Workload]:
+    """Objects may stand in any order, and in any of the files."""
+    objects = Objects(inputs)
+    found = [_workload(objects, one) for one in objects.of_kind(*_KINDS)]
+    for kind, add in _REFERRING.items():
+        for one in objects.of_kind(kind):
+            add(one, [pair for pair in found if pair[1].namespace == objects.namespace(one)])
+    for one in objects.of_kind("Namespace"):
+        if all(pod.namespace != name_of(one) for _, pod in found):
+            one.skip("no pod in the files is in it")
+    objects.report_unused()
+    return [workload for workload, _ in found]
+
+
+def _workload(objects: Objects, document: Field) -> tuple[Workload, Pod]:
+    kind, name, spec = document["kind"].text(), slug(name_of(document)), document["spec"]
+    owner = spec["jobTemplate"]["spec"] if kind == "CronJob" else spec
+    template = document if kind == "Pod" else owner["template"]
+    # It repeats labels of the template, by which a controller finds its pods.
+    owner.ignore("selector")
+    labels = template["metadata"]["labels"].mapping()
+    group = Group(name, meta=document["metadata"]["labels"].mapping() | labels)
+    pod = Pod(objects, objects.namespace(document), template["spec"], group, labels)
+    workload = Workload(name, document, [group], namespace=pod.namespace)
+    pod.spec.accept(restartPolicy="Always")
+    _KINDS[kind](spec, workload, pod)
+    read_pod(pod)
+    if owner["completionMode"].choice({"Indexed": True, "NonIndexed": False}, False):
+        for container in group.containers:
+            container.env["JOB_COMPLETION_INDEX"] = reference("NOMAD_ALLOC_INDEX")
+    return workload, pod
+
+
+def _deployment(spec: Field, _: Workload, pod: Pod) -> None:
+    count = pod.group.count = spec["replicas"].integer(1)
+    parallel, extra = count, 0
+    if spec["strategy"]["type"].choice({"RollingUpdate": True, "Recreate": False}, True):
+        rolling = spec["strategy"]["rollingUpdate"]
+        parallel = share(rolling["maxUnavailable"], count, "25%", up=False)
+        extra = share(rolling["maxSurge"], count, "25%", up=True)
+        if not parallel and extra < count:
+            rolling.differs(
+                "after the extra instances are healthy, the others are replaced one by one"
+            )
+    pod.group.update = Update(
+        parallel,
+        extra,
+        spec["minReadySeconds"].integer(),
+        spec["progressDeadlineSeconds"].integer(),
+    )
+
+
+def _stateful_set(spec: Field, workload: Workload, pod: Pod) -> None:
+    pod.group.count = spec["replicas"].integer(1)
+    pod.group.hostname = f"{workload.id}-{reference('NOMAD_ALLOC_INDEX')}"
+    _rolling(spec, pod.group)
+    if spec["podManagementPolicy"].text() != "Parallel" and pod.group.count > 1:
+        spec["replicas"].differs("the instances start together, not in order")
+    for claim in spec["volumeClaimTemplates"]:
+        read_claim(claim)
+        pod.claims[name_of(claim)] = slug(name_of(claim), workload.id)
+
+
+def _daemon_set(spec: Field, workload: Workload, pod: Pod) -> None:
+    workload.type = "system"
+    _rolling(spec, pod.group)
+
+
+def _rolling(spec: Field, group: Group) -> None:
+    spec["updateStrategy"].accept(type="RollingUpdate")
+    rolling = spec["updateStrategy"]["rollingUpdate"]
+    rolling.accept(partition="0", maxSurge="0")
+    most = rolling["maxUnavailable"]
+    parallel = 1 if str(most.value).endswith("%") else most.integer(1)
+    group.update = Update(parallel, healthy_s=spec["minReadySeconds"].integer())
+
+
+def _job(spec: Field, workload: Workload, pod: Pod) -> None:
+    workload.type, group = "batch", pod.group
+    parallel = spec["parallelism"].integer(1)
+    group.count = spec["completions"].integer(parallel)
+    if parallel < group.count:
+        spec["completions"].differs("all run at once where there is room")
+    if spec["suspend"].flag():
+        spec["suspend"].differs("the job has a count of 0")
+        group.count = 0
+    group.longest_s = spec["activeDeadlineSeconds"].integer()
+    spec["activeDeadlineSeconds"].differs("an allocation that is ended by it counts as complete")
+    attempts = spec["backoffLimit"].integer(6)
+    in_place = pod.spec["restartPolicy"].choice({"OnFailure": True, "Never": False}, False)
+    group.restart = Restart(attempts if in_place else 0, 10)
+    group.reschedules = 0 if in_place else attempts
+
+
+def _cron_job(spec: Field, workload: Workload, pod: Pod) -> None:
+    _job(spec["jobTemplate"]["spec"], workload, pod)
+    policy = spec["concurrencyPolicy"]
+    overlap = policy.choice({"Allow": True, "Forbid": False, "Replace": False}, True)
+    if policy.text().lower() == "replace":
+        policy.differs("the running launch goes on, and the new one is left out")
+    schedule, zone = spec["schedule"].required(), spec["timeZone"].text()
+    if schedule.startswith(("CRON_TZ=", "TZ=")):
+        zone, _, schedule = schedule.partition("=")[2].partition(" ")
+    workload.schedule = Schedule(schedule, zone, overlap, enabled=not spec["suspend"].flag())
+
+
+def _pod(spec: Field, workload: Workload, pod: Pod) -> None:
+    policies = {"Always": None, "OnFailure": Restart(), "Never": Restart(0)}
+    if restart := spec["restartPolicy"].choice(policies, None):
+        workload.type, pod.group.restart = "batch", restart
+
+
+_KINDS = {
+    "Deployment": _deployment,
+    "ReplicaSet": _deployment,
+    "ReplicationController": _deployment,
+    "StatefulSet": _stateful_set,
+    "DaemonSet": _daemon_set,
+    "Job": _job,
+    "CronJob": _cron_job,
+    "Pod": _pod,
+}

@@ -1,0 +1,275 @@
+"""Read Marathon's apps and groups: the app /shop/web becomes the job shop-web."""
+
+from __future__ import annotations
+
+import math
+import posixpath
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from nomadpy.importers import mesos
+from nomadpy.importers.docker import SHELL, privileged
+from nomadpy.importers.inputs import Inputs
+from nomadpy.importers.model import (
+    Check,
+    Container,
+    Endpoint,
+    File,
+    Group,
+    Mount,
+    Restart,
+    Secret,
+    Update,
+    Wait,
+    Workload,
+    reference,
+    slug,
+)
+from nomadpy.importers.source import Field
+
+REASONS = {
+    "acceptedResourceRoles role": "jobs have no role of Mesos; use a node pool or a namespace",
+    "backoffFactor maxLaunchDelaySeconds": "restarts have a constant delay",
+    "unreachableStrategy": "give the group a disconnect block",
+    "killSelection": "the instances with the highest indexes stop first",
+    "pods": "pods are not read: write their containers as tasks of one group",
+    "size": "the size of a volume is not limited",
+}
+_STATUS = "version versionInfo tasks tasksStaged tasksRunning tasksHealthy tasksUnhealthy deployments lastTaskFailure".split()
+_NETWORKS = {
+    "host": "host",
+    "bridge": "bridge",
+    "user": "bridge",
+    "container": "bridge",
+    "container/bridge": "bridge",
+    "none": "none",
+}
+_PROTOCOLS = {"COMMAND": "script"} | {
+    prefix + name: name.lower() for prefix in ("", "MESOS_") for name in ("HTTP", "HTTPS", "TCP")
+}
+
+
+class _App(NamedTuple):
+    """needs: the paths that it and its groups depend on, with the fields that say so."""
+
+    path: str
+    spec: Field
+    needs: dict[str, Field]
+
+
+def read(inputs: Inputs) -> list[Workload]:
+    """Files hold an app, a group, a list of them, or an answer of /v2/apps or /v2/groups."""
+    apps = [app for one in inputs.documents() for app in _apps(one["app"] or one, "/", {})]
+    return [_workload(app, [one.path for one in apps]) for app in apps]
+
+
+def _apps(spec: Field, parent: str, inherited: dict[str, Field]) -> Iterator[_App]:
+    is_group = bool(spec["apps"] or spec["groups"])
+    path = _resolve(parent, spec["id"].text() if is_group else spec["id"].required())
+    spec.ignore(*_STATUS)
+    needs = dict(inherited)
+    for one in spec["dependencies"]:
+        # Both `../db` and `db` are in use for an app beside this one.
+        base = path if one.required().startswith("..") else posixpath.dirname(path)
+        needs[_resolve(base, one.text())] = one
+    if not is_group:
+        yield _App(path, spec, needs)
+    for child in (*spec["apps"], *spec["groups"]):
+        yield from _apps(child, path, needs)
+
+
+def _resolve(base: str, path: str) -> str:
+    return posixpath.normpath(posixpath.join(base, path))
+
+
+def _workload(app: _App, paths: list[str]) -> Workload:
+    spec, container = app.spec, _container(app)
+    group = Group(
+        container.name,
+        [container],
+        count=spec["instances"].integer(1),
+        restart=Restart(None, max(1, spec["backoffSeconds"].number(1))),
+        disk_mb=spec["disk"].number(),
+        meta=spec["labels"].mapping(),
+    )
+    for needed, said in app.needs.items():
+        within = [one for one in paths if f"{one}/".startswith(f"{needed}/") and one != app.path]
+        if not within:
+            said.differs(f'it is not in the files: the job waits for a job "{slug(needed)}"')
+        group.waits += [Wait(slug(one), "healthy") for one in within or [needed]]
+    strategy = spec["upgradeStrategy"]
+    kept = math.ceil(round(group.count * strategy["minimumHealthCapacity"].number(1, most=1), 6))
+    extra = math.ceil(round(group.count * strategy["maximumOverCapacity"].number(1, most=1), 6))
+    mesos.add_constraints(spec["constraints"], group)
+    # New instances may find no node beside the old ones.
+    apart = any("distinct" in rule.operator for rule in group.rules)
+    group.update = Update(group.count - kept, 0 if apart else extra)
+    labels = _ports(app, group)
+    container.checks = [_health(one, group, labels) for one in spec["healthChecks"]]
+    container.checks += [_readiness(one, group) for one in spec["readinessChecks"]]
+    return Workload(slug(app.path), spec, [group])
+
+
+def _container(app: _App) -> Container:
+    spec, docker = app.spec, app.spec["container"]["docker"]
+    if spec["containers"]:
+        raise spec.error("is a pod, and only apps and groups are read")
+    spec["container"].ignore("type")
+    name = slug(posixpath.basename(app.path))
+    container = mesos.sandboxed(spec, name, docker["image"].text(), cores=1)
+    if command := spec["cmd"].text():
+        container.entrypoint, container.args = SHELL, [command]
+    else:
+        container.args = spec["args"].texts()
+    container.user = spec["user"].text()
+    container.stop_wait_s = spec["taskKillGracePeriodSeconds"].number(3)
+    container.options = {
+        "force_pull": docker["forcePullImage"].flag(),
+        "privileged": privileged(docker["privileged"]),
+    }
+    container.env |= {
+        "MARATHON_APP_ID": app.path,
+        "HOST": reference("attr.unique.network.ip-address"),
+    }
+    for key, one in spec["env"].entries().items():
+        container.env[key] = (
+            one.text() if one.is_text or not one else container.reveal(_secret(spec, one))
+        )
+    mesos.add_parameters(docker["parameters"], container)
+    _volumes(app, container)
+    return container
+
+
+def _secret(spec: Field, use: Field) -> Secret:
+    name = use["secret"].required()
+    spec["secrets"][name]["source"].required()
+    return Secret(name)
+
+
+def _volumes(app: _App, container: Container) -> None:
+    volumes = list(app.spec["container"]["volumes"])
+    persistent = {one["containerPath"].required() for one in volumes if one["persistent"]}
+    for one in volumes:
+        target = posixpath.join(mesos.SANDBOX, one["containerPath"].required())
+        # A second entry mounts a persistent volume at an absolute path.
+        name = one["containerPath" if one["persistent"] else "hostPath"].text()
+        if name in persistent:
+            one["persistent"].accept(type="root")
+            container.mounts.append(
+                Mount("member", slug(app.path, name), target, mesos.is_read_only(one))
+            )
+        elif one["secret"] and container.image:
+            container.files.append(File(target, _secret(app.spec, one)))
+        else:
+            mesos.add_host_volume(one, container)
+
+
+def _ports(app: _App, group: Group) -> list[str]:
+    """Add the network; return the labels of the ports in their order."""
+    spec, docker = app.spec, app.spec["container"]["docker"]
+    mode = next((one["mode"] for one in spec["networks"]), docker["network"])
+    group.network = mode.choice(_NETWORKS, "bridge" if list(spec["networks"]) else "host")
+    fixed = spec["requirePorts"].flag()
+    entries = spec["portDefinitions"] or spec["ports"]
+    if group.network != "host":
+        entries = spec["container"]["portMappings"] or docker["portMappings"]
+    elif not entries:
+        # An app that says nothing gets one port.
+        entries.value = [Field({}, spec.file, spec.line, entries.path)]
+    labels: list[str] = []
+    for entry in entries:
+        if entry.is_text:
+            entry.value = {"port": Field(entry.value, entry.file, entry.line, entry.path)}
+        labels.append(_port(app, entry, group, len(labels), fixed=fixed))
+    env = group.containers[0].env
+    if labels:
+        env.setdefault("PORT", env["PORT0"])
+        env.setdefault("PORTS", ",".join(env[f"PORT{at}"] for at in range(len(labels))))
+    return labels
+
+
+def _port(app: _App, entry: Field, group: Group, index: int, *, fixed: bool) -> str:
+    if group.network == "host":
+        inside, number = 0, entry["port"].port()
+        static, published = (number, 0) if fixed else (0, number)
+    else:
+        inside, static, published = (
+            entry[key].port() for key in ("containerPort", "hostPort", "servicePort")
+        )
+    name = entry["name"].text()
+    label = group.port(inside, name)
+    group.ports[label].static = static
+    for key in (f"PORT{index}", *(f"PORT_{one}" for one in (name.upper(), inside) if one)):
+        group.containers[0].env.setdefault(key, reference(f"NOMAD_HOST_PORT_{label}"))
+    service = slug(app.path, name or index) if index else slug(app.path)
+    udp = entry["protocol"].choice(
+        {"tcp": False, "udp": True, "tcp,udp": False, "udp,tcp": False}, False
+    )
+    if "," in entry["protocol"].text() and published:
+        entry["protocol"].differs("the service port is for TCP only")
+    dns_name = "-".join(reversed(app.path.strip("/").split("/"))) + ".marathon.mesos"
+    hosts = [dns_name] if static or inside else []
+    web_names = group.meta.get(f"HAPROXY_{index}_VHOST", "").replace(",", " ").split()
+    group.endpoints.append(
+        Endpoint(service, label, static or inside, hosts, udp, published, web_names=web_names)
+    )
+    for key, address in entry["labels"].entries().items():
+        if key.startswith("VIP_"):
+            _add_address(address, Endpoint(slug(service, key), label, udp=udp), group)
+    return label
+
+
+def _add_address(address: Field, endpoint: Endpoint, group: Group) -> None:
+    name, _, port = address.text().rpartition(":")
+    if not port.isdecimal() or len(port) > 5 or name.replace(".", "").isdecimal():
+        address.skip("only an address of the form /NAME:PORT is taken")
+        return
+    address.differs("only containers in a bridge network find this name")
+    endpoint.port = int(port)
+    endpoint.hosts = [f"{name.replace('/', '')}.marathon.l4lb.thisdcos.directory"]
+    group.endpoints.append(endpoint)
+
+
+def _health(spec: Field, group: Group, labels: list[str]) -> Check:
+    protocol = spec["protocol"].choice(_PROTOCOLS, "http")
+    spec.accept(ignoreHttp1xx="false", ipProtocol="IPv4")
+    failures = spec["maxConsecutiveFailures"].integer(3)
+    check = Check(
+        protocol.replace("https", "http"),
+        https=protocol == "https",
+        interval_s=spec["intervalSeconds"].number(60),
+        timeout_s=spec["timeoutSeconds"].number(20),
+        grace_s=spec["gracePeriodSeconds"].number(300) + spec["delaySeconds"].number(),
+        failures=failures,
+        restarts=failures > 0,
+    )
+    if protocol == "script":
+        check.command = [*SHELL, spec["command"]["value"].required()]
+    elif number := spec["port"].port():
+        static = [label for label, one in group.ports.items() if one.static == number]
+        check.port = static[0] if static else group.port(number)
+    elif spec["portIndex"].integer() < len(labels):
+        check.port = labels[spec["portIndex"].integer()]
+    else:
+        raise spec["portIndex"].error(
+            f"names a port that the app does not have: it has {len(labels)}"
+        )
+    if check.kind == "http":
+        check.path = spec["path"].text("/")
+    return check
+
+
+def _readiness(spec: Field, group: Group) -> Check:
+    spec.ignore("name")
+    label = spec["portName"].text("http-api").replace("-", "_")
+    if label not in group.ports:
+        raise spec["portName"].invalid("the name of one of the app's ports")
+    return Check(
+        "http",
+        label,
+        spec["path"].text("/"),
+        https=spec["protocol"].choice({"HTTP": False, "HTTPS": True}, False),
+        interval_s=spec["intervalSeconds"].number(30),
+        timeout_s=spec["timeoutSeconds"].number(10),
+        restarts=False,
+    )

@@ -1,0 +1,288 @@
+"""The intermediate form: what every format is read into, and job files are written from.
+
+Every text is literal. What a node fills in is marked by `reference`, so a `${...}` in a foreign value keeps its meaning.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from dataclasses import dataclass, field
+from typing import Any, Literal, NamedTuple
+
+from nomadpy.importers.source import Field
+
+MARK = "\0"
+"""Encloses a reference. No input holds this character."""
+MHZ_PER_CORE = 1000
+MIB = 1024 * 1024
+ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
+"""As Linux calls them, and as nodes do."""
+
+JobType = Literal["service", "system", "batch", "sysbatch"]
+
+
+def reference(name: str) -> str:
+    """A piece of text that becomes `${name}` in the job."""
+    return f"{MARK}{name}{MARK}"
+
+
+def slug(*parts: object, longest: int = 50) -> str:
+    """A name that is valid for jobs, services, variables and files. A shortened one ends with a hash."""
+    whole = "-".join(map(str, parts))
+    name = re.sub(r"[^a-z0-9]+", "-", whole.lower()).strip("-")
+    if name and len(name) <= longest:
+        return name
+    return f"{name[: longest - 7]}-{_digest(whole)}".lstrip("-")
+
+
+def identifier(name: str) -> str:
+    """A name that is valid in references and in the environment; different names stay different."""
+    plain = re.sub(r"[^A-Za-z0-9_]", "_", name)
+    return name if plain == name else f"{plain}_{_digest(name)}"
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode(errors="replace")).hexdigest()[:6]
+
+
+class Secret(NamedTuple):
+    """A value that goes into a variable and never into a job. content: None where the user has to supply it."""
+
+    name: str
+    content: bytes | None = None
+
+
+class File(NamedTuple):
+    """A file in a container."""
+
+    target: str
+    content: bytes | Secret
+    mode: int = 0o644
+    uid: int | None = None
+    gid: int | None = None
+
+
+class Mount(NamedTuple):
+    """A folder in a container.
+
+    kind: `volume`, a host volume that the import creates; `member`, one such for each instance; `external`, one that exists;
+    `host`, a path of the node; `scratch`, a folder that lives as long as the allocation.
+    """
+
+    kind: Literal["volume", "member", "external", "host", "scratch"]
+    source: str
+    target: str
+    read_only: bool = False
+
+
+class Download(NamedTuple):
+    """An artifact."""
+
+    url: str
+    unpack: bool = True
+    name: str = ""
+
+
+@dataclass
+class Check:
+    """A health check. port: a label. restarts: whether `failures` in a row after `grace_s` restart the task."""
+
+    kind: str
+    port: str = ""
+    path: str = ""
+    https: bool = False
+    headers: dict[str, str] = field(default_factory=dict)
+    command: list[str] = field(default_factory=list)
+    interval_s: float = 10
+    timeout_s: float = 1
+    grace_s: float = 0
+    failures: int = 3
+    restarts: bool = True
+
+
+class Restart(NamedTuple):
+    """attempts: after a failure; None is without end."""
+
+    attempts: int | None = None
+    delay_s: float = 5
+
+
+@dataclass
+class Container:
+    """A task. Without an image it is a program of the node.
+
+    options: of the `docker` driver. stage: the hook of its lifecycle. after: prestart tasks that it waits for.
+    memory_limit_mb: 0 is the same as memory_mb, -1 is none.
+    """
+
+    name: str
+    image: str = ""
+    entrypoint: list[str] = field(default_factory=list)
+    args: list[str] = field(default_factory=list)
+    env: dict[str, str] = field(default_factory=dict)
+    secrets: dict[str, Secret] = field(default_factory=dict)
+    user: str = ""
+    work_dir: str = ""
+    cores: float = 0
+    memory_mb: float = 0
+    memory_limit_mb: float = 0
+    gpus: int = 0
+    files: list[File] = field(default_factory=list)
+    mounts: list[Mount] = field(default_factory=list)
+    downloads: list[Download] = field(default_factory=list)
+    checks: list[Check] = field(default_factory=list)
+    options: dict[str, Any] = field(default_factory=dict)
+    stage: str = ""
+    sidecar: bool = False
+    leader: bool = False
+    after: list[str] = field(default_factory=list)
+    restart: Restart | None = None
+    stop_signal: str = ""
+    stop_wait_s: float | None = None
+
+    def reveal(self, secret: Secret) -> str:
+        """A piece of text that becomes the secret when the task starts."""
+        self.secrets[secret.name] = secret
+        block = "supplied" if secret.content is None else "imported"
+        return reference(f"secret.{block}.{identifier(secret.name)}")
+
+    def set_memory(self, reserved_mb: float, limit_mb: float, origin: Field) -> None:
+        """Take a reservation and a limit, each 0 where there is none."""
+        if 0 < limit_mb < reserved_mb:
+            raise origin.error("reserves more memory than its limit: raise the limit")
+        self.memory_mb, self.memory_limit_mb = reserved_mb or limit_mb, limit_mb or -1
+        if not limit_mb:
+            origin.differs(
+                f"no memory limit is given: it is {round(reserved_mb) or 300} MiB unless the cluster allows oversubscription"
+            )
+
+
+@dataclass
+class Port:
+    """inside: where the task listens, 0 where it is told. static: the port of the node, 0 for any."""
+
+    inside: int = 0
+    static: int = 0
+
+
+@dataclass
+class Endpoint:
+    """A port of a group as others reach it.
+
+    service: its registered name. hosts, port: where the other imported containers connect to.
+    published: the port of every node; with `local`, for the node alone. members: also the hosts of each instance, with `{}` for its index.
+    """
+
+    service: str
+    label: str
+    port: int = 0
+    hosts: list[str] = field(default_factory=list)
+    udp: bool = False
+    published: int = 0
+    local: bool = False
+    web_names: list[str] = field(default_factory=list)
+    members: list[str] = field(default_factory=list)
+
+
+class Rule(NamedTuple):
+    """A constraint, or with a weight an affinity. attribute: such as `meta.rack`."""
+
+    attribute: str
+    operator: str
+    value: str = ""
+    weight: int = 0
+
+
+DISTINCT_HOSTS = Rule("", "distinct_hosts", "true")
+
+
+def one_of(attribute: str, values: list[str]) -> Rule:
+    """The rule that an attribute has one of the values."""
+    return Rule(attribute, "=" if len(values) == 1 else "set_contains_any", ",".join(values))
+
+
+class Update(NamedTuple):
+    """A rolling update. extra: instances that start before any old one stops."""
+
+    parallel: int = 1
+    extra: int = 0
+    healthy_s: float = 0
+    deadline_s: float = 0
+    revert: bool = False
+
+
+class Scaling(NamedTuple):
+    """targets: by the autoscaler's query."""
+
+    least: int
+    most: int
+    targets: dict[str, float]
+    cooldown_s: float = 300
+
+
+class Wait(NamedTuple):
+    """A dependency on a job, or on a group of the same one."""
+
+    job: str
+    condition: str
+    group: str = ""
+
+
+@dataclass
+class Group:
+    """Containers that run together. own_names: host names that lead to the instance itself."""
+
+    name: str
+    containers: list[Container] = field(default_factory=list)
+    count: int = 1
+    network: str = "bridge"
+    hostname: str = ""
+    own_names: list[str] = field(default_factory=list)
+    ports: dict[str, Port] = field(default_factory=dict)
+    endpoints: list[Endpoint] = field(default_factory=list)
+    rules: list[Rule] = field(default_factory=list)
+    spreads: list[str] = field(default_factory=list)
+    waits: list[Wait] = field(default_factory=list)
+    restart: Restart = field(default_factory=Restart)
+    reschedules: int = 0
+    update: Update | None = None
+    scaling: Scaling | None = None
+    min_up: str = ""
+    min_up_window_s: float = 0
+    longest_s: float = 0
+    disk_mb: float = 0
+    meta: dict[str, str] = field(default_factory=dict)
+
+    def port(self, inside: int, name: str = "") -> str:
+        """The label of the port at which tasks listen; it is added when it is new."""
+        for label, port in self.ports.items():
+            if inside and port.inside == inside:
+                return label
+        label = name.replace("-", "_")
+        if not re.fullmatch(r"[A-Za-z]\w*", label, re.ASCII) or label in self.ports:
+            label = f"p{inside}" if inside else f"port{len(self.ports)}"
+        self.ports[label] = Port(inside)
+        return label
+
+
+class Schedule(NamedTuple):
+    """spec: a cron expression or an ISO 8601 repeat."""
+
+    spec: str
+    zone: str = ""
+    overlap: bool = True
+    enabled: bool = True
+
+
+@dataclass
+class Workload:
+    """A job. origin: where errors point to."""
+
+    id: str
+    origin: Field
+    groups: list[Group]
+    type: JobType = "service"
+    namespace: str = ""
+    priority: int = 0
+    schedule: Schedule | None = None

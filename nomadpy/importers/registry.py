@@ -1,0 +1,52 @@
+"""Every format that can be imported. A further one is a module with `read` and `REASONS`, and a row here."""
+
+from __future__ import annotations
+
+import os.path
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from nomadpy.errors import InvalidRequestError
+from nomadpy.importers import chronos, marathon
+from nomadpy.importers.aurora import jobs as aurora
+from nomadpy.importers.compose import services as compose
+from nomadpy.importers.ecs import services as ecs
+from nomadpy.importers.inputs import Inputs
+from nomadpy.importers.jobs.stack import Stack, stack_of
+from nomadpy.importers.kubernetes import workloads as kubernetes
+from nomadpy.importers.model import Workload, slug
+from nomadpy.importers.report import Finding, findings
+
+
+class Format(NamedTuple):
+    """reasons: why fields are not taken, by their keys. runs: what files must hold."""
+
+    read: Callable[[Inputs], list[Workload]]
+    reasons: Mapping[str, str]
+    runs: str
+
+
+FORMATS = {
+    "aurora": Format(aurora.read, aurora.REASONS, "job in the list `jobs`"),
+    "chronos": Format(chronos.read, chronos.REASONS, "job"),
+    "compose": Format(compose.read, compose.REASONS, "active service below `services`"),
+    "ecs": Format(ecs.read, ecs.REASONS, "task definition"),
+    "kubernetes": Format(kubernetes.read, kubernetes.REASONS, "Deployment or other kind with pods"),
+    "marathon": Format(marathon.read, marathon.REASONS, "app"),
+}
+ALIASES = {"k8s": "kubernetes", "swarm": "compose"}
+
+
+def convert(name: str, inputs: Inputs) -> tuple[Stack, list[Finding]]:
+    """The jobs that files of a format stand for, and the report. Raises InvalidRequestError."""
+    chosen = FORMATS.get(ALIASES.get(name.lower(), name.lower()))
+    if chosen is None:
+        raise InvalidRequestError(f'"{name}" is not a format; use one of {", ".join(FORMATS)}')
+    workloads = chosen.read(inputs)
+    if not workloads:
+        raise InvalidRequestError(f"{', '.join(inputs.paths)}: there is no {chosen.runs}")
+    for one in workloads:
+        one.namespace = one.namespace or inputs.namespace or "default"
+    stem = os.path.basename(inputs.paths[0]).partition(".")[0].strip("-")
+    stack = stack_of(slug(inputs.name or stem or workloads[0].id), workloads)
+    return stack, findings(inputs.reported, chosen.reasons)

@@ -1,0 +1,209 @@
+"""The fields of a foreign file. Each records whether its value was read, so the report can name all others."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import TypeVar
+
+from nomadpy.errors import InvalidRequestError
+from nomadpy.hcl.durations import SECOND, parse_duration
+from nomadpy.jobspec.document import Items, Node, Scalar
+
+T = TypeVar("T")
+
+MAX_NUMBER = 2**31 - 1
+_NUMBER = re.compile(r"[-+]?(\d{1,18}(\.\d*)?|\.\d+)([eE][-+]?\d{1,2})?", re.ASCII)
+_UNWRITABLE = re.compile("[\0\ud800-\udfff]")
+_FLAGS = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
+
+
+class Field:
+    """One value with its place. Scalars are the text that was typed, so `1.10`, `no` and `22:22` keep their meaning.
+
+    A field that is absent or null is false, and its readers return their default. All readers raise InvalidRequestError.
+    """
+
+    def __init__(
+        self, value: str | list[Field] | dict[str, Field] | None, file: str, line: int, path: str
+    ) -> None:
+        self.value = value
+        self.file = file
+        self.line = line
+        self.path = path
+        self.read = False
+        """Whether it is accounted for, with all that it holds."""
+        self.asked: set[str] = set()
+        """The keys that were looked for in it."""
+        self.remarks: list[tuple[str, str]] = []
+        if isinstance(value, str) and _UNWRITABLE.search(value):
+            raise self.error("holds a null character or half of a surrogate pair")
+
+    def __bool__(self) -> bool:
+        return self.value is not None
+
+    def __getitem__(self, key: str) -> Field:
+        self.asked.add(key)
+        found = self.entries().get(key)
+        return Field(None, self.file, self.line, below(self.path, key)) if found is None else found
+
+    def __iter__(self) -> Iterator[Field]:
+        if self.value is not None and not isinstance(self.value, list):
+            raise self.error("must be a list")
+        return iter(self.value or ())
+
+    @property
+    def is_text(self) -> bool:
+        """Whether it is a single value."""
+        return isinstance(self.value, str)
+
+    @property
+    def is_list(self) -> bool:
+        """Whether it is a list."""
+        return isinstance(self.value, list)
+
+    def entries(self) -> dict[str, Field]:
+        """The fields of a map."""
+        if self.value is not None and not isinstance(self.value, dict):
+            raise self.error("must be a map of names and values")
+        return {} if self.value is None else self.value
+
+    def each(self) -> list[Field]:
+        """The items of a list; a single item may stand without the list."""
+        return list(self) if self.is_list or not self else [self]
+
+    def children(self) -> list[Field]:
+        """What a list or map holds."""
+        return [] if self.is_text else list(self if self.is_list else self.entries().values())
+
+    def walk(self) -> Iterator[Field]:
+        """This field and all within it."""
+        yield self
+        for child in self.children():
+            yield from child.walk()
+
+    # -- values -----------------------------------------------------------------------------------
+
+    def text(self, default: str = "") -> str:
+        """The value as it was typed."""
+        if self.value is not None and not isinstance(self.value, str):
+            raise self.error("must be a single value, not a list or map")
+        self.read = True
+        return default if self.value is None else self.value
+
+    def required(self) -> str:
+        """A text that must be there."""
+        if not self.text():
+            raise self.error("is missing")
+        return self.text()
+
+    def texts(self) -> list[str]:
+        """A list of texts, or one."""
+        return [one.text() for one in self.each()]
+
+    def mapping(self) -> dict[str, str]:
+        """A map of texts."""
+        return {key: one.text() for key, one in self.entries().items()}
+
+    def number(self, default: float = 0, *, least: int = 0, most: int = MAX_NUMBER) -> float:
+        """A number, with or without quotes."""
+        if not self:
+            return default
+        text = self.text().strip()
+        if not _NUMBER.fullmatch(text) or not least <= float(text) <= most:
+            raise self.invalid(f"a number from {least} to {most}")
+        return float(text)
+
+    def integer(self, default: int = 0, *, least: int = 0, most: int = MAX_NUMBER) -> int:
+        """A whole number."""
+        found = self.number(default, least=least, most=most)
+        if found != int(found):
+            raise self.invalid("a whole number")
+        return int(found)
+
+    def port(self, default: int = 0) -> int:
+        """The number of a port."""
+        return self.integer(default, most=65535)
+
+    def seconds(self, default: float = 0) -> float:
+        """A duration as Go writes it."""
+        try:
+            return parse_duration(self.text().strip()) / SECOND if self else default
+        except ValueError as cause:
+            raise self.invalid("a duration such as 30s or 1m30s") from cause
+
+    def file_mode(self, default: int) -> int:
+        """Permissions: octal with a leading 0 or 0o, else decimal, as JSON has them."""
+        if found := re.fullmatch(r"0o?([0-7]{1,4})", self.text()):
+            return int(found[1], 8)
+        return self.integer(default, most=0o777)
+
+    def flag(self, default: bool = False) -> bool:
+        """True or false, in any spelling of YAML."""
+        return self.choice(_FLAGS, default)
+
+    def choice(self, meanings: Mapping[str, T], default: T) -> T:
+        """What one of several words means, in any case."""
+        if not self.text():
+            return default
+        for word, meaning in meanings.items():
+            if word.lower() == self.text().strip().lower():
+                return meaning
+        raise self.invalid(f"one of {', '.join(meanings)}")
+
+    # -- the report -------------------------------------------------------------------------------
+
+    def skip(self, reason: str) -> None:
+        """Report it as not taken, if it is there."""
+        self.read = True
+        if self:
+            self.remarks.append(("not taken", reason))
+
+    def differs(self, how: str) -> None:
+        """Report that it is taken with another effect, if it is there."""
+        if self:
+            self.remarks.append(("differs", how))
+
+    def ignore(self, *keys: str) -> None:
+        """Account for keys that ask for nothing, such as a status or a version of the format."""
+        for key in keys:
+            self[key].read = True
+
+    def accept(self, **usual: str) -> None:
+        """Account for keys whose value asks for what happens here anyway. Other values stay in the report."""
+        for key, value in usual.items():
+            if str(self[key].value).lower() == value.lower():
+                self[key].read = True
+
+    def error(self, what: str) -> InvalidRequestError:
+        """An error with this place. what: the rest of a sentence that begins with the field's path."""
+        return InvalidRequestError(f"{self.place}: {self.path or 'the document'} {what}")
+
+    def invalid(self, expected: str) -> InvalidRequestError:
+        """An error that shows the value; not for fields that may hold a secret."""
+        return self.error(f'must be {expected}, not "{self.text()[:80]}"')
+
+    @property
+    def place(self) -> str:
+        """FILE:LINE."""
+        return f"{self.file}:{self.line}" if self.line else self.file
+
+
+def below(path: str, key: str) -> str:
+    """The path of a key in the map at `path`."""
+    return f"{path}.{key}" if path else key
+
+
+def field_of(node: Node, file: str, path: str = "", line: int = 0) -> Field:
+    """The fields of a JSON or YAML document."""
+    line = line or node.place.line
+    if isinstance(node, Scalar):
+        return Field(None if node.value is None else node.text, file, line, path)
+    if isinstance(node, Items):
+        items = [field_of(one, file, f"{path}[{at}]") for at, one in enumerate(node.items)]
+        return Field(items, file, line, path)
+    entries = {}
+    for one in node.entries:
+        key = Field(one.key, file, one.place.line, path).text()
+        entries[key] = field_of(one.node, file, below(path, key), one.place.line)
+    return Field(entries, file, line, path)

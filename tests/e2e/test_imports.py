@@ -1,0 +1,214 @@
+"""Imported files run: a server, two agents and a Docker daemon in a network namespace of their own."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import shutil
+import subprocess
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+from docker_daemon import PrivateDocker
+from import_samples import FOLDER, SAMPLES
+from network_namespaces import ip, own_network
+from real_cluster import Json, RealCluster, group, job, real_cluster, shell
+
+from nomadpy.cli.main import main
+from nomadpy.demo.client import until
+from nomadpy.demo.dockerd import IMAGE, Docker, make_image
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+
+BRIDGE = f"npi{os.getpid()}"
+ALWAYS = ("compose/shop.yaml", "kubernetes/secrets.yaml", "aurora/sequence.aurora")
+Cli = Callable[..., str]
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[RealCluster]:
+    extra = f'client {{\n  network_interface = "outside"\n  bridge_network_name = "{BRIDGE}"\n}}\n'
+    with own_network(), ExitStack() as ends:
+        ip("link", "add", "outside", "type", "veth", "peer", "name", "beyond")
+        ip("address", "add", "10.99.0.1/24", "dev", "outside")
+        ip("link", "set", "beyond", "up")
+        ip("link", "set", "outside", "up")
+        ends.callback(shutil.rmtree, Path("/var/lib/cni/networks") / BRIDGE, ignore_errors=True)
+        serve = ["busybox", "httpd", "-f", "-p", "127.0.0.1:18765", "-h", str(FOLDER / "compose")]
+        ends.callback(ends.enter_context(subprocess.Popen(serve)).kill)
+        daemon = PrivateDocker()
+        ends.callback(daemon.remove)
+        daemon.start()
+        docker = Docker(daemon.endpoint)
+        make_image(docker)
+        yield ends.enter_context(real_cluster(docker, servers=1, clients=2, client_extra=extra))
+
+
+@pytest.fixture
+def cli(
+    cluster: RealCluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> Iterator[Cli]:
+    """Runs a command, checks its exit code and returns what it printed. No job outlives the test."""
+    for name, value in cluster.environment(cluster.servers[0]).items():
+        monkeypatch.setenv(name, value)
+
+    def run(*words: object, status: int = 0) -> str:
+        code = main([str(one) for one in words])
+        said = "".join(capsys.readouterr())
+        assert code == status, said
+        assert "s3cret" not in said
+        return said
+
+    yield run
+    for one in cluster.any_api.get("/v1/jobs", namespace="*"):
+        run("job", "stop", "-purge", "-detach", f"-namespace={one['Namespace']}", one["ID"])
+
+
+def allocations(cli: Cli, stack: str) -> list[Json]:
+    found = json.loads(cli("stack", "ps", "-namespace=*", "-json", stack))
+    return [one for one in found if one["DesiredStatus"] == "run"]
+
+
+def wait_for_lines(cluster: RealCluster, cli: Cli, stack: str, lines: list[str]) -> None:
+    """Until the tasks have printed these lines, and each allocation is healthy or complete."""
+
+    def printed(kind: str) -> list[str]:
+        logs = (f"*/data/**/{one['ID']}/alloc/logs/*.{kind}.0" for one in allocations(cli, stack))
+        return [
+            line
+            for one in logs
+            for file in cluster.folder.glob(one)
+            for line in file.read_text().splitlines()
+        ]
+
+    def done() -> bool:
+        return not Counter(lines) - Counter(printed("stdout")) and all(
+            one["ClientStatus"] == "complete" or (one["DeploymentStatus"] or {}).get("Healthy")
+            for one in allocations(cli, stack)
+        )
+
+    try:
+        until(done, seconds=120, what=f"{lines}", every_s=0.4)
+    except TimeoutError:
+        jobs = "\n".join(cluster.explain(one["ID"]) for one in cluster.any_api.get("/v1/jobs"))
+        pytest.fail(f"{printed('stdout')[-9:]} {printed('stderr')[-9:]}\n{jobs}")
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(one, marks=() if one in ALWAYS else pytest.mark.long) for one in SAMPLES]
+)
+def test_a_sample_runs(cluster: RealCluster, cli: Cli, name: str) -> None:
+    wanted = SAMPLES[name]
+    words = ["import", "-apply", "-detach", "-name=sample", name.partition("/")[0], FOLDER / name]
+    if "t0ken" in wanted.prints[0]:
+        advice = cli(*words, status=1).splitlines()[-1]
+        assert cli("stack", "ls") == "No stacks\n"
+        cli(*advice.replace("@FILE", "t0ken").split()[1:])
+    assert "Warning" not in cli(*words)
+    for one in cluster.any_api.get("/v1/jobs"):
+        if one["Periodic"]:
+            cli("job", "periodic", "force", "-detach", one["ID"])
+    wait_for_lines(cluster, cli, "sample", wanted.prints)
+    if wanted.port:
+        ask = ["busybox", "wget", "-q", "-O-", f"http://10.99.0.1:{wanted.port}/"]
+        assert subprocess.check_output(ask, text=True, timeout=40).strip() == wanted.prints[0]
+    cli("stack", "rm", "-namespace=*", "sample")
+    assert cluster.any_api.get("/v1/jobs", namespace="*") == []
+    assert [one for one in cluster.any_api.get("/v1/vars") if one["Path"].count("/") > 2] == []
+
+
+@pytest.mark.long
+def test_a_repeat_launches_its_graph_as_often_as_it_says(
+    cluster: RealCluster, cli: Cli, tmp_path: Path
+) -> None:
+    start = int(time.time()) + 10
+    schedule = f"R3/{datetime.fromtimestamp(start, UTC).isoformat()}/PT4S"
+    jobs = [
+        {"name": "tick", "schedule": schedule, "command": "echo tick", "concurrent": True},
+        {"name": "tock", "parents": ["tick"], "command": "echo tock"},
+    ]
+    (tmp_path / "clock.json").write_text(json.dumps(jobs))
+    cli("import", "-apply", "chronos", tmp_path / "clock.json")
+    wait_for_lines(cluster, cli, "clock", ["tick", "tock"] * 3)
+    assert "none is left" in cli("job", "status", "tick")
+    states = {
+        (one["JobID"], one["TaskGroup"]): one["TaskStates"] for one in allocations(cli, "clock")
+    }
+    assert len(states) == 6
+    for launch in (f"tick/periodic-{start + 4 * at}" for at in range(3)):
+        assert (
+            states[launch, "tick"]["tick"]["FinishedAt"]
+            < states[launch, "tock"]["tock"]["StartedAt"]
+        )
+
+
+def compose_file(folder: Path, service: str, text: str, replicas: int = 1) -> Path:
+    spec = {
+        "image": IMAGE,
+        "init": True,
+        "command": ["sh", "-c", "cat /word >> /data/all; echo $$(cat /data/all); exec sleep 600"],
+        "ports": ["18090:80"],
+        "volumes": ["data:/data"],
+        "configs": ["word"],
+        "deploy": {"replicas": replicas},
+    }
+    whole = {
+        "services": {service: spec},
+        "volumes": {"data": None},
+        "configs": {"word": {"content": text}},
+    }
+    (folder / "compose.yaml").write_text(json.dumps(whole))
+    return folder / "compose.yaml"
+
+
+@pytest.mark.long
+def test_a_stack_is_updated_and_pruned_and_keeps_its_data(
+    cluster: RealCluster, cli: Cli, tmp_path: Path
+) -> None:
+    cli("stack", "deploy", "-c", compose_file(tmp_path, "a", "1"), "kept")
+    (first,) = allocations(cli, "kept")
+    cli("stack", "deploy", "-c", tmp_path / "compose.yaml", "kept")
+    assert [(one["ID"], one["JobVersion"]) for one in allocations(cli, "kept")] == [
+        (first["ID"], 0)
+    ]
+    cli("stack", "deploy", "-c", compose_file(tmp_path, "a", "2"), "kept")
+    wait_for_lines(cluster, cli, "kept", ["12"])
+    cli("stack", "deploy", "--prune", "-c", compose_file(tmp_path, "b", "3"), "kept")
+    wait_for_lines(cluster, cli, "kept", ["123"])
+    assert cli("stack", "ls").split()[3:] == ["kept", "default", "kept-b"]
+
+
+def test_a_stack_that_is_refused_changes_nothing(
+    cluster: RealCluster, cli: Cli, tmp_path: Path
+) -> None:
+    file = compose_file(tmp_path, "a", "1", replicas=0)
+    cli("stack", "deploy", "-detach", "-c", file, "first")
+    assert "port 18090" in cli("stack", "deploy", "-c", file, "second", status=1)
+    cluster.any_api.put("/v1/jobs", {"Job": job("second-a", group(shell("true"), count=0))})
+    assert "belongs to no stack" in cli("stack", "deploy", "-c", file, "second", status=1)
+    assert "second" not in cli("volume", "status") + cli("stack", "ls")
+    assert "no stack" in cli("stack", "rm", "first", "second", status=1)
+    assert "first-a" in cli("stack", "ps", "first")
+    assert "published: 18090" in cli("export", "compose", "first-a")
+
+
+@pytest.mark.long
+def test_written_files_run_by_the_commands_that_are_printed(
+    cluster: RealCluster, cli: Cli, tmp_path: Path
+) -> None:
+    name = "kubernetes/secrets.yaml"
+    text = (FOLDER / name).read_text().replace("dumps", "written")
+    (tmp_path / "secrets.yaml").write_text(text)
+    said = cli(
+        "import", "-namespace=own", "-out", tmp_path / "my jobs", "k8s", tmp_path / "secrets.yaml"
+    )
+    for line in said.splitlines():
+        if line.startswith("  nomadpy "):
+            cli(*shlex.split(line)[1:])
+    wait_for_lines(cluster, cli, "secrets", SAMPLES[name].prints)

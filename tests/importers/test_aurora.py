@@ -1,0 +1,71 @@
+"""Aurora's files are read, within limits, and never executed."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from import_samples import imported, sample
+
+from nomadpy.errors import InvalidRequestError
+
+JOB = "\njobs = [Job(role='r', task=SimpleTask('t', x))]"
+
+
+def test_tier_guard_and_cron_are_taken() -> None:
+    service, cron = sample("aurora/service.aurora"), sample("aurora/cron.aurora").job()
+    guard = service.group().availability
+    assert (service.job().priority, guard.min_up, guard.window) == (70, "50%", 1800 * 10**9)
+    assert (cron.priority, cron.periodic.specs, cron.periodic.prohibit_overlap) == (
+        20,
+        ["0 3 * * SUN"],
+        True,
+    )
+
+
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        ("x = '%s-%02d %%' % ('a', 7 / 2)", "a-03 %"),
+        (
+            "d = {'a': 1}\nd['b'] = 2\nx = ','.join(f'{k}={v}' for k, v in d.items() if v > 1)",
+            "b=2",
+        ),
+        ("x = '' or 'a.b'.replace('.', '-')\nx += '{n}'.format(n=1)", "a-b1"),
+        ("def f(n):\n  if n:\n    return 'y'\n  return 'n'\nx = f(0) + f(n=1)", "ny"),
+        ("x = '{{task.processes[0].name}} ${HOME}'", "t $${HOME}"),
+    ],
+)
+def test_plain_python_has_its_value(text: str, value: str) -> None:
+    assert imported("aurora", text + JOB).group().tasks[0].config["args"] == ["-c", value]
+
+
+def test_a_file_that_would_write_writes_nothing(tmp_path: Path) -> None:
+    for text in (f"open('{tmp_path}/x', 'w')", f"import os\nos.mkdir('{tmp_path}/x')"):
+        with pytest.raises(InvalidRequestError, match="is not executed"):
+            imported("aurora", text)
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("x = ''.__class__", "__class__ is not read"),
+        ("x = '{0.__class__}'.format('')", "is missing"),
+        ("while True: pass", "While"),
+        ("x = 9 ** 9 ** 9", "of the operators"),
+        ("x = 'a' * 999999999", "steps"),
+        ("x = '%999999999s' % 'a'", "of the formats"),
+        ("x = [1]\nfor i in range(99): x = [x, x]", "steps"),
+        ("x = 9\nfor i in range(99): x *= x", "too large"),
+        ("x = Job()\nfor i in range(30): x = Job(a=x, b=x)", "steps"),
+        ("def f(): return f()\nf()", "nested too deeply"),
+        ("include('file0')", "include each other"),
+        ("print 'x'", "Python 3"),
+        ("x = '{{nobody}}'", "nothing binds"),
+        ("x = '\\0NOMAD_TOKEN\\0'", "null character"),
+    ],
+)
+def test_anything_else_is_refused_with_its_line(text: str, message: str) -> None:
+    with pytest.raises(InvalidRequestError, match=rf"file0:\d+: .*{message}"):
+        imported("aurora", text + JOB)

@@ -1,0 +1,163 @@
+"""Compose files mean here what they mean to Compose and Swarm."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from import_samples import Imported, imported, sample
+
+from nomadpy.errors import InvalidRequestError
+from nomadpy.importers.compose.variables import read_env
+
+
+def service(fields: str, **more: Any) -> Imported:
+    return imported("compose", f"services:\n  a: {{image: i, {fields}}}", **more)
+
+
+def published(found: Imported) -> list[tuple[int, str, bool]]:
+    return [
+        (one.proxy.port, one.port_label, one.proxy.publish)
+        for one in found.group().services
+        if one.proxy
+    ]
+
+
+@pytest.mark.parametrize(
+    ("written", "meant"),
+    [
+        ("$SET/${SET}", "x/x"),
+        ("${EMPTY:-a}${EMPTY-b}${UNSET-c}", "ac"),
+        ("${SET:+a}${EMPTY:+b}${EMPTY+c}", "ac"),
+        ("${UNSET:-${EMPTY:-{1}}}", "{1}"),
+        ("pa$$word 5$ $1", "pa$word 5$ $1"),
+        ("$DOTENV", "from x"),
+    ],
+)
+def test_variables_are_replaced(written: str, meant: str) -> None:
+    files = {".env": "SET=loses\nDOTENV=from $SET"}
+    assert service(f"environment: {{V: '{written}'}}", files=files, SET="x", EMPTY="").env() == {
+        "V": meant
+    }
+
+
+def test_a_variable_that_is_not_set_is_reported_without_a_part_of_a_password() -> None:
+    said = "\n".join(map(str, service("environment: [A=$TAG, B=pa$sword]").report))
+    assert "file0:2: services.a.environment.A: differs: the variable TAG is not set" in said
+    assert "environment.B: differs" in said
+    assert "sword" not in said
+
+
+def test_files_of_variables_are_read_as_compose_does() -> None:
+    text = "\ufeffA=abcd$1efg # note\r\nB='$A # x'\nC=\"l1\nl2\\n$(awk '{print $5}')\"\nD=a=b#c\nE=\nF\n"
+    found = service(
+        "env_file: [{path: e, required: true}, {path: none, required: false}]", files={"e": text}
+    )
+    assert found.env() == {
+        "A": "abcd$1efg",
+        "B": "$A # x",
+        "C": "l1\nl2\n$(awk '{print $5}')",
+        "D": "a=b#c",
+        "E": "",
+    }
+
+
+@settings(max_examples=200, derandomize=True, deadline=None)
+@given(st.text("A=${}:-?'\"\\# \n", max_size=20))
+def test_any_file_of_variables_is_read_or_refused(text: str) -> None:
+    with contextlib.suppress(InvalidRequestError):
+        assert "A" in read_env(f"A={text}", "e", {}, [])
+
+
+@pytest.mark.parametrize(
+    ("ports", "wanted"),
+    [
+        ("22:22", [(22, "p22", True)]),
+        ("'${PORT}:${PORT}'", [(5672, "p5672", True)]),
+        ("{target: 80, published: '81'}", [(81, "p80", True)]),
+        ("'127.0.0.1:81:80', '[::1]:82:80'", [(81, "p80", False), (82, "p80", False)]),
+        ("90-91:80-81", [(90, "p80", True), (91, "p81", True)]),
+        ("54:53, 54:53/udp", [(54, "p53", True)] * 2),
+        ("80, {target: 81, published: 81, mode: host}", []),
+    ],
+)
+def test_ports_are_published(ports: str, wanted: list[object]) -> None:
+    assert published(service(f"ports: [{ports}]", files={".env": "PORT=5672"})) == wanted
+
+
+def test_ports_that_no_service_lists_are_found_in_images_and_settings() -> None:
+    text = """services:
+      app: {image: i, environment: {URL: 'amqp://u:p@queue:5673/', CACHE_HOST: kv, CACHE_PORT: 7000}}
+      db: {image: 'example.org:5000/postgres:16'}
+      queue: {image: i}
+      cache: {image: i, networks: {default: {aliases: [kv]}}}"""
+    upstreams = imported("compose", text).group().services[0].upstreams
+    assert {one.destination_name: one.local_bind_port for one in upstreams} == {
+        "s-db": 5432,
+        "s-queue": 5673,
+        "s-cache": 7000,
+    }
+
+
+def test_a_later_file_overrides_an_earlier_one() -> None:
+    found = imported(
+        "compose",
+        "services: {a: {image: i, command: [x, y], environment: [A=1, B=1], ports: ['81:80'], pid: host}}",
+        "services: {a: {command: [z], environment: {B: 2}, ports: ['81:80', '91:90'], Restart: always}}",
+    )
+    assert (found.env(), found.group().tasks[0].config["args"]) == ({"A": "1", "B": "2"}, ["z"])
+    assert [one[0] for one in published(found)] == [81, 91]
+    assert found.missing == ["services.a.pid", "services.a.Restart"]
+    assert str(found.report[-1]).startswith("file1:1")
+    assert 'did you mean "restart"' in found.report[-1].reason
+
+
+def test_paths_of_an_extended_file_begin_at_its_folder() -> None:
+    files = {"lib/base.yaml": "services: {b: {env_file: e}}", "lib/e": "A=lib", "e": "A=own"}
+    assert service("extends: {file: lib/base.yaml, service: b}", files=files).env() == {"A": "lib"}
+
+
+def test_update_settings_and_volumes_are_taken() -> None:
+    config = "{parallelism: 2, order: start-first, failure_action: rollback, monitor: 10m}"
+    update = service(f"deploy: {{replicas: 4, update_config: {config}}}").group().update
+    assert (update.max_parallel, update.canary, update.auto_revert, update.min_healthy_time) == (
+        2,
+        2,
+        True,
+        600 * 10**9,
+    )
+    assert [one.names for one in sample("compose/database.yaml").stack.volumes] == [
+        {"s-data", "s-backups"}
+    ]
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ("ports: ['1-9999:1-9999']", "range of at most 100"),
+        ("mem_limit: '1,5g'", "mem_limit must be a size"),
+        ("user: '${WHO:?name one}'", "needs the variable WHO: name one"),
+        ("depends_on: [a]", "depends on itself: s-a -> s-a"),
+        ("mem_limit: 16m, mem_reservation: 1g", "more memory than its limit"),
+        ("healthcheck: {test: x, interval: 10}", "interval must be a duration"),
+        ("extends: a", "leads in a circle"),
+        ("volumes: ['data:/d']", "not among the volumes"),
+        ("volumes: ['C:\\data:/d']", "paths of Linux"),
+        ("env_file: none", "names none, which cannot be read"),
+        ("ports: ['81:80']}\n  b: {image: i, ports: ['81:80']", "publishes port 81"),
+        ("}\n  A: {image: i", 'both become the job "s-a"'),
+    ],
+)
+def test_a_mistake_is_named_with_its_line(fields: str, message: str) -> None:
+    with pytest.raises(InvalidRequestError, match=rf"file0:[23]: services\..*{message}"):
+        service(fields)
+
+
+def test_a_reservation_needs_no_limit_and_the_report_says_what_holds() -> None:
+    found = service("mem_reservation: 128m, cpu_shares: 512")
+    resources = found.group().tasks[0].resources
+    assert (resources.cpu, resources.memory_mb, resources.memory_max_mb) == (500, 128, -1)
+    assert "it is 128 MiB unless" in found.report[0].reason

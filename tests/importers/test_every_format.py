@@ -1,0 +1,195 @@
+"""What holds for all formats: the report is complete, spellings do not matter, texts stay, and bad input is an error."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import random
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from import_samples import FOLDER, SAMPLES, imported, sample, text_of
+
+from nomadpy.cli.main import main
+from nomadpy.errors import InvalidRequestError
+from nomadpy.hcl.format import format_text
+from nomadpy.importers.export.registry import export
+from nomadpy.importers.registry import FORMATS
+
+DATA = [one for one in SAMPLES if not one.startswith("aurora")]
+ROUNDS = int(os.environ.get("NOMADPY_FUZZ_ROUNDS", "8"))
+ODD: list[Any] = [
+    None,
+    "",
+    [],
+    {},
+    [[]],
+    [{}],
+    [None],
+    {"a": []},
+    -1,
+    0,
+    1e99,
+    70000,
+    True,
+    "${",
+    "a b/..",
+    "²",
+    "\0",
+]
+PIECES = [
+    "$",
+    "${",
+    "${NOMAD_DC}",
+    "$(A)",
+    "%",
+    "%{",
+    "{{",
+    "}",
+    '"',
+    "\\",
+    "\n",
+    "\r",
+    " ",
+    "EOT",
+    "é",
+    "e\u0301",
+    "\x1b",
+    "#",
+]
+TEXTS = st.lists(st.sampled_from(PIECES), min_size=1, max_size=8).map("".join)
+
+
+def places(value: Any) -> Iterator[tuple[Any, Any]]:
+    """Each holder in a document with each of its keys."""
+    keys = (
+        list(value)
+        if isinstance(value, dict)
+        else range(len(value) if isinstance(value, list) else 0)
+    )
+    for key in keys:
+        yield value, key
+        yield from places(value[key])
+
+
+def data_of(name: str) -> list[Any]:
+    return list(json.loads(json.dumps(list(yaml.safe_load_all(text_of(name))))))
+
+
+def as_text(documents: list[Any]) -> str:
+    return "\n---\n".join(json.dumps(one) for one in documents)
+
+
+def test_each_format_has_five_samples() -> None:
+    assert all(sum(one.startswith(name) for one in SAMPLES) >= 5 for name in FORMATS)
+
+
+@pytest.mark.parametrize("name", SAMPLES)
+def test_the_report_names_what_a_sample_loses_and_no_secret_is_shown(name: str) -> None:
+    found = sample(name)
+    assert [one.rpartition(".")[2] for one in found.missing] == SAMPLES[name].missing.split()
+    assert "s3cret" not in repr(found)
+    assert all(format_text(one.text) == one.text for one in found.stack.jobs)
+
+
+@pytest.mark.parametrize("name", SAMPLES)
+def test_a_sample_means_the_same_however_it_is_saved(name: str) -> None:
+    text = text_of(name)
+    variants = [text.replace("\n", "\r\n").encode("utf-8-sig"), text.encode("utf-16")]
+    if name.endswith(".json"):
+        quoted = json.loads(text, parse_int=str, parse_float=str)
+        variants.append(json.dumps(quoted, indent="\t").encode("utf-16-be"))
+    wanted = sample(name).stack
+    assert [sample(name, one).stack for one in variants] == [wanted] * len(variants)
+    if not text.isascii():
+        with pytest.raises(InvalidRequestError, match=r"in line \d+.*save it as UTF-8"):
+            sample(name, text.encode("cp1252"))
+
+
+@pytest.mark.rotating(5)
+@pytest.mark.parametrize("name", DATA)
+def test_a_field_that_is_added_anywhere_is_used_reported_or_refused(name: str) -> None:
+    documents = data_of(name)
+    before = sample(name, as_text(documents))
+    for holder, key in places(documents):
+        # The selector of a controller only repeats the labels of its template.
+        if isinstance(holder[key], dict) and key not in ("selector", "matchLabels", "x-small"):
+            holder[key]["surprise"] = "MQ=="
+            with contextlib.suppress(InvalidRequestError):
+                after = sample(name, as_text(documents))
+                assert after != before or is_reported(documents, holder[key], before.missing), key
+            del holder[key]["surprise"]
+
+
+def is_reported(documents: list[Any], part: Any, missing: list[str]) -> bool:
+    """Whether a part lies within what the report names as a whole."""
+    for holder, key in places(documents):
+        value = holder[key]
+        if value is part or any(inner[at] is part for inner, at in places(value)):
+            end = f"[{key}]" if isinstance(key, int) else key
+            kind = value.get("kind") if isinstance(value, dict) else None
+            if any(one.endswith(end) or re.fullmatch(rf"{kind}/\S+", one) for one in missing):
+                return True
+    return False
+
+
+def damaged(name: str, chance: random.Random) -> str:
+    if name in DATA and chance.random() < 0.7:
+        documents = data_of(name)
+        holder, key = chance.choice(list(places(documents)))
+        holder[key] = chance.choice(ODD)
+        return as_text(documents)
+    words = re.findall(r"'[^'\n]*'|\w+|\W", text_of(name))
+    for _ in range(chance.randint(1, 2)):
+        at = chance.choice([at for at, one in enumerate(words) if len(one) > 1 or one in "$:/"])
+        words[at] = chance.choice([chance.choice(words), repr(chance.choice(ODD))])
+    return "".join(words)
+
+
+@pytest.mark.parametrize("name", SAMPLES)
+def test_a_damaged_file_gives_jobs_or_an_error_with_its_place(name: str) -> None:
+    chance = random.Random(name)
+    messages = []
+    for _ in range(ROUNDS):
+        try:
+            sample(name, damaged(name, chance))
+        except InvalidRequestError as error:
+            messages.append(error.message)
+    assert [one for one in messages if not re.match(r"file0|\w+\.inc", one)] == []
+
+
+@settings(max_examples=30, derandomize=True, deadline=None)
+@given(TEXTS)
+def test_any_text_stays_what_it_was_through_import_and_export(text: str) -> None:
+    escaped = text.replace("$", "$$")
+    service = {"image": "i", "environment": {"A": "a", "B": escaped}, "configs": ["c"]}
+    found = imported(
+        "compose", json.dumps({"services": {"a": service}, "configs": {"c": {"content": escaped}}})
+    )
+    job = found.stack.jobs[0].job
+    for one in (found, *(imported(to, export(to, [job])[0]) for to in ("compose", "kubernetes"))):
+        assert one.env()["B"] == text
+        (template,) = one.group().tasks[0].templates
+        assert template.embedded_tmpl == text
+        assert template.left_delim not in text
+
+
+def test_files_are_written_once_and_secrets_for_their_owner_only(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    words = ["import", "-out", str(tmp_path), "k8s", str(FOLDER / "kubernetes/secrets.yaml")]
+    assert main([*words, "-strict"]) == 1
+    assert list(tmp_path.iterdir()) == []
+    assert main(words) == 0
+    secret = [one for one in tmp_path.iterdir() if "s3cret" in one.read_text()]
+    assert [(one.name, one.stat().st_mode & 0o777) for one in secret] == [("dump.nv.json", 0o600)]
+    assert main(["job", "run", "-output", str(tmp_path / "dump.nomad.hcl")]) == 0
+    assert main(words) == 1
+    assert "exists already" in capsys.readouterr().err

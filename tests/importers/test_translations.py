@@ -1,0 +1,135 @@
+"""Settings of Kubernetes, Marathon, Chronos and ECS that a run of the samples does not show."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from import_samples import Imported, imported, sample, text_of
+
+from nomadpy.errors import InvalidRequestError
+
+
+def changed(name: str, old: str, new: str) -> Imported:
+    assert old in text_of(name)
+    return sample(name, text_of(name).replace(old, new))
+
+
+def test_a_deployment_keeps_its_probes_resources_and_autoscaler() -> None:
+    found = sample("kubernetes/web.yaml")
+    group, periodic = found.group(), found.job(1).periodic
+    ready, alive = group.services[0].checks
+    assert (ready.check_restart, ready.header, alive.check_restart.limit) == (
+        None,
+        {"X-Probe": ["ready"]},
+        3,
+    )
+    task = group.tasks[0]
+    assert (task.resources.cpu, task.resources.memory_mb, task.config["memory_hard_limit"]) == (
+        50,
+        16,
+        32,
+    )
+    assert (group.scaling.min, group.scaling.max) == (1, 3)
+    assert "avg_cpu-allocated" in str(group.scaling.policy)
+    assert (periodic.specs, periodic.time_zone, periodic.prohibit_overlap) == (
+        ["30 2 * * *"],
+        "Europe/Berlin",
+        True,
+    )
+
+
+def test_each_member_of_a_stateful_set_has_its_volume() -> None:
+    found = sample("kubernetes/stateful.yaml")
+    assert [one.names for one in found.stack.volumes] == [{"data-store[0]"}, {"data-store[1]"}]
+    assert found.group().availability.min_up == "1"
+
+
+def test_a_short_name_leads_to_a_service_of_the_own_namespace_only() -> None:
+    found = changed("kubernetes/web.yaml", "{name: visit}", "{name: visit, namespace: other}")
+    hosts = [one.partition(":")[0] for one in found.group(1).tasks[0].config["extra_hosts"]]
+    assert ("site" in hosts, "site.default" in hosts) == (False, True)
+    assert found.group(1).services[0].upstreams[0].destination_namespace == "default"
+
+
+def test_marathon_keeps_its_capacity_dependencies_and_whole_matches() -> None:
+    update = changed("marathon/docker.json", '"mem"', '"instances": 10, "mem"').group().update
+    assert (update.max_parallel, update.canary) == (5, 2)
+    assert [one.job for one in sample("marathon/group.json").group(1).depends_on] == [
+        "market-back-prices"
+    ]
+    assert '"^(?:client-[0-9])$"' in sample("marathon/command.json").stack.jobs[0].text
+
+
+def test_the_time_zone_of_a_chronos_job_wins_over_the_offset_of_its_start() -> None:
+    periodic = sample("chronos/monthly.json").job().periodic
+    assert (periodic.specs, periodic.time_zone) == (["R/2026-01-31T18:00:00/P1M"], "Europe/Berlin")
+    assert sample("chronos/listed.json").job().periodic.specs == ["R/2026-01-01T00:00:15Z/P1W"]
+
+
+@pytest.mark.parametrize(
+    ("period", "groups", "waits"), [("P1D", "bac", ["", ""]), ("PT1H", "bc", ["a", ""])]
+)
+def test_a_job_with_two_scheduled_parents_runs_with_the_slower_one(
+    period: str, groups: str, waits: list[str]
+) -> None:
+    jobs = [
+        {"name": "a", "command": "x", "schedule": f"R/2026-01-01/{period}"},
+        {"name": "b", "command": "x", "schedule": "R/2026-01-01/P1D"},
+        {"name": "c", "command": "x", "parents": ["a", "b"]},
+    ]
+    job = imported("chronos", json.dumps(jobs)).job(-1)
+    assert [one.name for one in job.task_groups] == list(groups)
+    assert [one.job for one in job.task_groups[-1].depends_on] == waits
+
+
+def test_containers_of_an_ecs_task_share_its_resources_and_keep_their_order() -> None:
+    tasks = sample("ecs/ordered.json").group().tasks
+    assert [(one.name, one.lifecycle and one.lifecycle.sidecar, one.leader) for one in tasks] == [
+        ("fill", False, False),
+        ("server", True, False),
+        ("client", None, True),
+    ]
+    assert {(one.resources.memory_mb, one.config["memory_hard_limit"]) for one in tasks} == {
+        (32, 96)
+    }
+    resources = sample("ecs/fargate.json").group().tasks[0].resources
+    assert (resources.cpu, resources.memory_mb) == (250, 512)
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new", "message"),
+    [
+        ("kubernetes/job.yaml", "32Mi", "32m", "a small m means thousandths"),
+        ("kubernetes/secrets.yaml", "AP8KgA==", "s3cret!", "key.bin is not base64"),
+        ("kubernetes/secrets.yaml", "key: password", "key: pw", 'needs the item "pw"'),
+        (
+            "kubernetes/web.yaml",
+            "targetPort: http",
+            "targetPort: web",
+            "name of a container's port",
+        ),
+        (
+            "marathon/command.json",
+            '"portIndex": 0',
+            '"portIndex": 1',
+            "port that the app does not have",
+        ),
+        ("marathon/command.json", "1.15\n}", "1.15\n}{}", "file0"),
+        ("marathon/docker.json", '"tcp"', '"http"', "protocol must be one of tcp"),
+        ("chronos/repeat.json", "PT1H", "P1H", "hours, minutes and seconds follow a T"),
+        ("chronos/graph.json", '["extract"]', '["publish"]', "lead in a circle"),
+        ("chronos/docker.json", "0.05", "0,05", "cpus must be a number"),
+        ("ecs/connect.json", "rates:1", "other:1", "add the file of that task definition"),
+    ],
+)
+def test_a_mistake_is_named(name: str, old: str, new: str, message: str) -> None:
+    with pytest.raises(InvalidRequestError, match=message) as refused:
+        changed(name, old, new)
+    assert "s3cret" not in refused.value.message
+
+
+def test_an_app_waits_for_a_dependency_that_is_not_in_the_files() -> None:
+    found = changed("marathon/group.json", "../back", "missing")
+    assert [one.job for one in found.group(1).depends_on] == ["market-missing"]
+    assert "it is not in the files" in found.report[-1].reason
