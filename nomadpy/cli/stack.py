@@ -80,7 +80,7 @@ def ps(call: Call) -> int:
             ]
             rows.append((short(one["ID"], call.id_length), *cells, age(one["CreateTime"])))
         if not allocs:
-            status = "periodic" if job["Periodic"] else job["Status"]
+            status = "periodic" if job["Periodic"] else "not placed"
             rows.append(("-", job["ID"], "-", "-", "-", status, age(job["SubmitTime"])))
     if not call.formatted(found):
         say(table("ID|Name|Node|Version|Desired|Status|Created", rows))
