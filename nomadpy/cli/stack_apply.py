@@ -57,7 +57,7 @@ def apply(call: Call, stack: Stack) -> int:
     try:
         _prepare(client, stack, new)
         remove(client, pruned)
-        evaluations = [_register(client, job) for job in stack.jobs]
+        answers = [(job, _register(client, job)) for job in stack.jobs]
     except CliError as error:
         raise CliError(
             f"{error}\nOnly the steps above were done. The same command does the rest."
@@ -65,8 +65,8 @@ def apply(call: Call, stack: Stack) -> int:
     for stub in left:
         if not pruned and not stub.get("ParentID"):
             warn(f'Job "{one_line(stub["ID"])}" is no longer in the files; -prune removes it.')
-    followed = [] if call.options.on("detach") else filter(None, evaluations)
-    statuses = {Follower.of(call).evaluation(one) for one in followed}
+    followed = [] if call.options.on("detach") else answers
+    statuses = {_follow(call, job, answer) for job, answer in followed if answer.get("EvalID")}
     for one in namespaces:
         say(
             f"Its allocations: {proposed(client.settings, 'stack ps', [stack.name], namespace=one)}"
@@ -186,7 +186,7 @@ def _create_volumes(client: Client, together: VolumeSet) -> None:
             say(f'Created volume "{name}" on node {node[:8]}')
 
 
-def _register(client: Client, job: JobText) -> str:
+def _register(client: Client, job: JobText) -> Row:
     body = {"Job": job.job, "Submission": {"Source": job.text, "Format": "hcl2"}}
     answer = client.put(
         "/v1/jobs", body, {"namespace": job.namespace}, doing=f'registering job "{job.id}"'
@@ -194,4 +194,13 @@ def _register(client: Client, job: JobText) -> str:
     say(f'Registered job "{job.id}"')
     if answer.get("Warnings"):
         warn(answer["Warnings"])
-    return str(answer.get("EvalID") or "")
+    return dict(answer)
+
+
+def _follow(call: Call, job: JobText, answer: Row) -> int:
+    """The first evaluation of a job with dependencies only says that it waits. By now it may have a deployment."""
+    if any(group.get("DependsOn") for group in job.job["TaskGroups"]):
+        latest = _find(call.client, f"/v1/job/{job.id}/deployment", job.namespace)
+        if latest and latest["CreateIndex"] > answer["EvalCreateIndex"]:
+            return Follower.of(call).deployment(latest["ID"])
+    return Follower.of(call).evaluation(answer["EvalID"])

@@ -3,7 +3,17 @@
 from __future__ import annotations
 
 from nomadpy.jobspec.cron import next_launch
+from nomadpy.jobspec.repeats import is_repeat
 from nomadpy.models.job import Job
+
+REPEATS_FORMAT = 9
+"""The log format from which on schedules may be ISO 8601 repeats; an older leader could not launch them."""
+
+
+def uses_repeats(job: Job) -> bool:
+    """Whether a schedule of the job is an ISO 8601 repeat."""
+    periodic = job.periodic
+    return periodic is not None and any(map(is_repeat, periodic.specs or [periodic.spec]))
 
 
 def launch_after(job: Job, after_ns: int) -> int | None:

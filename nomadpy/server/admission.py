@@ -17,6 +17,7 @@ from nomadpy.jobspec.dependencies import (
 )
 from nomadpy.jobspec.faults import format_errors, format_warnings
 from nomadpy.jobspec.limits import size_errors
+from nomadpy.jobspec.periodic import REPEATS_FORMAT, uses_repeats
 from nomadpy.jobspec.validate import validate, warnings
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.job import Job, proxied_services_of
@@ -97,6 +98,7 @@ def _too_new(job: Job, snapshot: Snapshot) -> list[str]:
     wanted = {
         'change_mode "deploy" of templates': SINCE_FORMAT if deploys_inputs(job) else 0,
         "the availability block of groups": AVAILABILITY_FORMAT if uses_availability(job) else 0,
+        "an ISO 8601 repeat as a schedule": REPEATS_FORMAT if uses_repeats(job) else 0,
         "the proxy block of services": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,
     }
     return [

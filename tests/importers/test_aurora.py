@@ -61,6 +61,7 @@ def test_a_file_that_would_write_writes_nothing(tmp_path: Path) -> None:
         ("x = Job()\nfor i in range(30): x = Job(a=x, b=x)", "steps"),
         ("def f(): return f()\nf()", "nested too deeply"),
         ("include('file0')", "include each other"),
+        ("include('none')", "names none, which cannot be read"),
         ("print 'x'", "Python 3"),
         ("x = '{{nobody}}'", "nothing binds"),
         ("x = '\\0NOMAD_TOKEN\\0'", "null character"),

@@ -46,7 +46,11 @@ def test_the_report_names_what_differs_from_defaults_and_is_not_written(target: 
         "Config": config,
         "Env": {"A": "${meta.rack}", "B": "1e3"},
     }
-    group = {"Name": "g", "Tasks": [task, {"Name": "u", "Driver": "exec"}]}
+    group = {
+        "Name": "g",
+        "Networks": [{"Mode": "bridge"}],
+        "Tasks": [task, {"Name": "u", "Driver": "exec"}],
+    }
     text, report = export(target, [{"ID": "j", "Priority": 80, "TaskGroups": [group]}])
     paths = {one.path.removeprefix("TaskGroups[0].") for one in report}
     assert paths == {"Priority", "Tasks[0].Config.auth", "Tasks[0].Env.A", "Tasks[1]"}

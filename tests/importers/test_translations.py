@@ -133,3 +133,11 @@ def test_an_app_waits_for_a_dependency_that_is_not_in_the_files() -> None:
     found = changed("marathon/group.json", "../back", "missing")
     assert [one.job for one in found.group(1).depends_on] == ["market-missing"]
     assert "it is not in the files" in found.report[-1].reason
+
+
+def test_a_job_whose_schedule_is_switched_off_runs_nothing() -> None:
+    for job in (
+        changed("chronos/repeat.json", '"async": false', '"disabled": true').job(),
+        changed("kubernetes/web.yaml", "concurrencyPolicy: Forbid", "suspend: true").job(1),
+    ):
+        assert (job.periodic.enabled, job.task_groups[0].count) == (False, 0)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from server_world import FakeNode, World, body, job, rolling, running
 
-from nomadpy.errors import DefiniteError
+from nomadpy.errors import DefiniteError, ValidationError
 from nomadpy.models.calls import JobDeregister, JobDispatch, JobEvaluate, JobWrite
 from nomadpy.models.job import Job
 from nomadpy.rpc.methods import jobs
@@ -238,3 +238,12 @@ async def test_the_groups_of_a_service_start_and_are_updated_in_order() -> None:
                 )
 
             await world.obeyed([node], done)
+
+
+async def test_a_repeat_is_refused_while_an_older_server_could_lead() -> None:
+    periodic = {"Specs": ["R/2026-01-01T00:00:00Z/P1D"], "SpecType": "cron", "Enabled": True}
+    async with running(log_formats=(1, 8)) as world:
+        with pytest.raises(ValidationError, match="repeat as a schedule needs all servers"):
+            await world.register(batch("tick", Periodic=periodic))
+    async with running() as world:
+        await world.register(batch("tick", Periodic=periodic))

@@ -199,3 +199,21 @@ async def test_a_port_of_the_proxies_is_no_dynamic_port() -> None:
             if one.job_id == "busy"
         ]
         assert sorted(ports) == [20000, 20002]
+
+
+async def test_only_redirected_upstreams_share_a_port() -> None:
+    def asking(*addresses: str) -> dict[str, Any]:
+        upstreams = [
+            {"DestinationName": "a", "LocalBindAddress": one, "LocalBindPort": 80}
+            for one in addresses
+        ]
+        service = {"Name": "b", "Connect": {"SidecarService": {"Proxy": {"Upstreams": upstreams}}}}
+        wanted = job("b")
+        wanted["TaskGroups"][0].update(Networks=[{"Mode": "bridge"}], Services=[service])
+        return wanted
+
+    async with running() as world:
+        await world.register(asking("127.77.0.1", "127.77.0.2", ""))
+        for addresses in (("127.77.0.1", "127.77.0.1"), ("", "0.0.0.0")):
+            with pytest.raises(ValidationError, match="two upstreams"):
+                await world.register(asking(*addresses))

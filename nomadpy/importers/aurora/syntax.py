@@ -19,6 +19,7 @@ from nomadpy.errors import InvalidRequestError
 from nomadpy.importers.aurora.library import library
 from nomadpy.importers.aurora.values import Budget, Struct, calculate, method
 from nomadpy.importers.inputs import Inputs
+from nomadpy.importers.source import Field
 
 MAX_LENGTH = 256 * 1024
 MAX_INCLUDE_DEPTH = 10
@@ -52,8 +53,8 @@ class _File:
         self._depth = depth
         self._line = 1
 
-    def read(self, scope: Scope) -> None:
-        text = self._inputs.text(self._path)
+    def read(self, scope: Scope, named_by: Field | None = None) -> None:
+        text = self._inputs.text(self._path, named_by)
         if len(text) > MAX_LENGTH:
             raise self._error("the file is longer than 256 KiB")
         try:
@@ -112,7 +113,8 @@ class _File:
                 if self._depth == MAX_INCLUDE_DEPTH:
                     raise self._error(f"more than {MAX_INCLUDE_DEPTH} files include each other")
                 path = os.path.join(os.path.dirname(self._path), self._value(name, scope))
-                _File(self._inputs, path, self._budget, self._depth + 1).read(scope)
+                here = Field(path, self._path, node.lineno, "include")
+                _File(self._inputs, path, self._budget, self._depth + 1).read(scope, here)
             case ast.Expr(value):
                 self._value(value, scope)
             case ast.FunctionDef(decorator_list=[]):

@@ -27,6 +27,8 @@ _FOLDERS = {
     "NOMAD_ALLOC_DIR": "/alloc",
     "NOMAD_SECRETS_DIR": "/secrets",
 }
+_IMPLIED = ("attr.nomad.", "attr.plugins.cni.", "attr.os.signals")
+"""Servers add constraints on these, which ask for features of the agent."""
 _OF_NODES = ("NOMAD_", "attr.", "meta.", "node.", "secret.")
 
 
@@ -119,7 +121,7 @@ class Unit:
         self.services = [one for holder in (group, *self.tasks) for one in holder["Services"]]
         for one in self.services:
             one["Connect"].skip("services are reached by their names there")
-            one.ignore("Name", "Provider", "TaskName")
+            one.ignore("Name", "Namespace", "Provider", "TaskName")
 
     def port(self, label: Field) -> int:
         """The port inside that a label or number stands for; 0 for none."""
@@ -189,6 +191,9 @@ class Unit:
             one for holder in (self.job, self.group, *self.tasks) for one in holder["Constraints"]
         ):
             attribute = re.sub(r"^\$\{|\}$", "", one["LTarget"].text())
+            if attribute.startswith(_IMPLIED):
+                one.ignore("Operand", "RTarget")
+                continue
             yield one, attribute, one["Operand"].text(), one["RTarget"].text()
 
 

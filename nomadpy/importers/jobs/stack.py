@@ -99,6 +99,10 @@ def _check_published(workloads: list[Workload]) -> None:
 def _adapt(workload: Workload) -> None:
     """Report what the intermediate form can say and a job cannot."""
     for group in workload.groups:
+        if workload.schedule and not workload.schedule.enabled:
+            # Servers run a job whose schedule is not enabled at once.
+            group.count = 0
+            workload.origin.differs("its schedule is switched off, so the job has a count of 0")
         if workload.type == "system" and (group.spreads or any(one.weight for one in group.rules)):
             group.spreads, group.rules = [], [one for one in group.rules if not one.weight]
             workload.origin.differs("it runs on every node, so preferences for nodes are left out")
