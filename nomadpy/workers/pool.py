@@ -1,0 +1,166 @@
+"""Ask processes that are started when they are needed and end when they are idle. Their side is serving.py."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import sys
+from asyncio.subprocess import DEVNULL, PIPE, Process
+from pathlib import Path
+from typing import Generic, TypeVar
+
+import msgspec
+
+from nomadpy import logs
+
+log = logs.get(__name__)
+
+START_S = 20.0
+_HOME = str(Path(__file__).parents[2])
+
+R = TypeVar("R")
+
+
+class WorkerStartError(Exception):
+    """No process could be started; the request is not the cause."""
+
+
+class WorkerEndedError(Exception):
+    """A new process ended while it worked on the request."""
+
+
+class WorkerPool(Generic[R]):
+    """Up to `processes` that run one module."""
+
+    def __init__(
+        self,
+        module: str,
+        reply: type[R],
+        *,
+        processes: int,
+        max_s: float,
+        idle_s: float,
+        max_bytes: int = 1 << 20,
+    ) -> None:
+        """max_s: how long one request may take. idle_s: how long a process waits for the next. max_bytes: of a reply."""
+        self._module = module
+        self._reply = reply
+        self._max_s = max_s
+        self._idle_s = idle_s
+        self._max_bytes = max_bytes
+        self._idle: list[_Worker] = []
+        self._places = asyncio.Semaphore(processes)
+
+    async def ask(self, request: object) -> R:
+        """Return the reply. Raises TimeoutError, WorkerEndedError, WorkerStartError."""
+        async with self._places:
+            if self._idle:
+                # It may have ended while it was idle.
+                with contextlib.suppress(WorkerEndedError):
+                    return await self._ask(self._idle.pop(), request)
+            try:
+                worker = await _started(self._module)
+            except (OSError, EOFError, TimeoutError) as cause:
+                raise WorkerStartError(repr(cause)) from cause
+            return await self._ask(worker, request)
+
+    async def close(self) -> None:
+        """End the idle processes."""
+        while self._idle:
+            await self._idle.pop().end()
+
+    async def _ask(self, worker: _Worker, request: object) -> R:
+        worker.stay()
+        try:
+            async with asyncio.timeout(self._max_s):
+                answer = await worker.ask(request, self._max_bytes)
+        except TimeoutError:
+            await worker.end()
+            raise
+        except (OSError, EOFError) as cause:
+            await worker.end()
+            raise WorkerEndedError from cause
+        except BaseException:
+            # An answer that comes later would be taken for that of the next request.
+            worker.kill()
+            raise
+        self._idle.append(worker)
+        worker.leave_after(self._idle_s, self._idle)
+        return msgspec.msgpack.decode(answer, type=self._reply)
+
+
+class _Worker:
+    """One process."""
+
+    def __init__(self, process: Process) -> None:
+        self._process = process
+        self._leaving: asyncio.TimerHandle | None = None
+
+    async def until_ready(self) -> None:
+        """Wait for its first message. Raises EOFError when it has ended."""
+        assert self._process.stdout is not None
+        await self._process.stdout.readexactly(4)
+
+    async def ask(self, request: object, max_bytes: int) -> bytes:
+        """Raises OSError, EOFError when it has ended."""
+        pipe, answers = self._process.stdin, self._process.stdout
+        assert pipe is not None
+        assert answers is not None
+        data = msgspec.msgpack.encode(request)
+        pipe.write(len(data).to_bytes(4, "big") + data)
+        await pipe.drain()
+        size = int.from_bytes(await answers.readexactly(4), "big")
+        if size > max_bytes:
+            raise EOFError("too long an answer")
+        return await answers.readexactly(size)
+
+    def stay(self) -> None:
+        """Do not end for want of work."""
+        if self._leaving is not None:
+            self._leaving.cancel()
+            self._leaving = None
+
+    def leave_after(self, idle_s: float, idle: list[_Worker]) -> None:
+        """End when there is no work for so long."""
+
+        def leave() -> None:
+            idle.remove(self)
+            self.kill()
+
+        self._leaving = asyncio.get_running_loop().call_later(idle_s, leave)
+
+    def kill(self) -> None:
+        """End at once."""
+        self.stay()
+        with contextlib.suppress(ProcessLookupError):
+            self._process.kill()
+
+    async def end(self) -> None:
+        """End, and wait until it has."""
+        self.kill()
+        await self._process.wait()
+
+
+async def _started(module: str) -> _Worker:
+    """A process that is ready. Raises OSError, EOFError, TimeoutError."""
+    process = await asyncio.create_subprocess_exec(
+        sys.executable,
+        "-m",
+        module,
+        stdin=PIPE,
+        stdout=PIPE,
+        stderr=DEVNULL,
+        cwd="/",
+        env={"PATH": os.defpath, "PYTHONPATH": _HOME, "PYTHONSAFEPATH": "1", "TZ": "UTC"},
+        start_new_session=True,
+    )
+    worker = _Worker(process)
+    try:
+        async with asyncio.timeout(START_S):
+            await worker.until_ready()
+    except BaseException:
+        worker.kill()
+        raise
+    log.debug("worker process started", module=module, pid=process.pid)
+    return worker

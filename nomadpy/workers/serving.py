@@ -1,0 +1,50 @@
+"""The loop of a worker process: read requests on standard input, and answer on standard output.
+
+Each message is its length in four bytes and then msgpack. The first answer is empty, and says that the process is ready.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import resource
+import signal
+import sys
+from collections.abc import Callable
+from typing import TypeVar
+
+import msgspec
+
+_PR_SET_PDEATHSIG = 1
+
+Q = TypeVar("Q")
+R = TypeVar("R")
+
+
+def serve(request: type[Q], answer: Callable[[Q], R], *, max_memory: int, no_memory: R) -> None:
+    """Serve until standard input ends. max_memory: bytes beyond the present ones. no_memory: the last answer beyond those."""
+    # Also when the parent is killed while this computes, and nobody reads the answer.
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    _limit_memory(max_memory)
+    read, decode = sys.stdin.buffer.read, msgspec.msgpack.Decoder(request).decode
+    last = msgspec.msgpack.encode(no_memory)
+    _send(b"")
+    while len(size := read(4)) == 4:
+        try:
+            data = msgspec.msgpack.encode(answer(decode(read(int.from_bytes(size, "big")))))
+        except MemoryError:
+            data = last
+        _send(data)
+        if data is last:
+            return
+
+
+def _send(data: bytes) -> None:
+    sys.stdout.buffer.write(len(data).to_bytes(4, "big") + data)
+    sys.stdout.buffer.flush()
+
+
+def _limit_memory(more: int) -> None:
+    with open("/proc/self/statm") as file:
+        most = int(file.read().split()[0]) * resource.getpagesize() + more
+    resource.setrlimit(resource.RLIMIT_AS, (most, most))
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
