@@ -19,6 +19,7 @@ from nomadpy.api import (
     faults,
     frameworks,
     inspection,
+    job_policies,
     jobs,
     joining,
     log_export,
@@ -49,6 +50,7 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.guard import Guard
 
 _MODULES = (
+    job_policies,
     jobs,
     joining,
     nodes,

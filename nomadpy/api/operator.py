@@ -239,8 +239,6 @@ ROUTES = [
     *(
         Route("*", path, enterprise_only)
         for path in (
-            "/v1/sentinel/policies",
-            "/v1/sentinel/policy/{name}",
             "/v1/recommendation",
             "/v1/recommendations",
             "/v1/recommendations/apply",

@@ -78,8 +78,7 @@ def run(call: Call) -> int:
                 f"{error.body}\n\nThe job was changed since it was planned. Plan it again: {again}"
             ) from error
         raise
-    if answer.get("Warnings"):
-        warn(f"Job Warnings:\n{answer['Warnings']}\n")
+    _show_warnings(answer)
     where = query.get("namespace") or mine.namespace
     open_page(call, job_page({"ID": file.job["ID"], "Namespace": where}))
     if not answer.get("EvalID"):
@@ -150,6 +149,7 @@ def _stop_one(call: Call, name: str) -> int:
     flags=(
         number("check-index", "Only if the job's modify index is still this.", "index"),
         DETACH,
+        Flag("policy-override", "Override soft policies."),
         VERBOSE,
     ),
     operands=(2, 3),
@@ -174,7 +174,10 @@ def scale(call: Call) -> int:
     }
     if index := call.options.number("check-index"):
         body["JobModifyIndex"] = index
+    if call.options.on("policy-override"):
+        body["PolicyOverride"] = True
     answer = call.client.put(path, body, in_namespace(stub), doing="submitting scaling request")
+    _show_warnings(answer)
     return _follow(call, answer.get("EvalID", ""), "Job scaled")
 
 
@@ -203,6 +206,7 @@ def revert(call: Call) -> int:
             call.client.settings, "job history", [stub["ID"]], namespace=stub["Namespace"]
         )
         raise CliError(f"{error}\nSee its versions with: {see}") from error
+    _show_warnings(answer)
     return _follow(call, answer.get("EvalID", ""), "Job reverted")
 
 
@@ -223,6 +227,11 @@ def evaluate(call: Call) -> int:
         f"/v1/job/{escaped(stub['ID'])}/evaluate", body, in_namespace(stub), doing="evaluating job"
     )
     return _follow(call, answer.get("EvalID", ""), "Job evaluated")
+
+
+def _show_warnings(answer: dict[str, Any]) -> None:
+    if answer.get("Warnings"):
+        warn(f"Job Warnings:\n{answer['Warnings']}\n")
 
 
 def _follow(call: Call, evaluation: str, done: str) -> int:

@@ -22,7 +22,6 @@ REASONS = {
     "operator utilization": _ENTERPRISE,
     "plugin": _CSI,
     "recommendation": _ENTERPRISE,
-    "sentinel": _ENTERPRISE,
     "setup consul": _CONSUL,
     "volume deregister": _CSI,
     "volume detach": _CSI,

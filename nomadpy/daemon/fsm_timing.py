@@ -84,6 +84,8 @@ _FSM: dict[type[Command], str] = {
     commands.FrameworkAcknowledge: "apply_framework_acknowledge",
     commands.ExecutorLaunch: "apply_executor_launch",
     commands.ExecutorReport: "apply_executor_report",
+    commands.JobPolicyUpsert: "apply_sentinel_policy_upsert",
+    commands.JobPolicyDelete: "apply_sentinel_policy_delete",
 }
 TIMERS = {command: f"nomad.nomad.fsm.{name}" for command, name in _FSM.items()}
 

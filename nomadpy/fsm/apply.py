@@ -36,6 +36,7 @@ from nomadpy.state import (
     framework_tasks,
     frameworks,
     host_volumes,
+    job_policies,
     jobs,
     joining,
     namespaces,
@@ -592,6 +593,14 @@ def _executor_report(tx: Transaction, c: commands.ExecutorReport) -> None:
     framework_tasks.report(tx, c.key, c.status)
 
 
+def _job_policy_upsert(tx: Transaction, c: commands.JobPolicyUpsert) -> None:
+    job_policies.upsert(tx, c.policy)
+
+
+def _job_policy_delete(tx: Transaction, c: commands.JobPolicyDelete) -> None:
+    job_policies.delete(tx, c.name)
+
+
 def _noop(_tx: Transaction, _: commands.Noop) -> None:
     """Nothing."""
 
@@ -668,6 +677,8 @@ _HANDLERS: dict[type[Command], Callable[[Transaction, Any], object]] = {
     commands.FrameworkAcknowledge: _framework_acknowledge,
     commands.ExecutorLaunch: _executor_launch,
     commands.ExecutorReport: _executor_report,
+    commands.JobPolicyUpsert: _job_policy_upsert,
+    commands.JobPolicyDelete: _job_policy_delete,
 }
 
 _WHOLE_STATE: dict[type[Command], Callable[[StateMachine, int, Any], Applied | NomadError]] = {

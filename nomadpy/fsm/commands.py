@@ -24,6 +24,7 @@ from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.framework import Framework, FrameworkKey, FrameworkRole, TaskStatus
 from nomadpy.models.host_volume import HostVolume
 from nomadpy.models.job import Job, JobSubmission
+from nomadpy.models.job_policy import SentinelPolicy
 from nomadpy.models.joining import JoinRole, JoinToken
 from nomadpy.models.namespace import Namespace
 from nomadpy.models.node import DrainStrategy, Node, NodeEvent, NodePool
@@ -605,6 +606,18 @@ class ExecutorReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     status: TaskStatus
 
 
+class JobPolicyUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=75):
+    """Make or replace a policy that jobs must meet."""
+
+    policy: SentinelPolicy
+
+
+class JobPolicyDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=76):
+    """Remove a policy that jobs must meet."""
+
+    name: str
+
+
 Command = (
     JobRegister
     | JobDeregister
@@ -680,6 +693,8 @@ Command = (
     | FrameworkAcknowledge
     | ExecutorLaunch
     | ExecutorReport
+    | JobPolicyUpsert
+    | JobPolicyDelete
 )
 
 

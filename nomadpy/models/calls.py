@@ -9,6 +9,7 @@ from nomadpy.models.envelope import QueryOptions, Shown, WriteOptions
 from nomadpy.models.faults import NodeFault
 from nomadpy.models.host_volume import HostVolume
 from nomadpy.models.job import JobSubmission
+from nomadpy.models.job_policy import SentinelPolicy
 from nomadpy.models.namespace import Namespace
 from nomadpy.models.node import DrainSpec, Node, NodePool
 from nomadpy.models.operator import AutopilotConfiguration, SchedulerConfiguration
@@ -160,6 +161,11 @@ class NodePoolWrite(_Call, frozen=True, kw_only=True, omit_defaults=True):
 
 class NamespaceWrite(_Call, frozen=True, kw_only=True, omit_defaults=True):
     namespace: Namespace
+    options: WriteOptions = WriteOptions()
+
+
+class JobPolicyWrite(_Call, frozen=True, kw_only=True, omit_defaults=True):
+    policy: SentinelPolicy
     options: WriteOptions = WriteOptions()
 
 

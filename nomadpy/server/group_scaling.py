@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+
 import msgspec
 
 from nomadpy.errors import ConflictError, InvalidRequestError, NotFoundError, ValidationError
@@ -17,26 +19,30 @@ from nomadpy.scheduler.scaling.registered_counts import scaled_to
 from nomadpy.server import new_evaluations
 from nomadpy.server.core import Core
 from nomadpy.server.over_present import SCALED_COUNTS
+from nomadpy.state.snapshot import Snapshot
 
 ATTEMPTS = 5
 
+Check = Callable[[Snapshot, Job], Awaitable[None]]
+"""Raises when the scaled job may not be written."""
+
 
 async def scale_group(
-    core: Core, namespace: str, request: JobScale
+    core: Core, namespace: str, request: JobScale, check: Check | None = None
 ) -> tuple[Applied, Evaluation | None]:
     """Change the count, or record an event only. Raises the errors of Job.Scale, and what Core.propose raises."""
     for attempt in range(ATTEMPTS):
         try:
-            return await _scaled(core, namespace, request, attempt)
+            return await _scaled(core, namespace, request, check, attempt)
         except ConflictError:
             # The job changed meanwhile. Whoever named no index means the job as it is.
             if request.enforce_index is not None:
                 raise
-    return await _scaled(core, namespace, request, ATTEMPTS)
+    return await _scaled(core, namespace, request, check, ATTEMPTS)
 
 
 async def _scaled(
-    core: Core, namespace: str, request: JobScale, attempt: int
+    core: Core, namespace: str, request: JobScale, check: Check | None, attempt: int
 ) -> tuple[Applied, Evaluation | None]:
     """Scale the job as it is now, unless it changes before that is written. Raises ConflictError then."""
     snapshot = core.snapshot()
@@ -76,6 +82,8 @@ async def _scaled(
         changed = msgspec.structs.replace(job, task_groups=groups, submit_time=now_ns)
         if too_many := count_errors(changed, core.settings.job_max_count):
             raise InvalidRequestError(too_many[0])
+        if check is not None:
+            await check(snapshot, changed)
         if new_evaluations.is_schedulable(job):
             evaluation = new_evaluations.for_job(
                 changed, "job-scaling", entropy=core.entropy, now_ns=now_ns

@@ -49,6 +49,7 @@ from nomadpy.server.endpoints.host_volumes import HostVolumes
 from nomadpy.server.endpoints.job_children import JobChildren
 from nomadpy.server.endpoints.job_graph import JobGraphs
 from nomadpy.server.endpoints.job_plan import JobPlan
+from nomadpy.server.endpoints.job_policies import JobPolicies
 from nomadpy.server.endpoints.job_reads import JobReads
 from nomadpy.server.endpoints.job_writes import JobWrites
 from nomadpy.server.endpoints.joining import Joining
@@ -75,6 +76,7 @@ from nomadpy.server.endpoints.variables import Variables
 from nomadpy.server.endpoints.what_if import WhatIf
 from nomadpy.server.event_stream import EventStream
 from nomadpy.server.forward import ConnectedNodes, NodeLink, Router
+from nomadpy.server.job_policies.enforcement import Enforcement
 from nomadpy.server.leader.autopilot import Autopilot
 from nomadpy.server.leader.autoscaler import Autoscaler
 from nomadpy.server.leader.duties import LeaderDuties
@@ -159,6 +161,7 @@ class Server:
             sources = all_sources(settings.autoscaler, self.router, traffic, web, clock)
             self.duties.scale_by(Autoscaler(self.core, settings.autoscaler, traffic, sources))
         self.long_work = LongWork(run_blocking)
+        self.enforcement = Enforcement()
         services = Services(
             self.core,
             self.router,
@@ -168,6 +171,7 @@ class Server:
             self.nodes,
             keyring,
             self.long_work,
+            self.enforcement,
         )
         for endpoints in (
             JobReads,
@@ -175,6 +179,7 @@ class Server:
             JobWrites,
             JobChildren,
             JobPlan,
+            JobPolicies,
             Explain,
             WhatIf,
             NodeReads,
@@ -236,6 +241,7 @@ class Server:
             tasks.create_task(self._lead_when_elected(), name="leadership")
             tasks.create_task(self.state_check.run(), name="state-check")
             tasks.create_task(self.long_work.run(), name="long-work")
+            tasks.create_task(self.enforcement.run(), name="job-policies")
             tasks.create_task(self._reports.run(), name="alloc-reports")
             tasks.create_task(self.events.run(), name="events")
 

@@ -25,6 +25,7 @@ from nomadpy.models.job import (
     proxied_services_of,
     scaling_policies_of,
 )
+from nomadpy.models.job_policy import SentinelPolicy
 from nomadpy.models.joining import JoinToken
 from nomadpy.models.namespace import Namespace
 from nomadpy.models.node import ALL_POOL, Node, NodePool
@@ -102,6 +103,10 @@ class Reads:
     def jobs_by_parent(self, namespace: str, parent_id: str) -> list[Job]:
         """What was dispatched from, or launched by, one job."""
         return select(self.rows(schema.JOBS), "parent", (namespace, parent_id))
+
+    def job_policies(self, prefix: str = "") -> Span[SentinelPolicy]:
+        """The policies that jobs must meet, by name."""
+        return prefixed(self.rows(schema.JOB_POLICIES), prefix)
 
     def system_jobs(self) -> list[Job]:
         """Jobs of the types system and sysbatch."""

@@ -25,6 +25,7 @@ from nomadpy.models.job import (
     proxied_services_of,
     scaling_policies_of,
 )
+from nomadpy.models.job_policy import SentinelPolicy
 from nomadpy.models.joining import JoinToken
 from nomadpy.models.namespace import Namespace
 from nomadpy.models.node import ALL_POOL, DEFAULT_POOL, Node, NodePool
@@ -397,6 +398,9 @@ FRAMEWORK_TASKS: TableSpec[TaskKey, FrameworkTask] = TableSpec(
         "unacknowledged": lambda task: task.framework if task.unacknowledged else None,
     },
 )
+JOB_POLICIES: TableSpec[str, SentinelPolicy] = TableSpec(
+    "job_policies", key_type=str, row_type=SentinelPolicy, first_index=1
+)
 
 TABLES: dict[str, TableSpec[Any, Any]] = {
     spec.name: spec
@@ -434,6 +438,7 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         FRAMEWORKS,
         FRAMEWORK_ROLES,
         FRAMEWORK_TASKS,
+        JOB_POLICIES,
     )
 }
 

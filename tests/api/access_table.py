@@ -381,8 +381,6 @@ ROWS = [
     *(
         Row("GET", f"/v1/{path}", OPEN, 501)
         for path in (
-            "sentinel/policies",
-            "sentinel/policy/x",
             "recommendation",
             "recommendations",
             "recommendations/apply",
@@ -464,6 +462,11 @@ ROWS = [
     Row("GET", "/v1/executor/stream", ANY, 404),
     Row("PUT POST", "/v1/executor/update", ANY, 404, body={}),
     Row("PUT POST", "/v1/executor/message", ANY, 404, body={}),
+    # -- policies for jobs
+    Row("GET", "/v1/sentinel/policies", "management"),
+    Row("GET", "/v1/sentinel/policy/none", "management", 404),
+    Row("PUT POST", "/v1/sentinel/policy/none", "management", 400, body={"Name": "none"}),
+    Row("DELETE", "/v1/sentinel/policy/none", "management", 404),
     # -- variables
     Row("GET", "/v1/vars", ANY),
     Row("GET", "/v1/var/{variable}", "variables:read", missing=404),

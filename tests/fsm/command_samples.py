@@ -25,6 +25,7 @@ from nomadpy.models.constraint import Constraint
 from nomadpy.models.framework import Framework, FrameworkRole, Reservation, Size, TaskStatus
 from nomadpy.models.host_volume import HostVolume, HostVolumeCapability
 from nomadpy.models.job import JobSubmission
+from nomadpy.models.job_policy import SentinelPolicy
 from nomadpy.models.joining import JoinToken
 from nomadpy.models.namespace import Namespace, NamespaceCapabilities, Places
 from nomadpy.models.node import DrainStrategy, NodeEvent, NodePool
@@ -405,6 +406,8 @@ COMMANDS: list[c.Command] = [
     c.ExecutorReport(
         key=("default", "spark"), status=TaskStatus(task_id="t1", state="finished", alloc_id="a1")
     ),
+    c.JobPolicyUpsert(policy=SentinelPolicy(name="low", policy="job.Priority < 70")),
+    c.JobPolicyDelete(name="low"),
 ]
 
 

@@ -21,6 +21,7 @@ from nomadpy.fsm.commands import (
     FrameworkRoleUpsert,
     FrameworkUpsert,
     HostVolumeUpsert,
+    JobPolicyUpsert,
     JobRegister,
     JobScale,
     JoinTokenUpsert,
@@ -41,6 +42,7 @@ from nomadpy.models.auth_method import AuthMethod, AuthMethodConfig, BindingRule
 from nomadpy.models.framework import Framework, FrameworkRole, FrameworkTask, TaskStatus
 from nomadpy.models.host_volume import HostVolume
 from nomadpy.models.job import JobSubmission, PeriodicConfig, TaskGroup, VolumeRequest
+from nomadpy.models.job_policy import SentinelPolicy
 from nomadpy.models.joining import JoinToken
 from nomadpy.models.node import HostVolumeInfo
 from nomadpy.models.operator import SchedulerConfiguration
@@ -100,6 +102,7 @@ def full() -> Snapshot:
     m.run(NodeAuthoritySet(authority=RootKey(key_id="k2", ca_key_pem=b"\x00")))
     m.run(JoinTokenUpsert(token=JoinToken(id="j", role="client", secret_hash="", expires_ns=1)))
     _add_framework(m)
+    m.run(JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")))
     return m.state
 
 

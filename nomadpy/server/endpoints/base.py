@@ -13,6 +13,7 @@ from nomadpy.models.evaluation import Evaluation
 from nomadpy.pki.keyring import Keyring
 from nomadpy.server.core import Core
 from nomadpy.server.forward import ConnectedNodes, Router
+from nomadpy.server.job_policies.enforcement import Enforcement
 from nomadpy.server.leader.duties import LeaderDuties
 from nomadpy.server.long_work import LongWork
 from nomadpy.server.members import Members
@@ -33,6 +34,7 @@ class Services(msgspec.Struct, frozen=True):
     nodes: ConnectedNodes
     keyring: Keyring
     long_work: LongWork
+    enforcement: Enforcement
 
 
 def evaluations_of(snapshot: Snapshot, proposed: Iterable[Evaluation], index: int) -> list[str]:

@@ -95,7 +95,7 @@ class Frameworks:
 
     # -- offers -------------------------------------------------------------------------------------
 
-    async def accept(self, _: CallContext, request: own.AcceptCall) -> Answer:
+    async def accept(self, context: CallContext, request: own.AcceptCall) -> Answer:
         """Launch tasks on offers. A repetition gets the same tasks; a refusal declines the offers."""
         key, framework = await registered(self._services, request)
         task_ids = [task.get("ID", "") for task in request.tasks]
@@ -107,6 +107,10 @@ class Frameworks:
             known = [self._core.snapshot().framework_task(key, one) for one in task_ids]
             if not all(task and task.offer_id == request.offer_ids[0] for task in known):
                 launches = admission.admit_tasks(framework, request.tasks, self._core)
+                for launch in launches:
+                    await self._services.enforcement.check(
+                        self._core.snapshot(), launch.job, context.principal
+                    )
                 await self._allocator.accept(framework, request.offer_ids, launches)
         except DefiniteError:
             # The same offer at once would make a framework that is over its quota spin.

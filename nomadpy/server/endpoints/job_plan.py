@@ -35,19 +35,31 @@ class JobPlan:
     def __init__(self, services: Services) -> None:
         self._core = services.core
         self._long_work = services.long_work
+        self._enforcement = services.enforcement
         services.router.register(jobs.PLAN, self.plan)
 
     async def plan(self, context: CallContext, request: JobWrite) -> Answer:
         """Admit, diff and schedule the job where nobody else sees it."""
         snapshot = self._core.snapshot()
-        return await self._long_work.do(lambda: self._planned(request, snapshot, context))
+        job, notes = await self._long_work.do(lambda: self._admitted(request, snapshot))
+        notes += await self._enforcement.check(
+            snapshot, job, context.principal, override=request.policy_override
+        )
+        return await self._long_work.do(
+            lambda: self._planned(job, notes, snapshot, context, diff=request.diff)
+        )
 
-    def _planned(self, request: JobWrite, snapshot: Snapshot, context: CallContext) -> Answer:
+    def _admitted(self, request: JobWrite, snapshot: Snapshot) -> tuple[Job, list[str]]:
         core = self._core
         admitted = admit(request.job, core.settings, snapshot, namespace=request.options.namespace)
         remember = core.log_format() >= SCALED_COUNTS
         counted = over_present(admitted.job, request, snapshot, remember=remember)
-        job = counted.job
+        return counted.job, [*admitted.notes, *counted.lost, *counted.kept]
+
+    def _planned(
+        self, job: Job, notes: list[str], snapshot: Snapshot, context: CallContext, *, diff: bool
+    ) -> Answer:
+        core = self._core
         present = snapshot.job(job.namespace, job.id)
         now_ns = core.clock.now_ns()
         fields: dict[str, Any] = {}
@@ -72,14 +84,14 @@ class JobPlan:
         next_ns = launch_after(job, now_ns) if is_launched(job) else None
         if next_ns is not None:
             fields["next_periodic_launch"] = from_ns(next_ns)
-        if request.diff:
+        if diff:
             fields["diff"] = annotate(diff_jobs(present, job), fields.get("annotations"))
         # The index of the job, or 0 where there is none yet: what an enforced registration must name.
         index = present.job_modify_index if present is not None else 0
         return written(
             JobPlanResponse(
                 job_modify_index=index,
-                warnings=format_warnings([*admitted.notes, *counted.lost, *counted.kept]),
+                warnings=format_warnings(notes),
                 index=index,
                 **fields,
             ),

@@ -26,6 +26,7 @@ from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.group_scaling import scale_group
 from nomadpy.server.namespace_rules import rule_errors
 from nomadpy.server.over_present import SCALED_COUNTS, over_present, reverted
+from nomadpy.state.snapshot import Snapshot
 
 
 class JobWrites:
@@ -33,6 +34,7 @@ class JobWrites:
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
+        self._enforcement = services.enforcement
         register = services.router.register
         register(jobs.REGISTER, self.register)
         register(jobs.VALIDATE, self.validate)
@@ -43,7 +45,7 @@ class JobWrites:
         register(jobs.STABILITY, self.stability)
         register(jobs.TAG, self.tag)
 
-    async def register(self, _: CallContext, request: calls.JobWrite) -> Answer:
+    async def register(self, context: CallContext, request: calls.JobWrite) -> Answer:
         """Create a job or give it a new version, and have it evaluated."""
         core = self._core
         snapshot = core.snapshot()
@@ -60,14 +62,24 @@ class JobWrites:
         counted = over_present(job, request, snapshot, remember=core.log_format() >= SCALED_COUNTS)
         now_ns = core.clock.now_ns()
         job = msgspec.structs.replace(counted.job, submit_time=now_ns, status="pending")
+        unmet = await self._enforcement.check(
+            snapshot, job, context.principal, override=request.policy_override
+        )
+        if self._changed_since(snapshot, job):
+            return await self.register(context, request)
         return await self._put(
             job,
             request.options,
             submission=request.submission,
             enforce_index=request.enforce_index,
             eval_priority=request.eval_priority,
-            warnings=format_warnings([*admitted.notes, *counted.lost]),
+            warnings=format_warnings([*admitted.notes, *counted.lost, *unmet]),
         )
+
+    def _changed_since(self, snapshot: Snapshot, job: Job) -> bool:
+        """Whether another version was registered while policies were evaluated."""
+        then, now = (one.job(job.namespace, job.id) for one in (snapshot, self._core.snapshot()))
+        return (then and then.job_modify_index) != (now and now.job_modify_index)
 
     async def _put(
         self,
@@ -202,21 +214,29 @@ class JobWrites:
             applied.index,
         )
 
-    async def scale(self, _: CallContext, request: calls.JobScale) -> Answer:
+    async def scale(self, context: CallContext, request: calls.JobScale) -> Answer:
         """Change the count of one group, or record an event only."""
-        applied, evaluation = await scale_group(self._core, single(request.options), request)
+        unmet: list[str] = []
+
+        async def check(snapshot: Snapshot, job: Job) -> None:
+            unmet[:] = await self._enforcement.check(
+                snapshot, job, context.principal, override=request.policy_override
+            )
+
+        applied, evaluation = await scale_group(self._core, single(request.options), request, check)
         return written(
             JobRegisterResponse(
                 eval_id=evaluation_of(self._core.snapshot(), evaluation, applied.index),
                 eval_create_index=applied.index if evaluation else 0,
                 job_modify_index=applied.value["job_modify_index"],
+                warnings=format_warnings(unmet),
                 known_leader=True,
                 index=applied.index,
             ),
             applied.index,
         )
 
-    async def revert(self, _: CallContext, request: calls.JobRevert) -> Answer:
+    async def revert(self, context: CallContext, request: calls.JobRevert) -> Answer:
         """Make an earlier version the newest."""
         core = self._core
         job = self._job(request.options, request.job_id)
@@ -259,9 +279,14 @@ class JobWrites:
             submit_time=core.clock.now_ns(),
         )
         remember = core.log_format() >= SCALED_COUNTS
+        revived = reverted(revived, job, snapshot, remember=remember)
+        unmet = await self._enforcement.check(snapshot, revived, context.principal)
+        if self._changed_since(snapshot, job):
+            return await self.revert(context, request)
         return await self._put(
-            reverted(revived, job, snapshot, remember=remember),
+            revived,
             request.options,
+            warnings=format_warnings(unmet),
             enforce_index=job.job_modify_index if prior is not None else None,
         )
 

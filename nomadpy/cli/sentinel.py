@@ -1,0 +1,84 @@
+"""`sentinel ...`: the policies that jobs must meet."""
+
+from __future__ import annotations
+
+from nomadpy.cli.client import escaped
+from nomadpy.cli.command import JSON, Call, command
+from nomadpy.cli.flags import Flag, text
+from nomadpy.cli.output import pairs, say, section, table
+from nomadpy.cli.text_input import read_file
+
+_COLUMNS = {
+    "Name": "Name",
+    "Scope": "Scope",
+    "Enforcement Level": "EnforcementLevel",
+    "Description": "Description",
+}
+
+
+@command(
+    "sentinel apply [options] <name> <path>",
+    "Make or replace a policy for jobs, from an expression in CEL in a file or on standard input (-).",
+    flags=(
+        text(
+            "description", "What it demands; shown to whoever submits a job that fails it.", "text"
+        ),
+        text("level", "advisory (the default), soft-mandatory or hard-mandatory.", "level"),
+        text("scope", "submit-job, the default and the only one.", "scope"),
+    ),
+    operands=(2, 2),
+)
+def apply(call: Call) -> int:
+    """Write."""
+    name, path = call.operands
+    level = call.options.text("level", "advisory")
+    policy = {
+        "Name": name,
+        "Description": call.options.text("description"),
+        "Scope": call.options.text("scope", "submit-job"),
+        "EnforcementLevel": level,
+        "Policy": read_file(path),
+    }
+    call.client.put(_path(call), policy, doing="writing policy")
+    say(f'Successfully wrote {level} policy "{name}"!')
+    return 0
+
+
+@command("sentinel list [options]", "List the policies for jobs.", flags=(JSON,))
+def list_(call: Call) -> int:
+    """List."""
+    policies = call.client.get("/v1/sentinel/policies", doing="listing policies")
+    if not call.formatted(policies):
+        rows = [[policy[field] for field in _COLUMNS.values()] for policy in policies]
+        say(table("|".join(_COLUMNS), rows) if rows else "No policies found")
+    return 0
+
+
+@command(
+    "sentinel read [options] <name>",
+    "Show a policy for jobs.",
+    flags=(JSON, Flag("raw", "Only its expression.")),
+    operands=(1, 1),
+)
+def read(call: Call) -> int:
+    """Show."""
+    policy = call.client.get(_path(call), doing="reading policy")
+    source = policy["Policy"].replace("\r\n", "\n").rstrip()
+    if call.options.on("raw"):
+        say(source)
+    elif not call.formatted(policy):
+        say(pairs([(title, policy[field]) for title, field in _COLUMNS.items()]))
+        section("Policy", source)
+    return 0
+
+
+@command("sentinel delete [options] <name>", "Delete a policy for jobs.", operands=(1, 1))
+def delete(call: Call) -> int:
+    """Delete."""
+    call.client.delete(_path(call), doing="deleting policy")
+    say(f'Successfully deleted policy "{call.operand()}"!')
+    return 0
+
+
+def _path(call: Call) -> str:
+    return f"/v1/sentinel/policy/{escaped(call.operand())}"

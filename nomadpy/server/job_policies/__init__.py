@@ -1,0 +1,1 @@
+"""Policies as code: expressions in CEL that decide whether a job may be registered."""

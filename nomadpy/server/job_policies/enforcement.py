@@ -1,0 +1,132 @@
+"""Apply the policies to a job that is submitted: which of them warn, and which refuse it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+import msgspec
+
+from nomadpy import logs
+from nomadpy.acl.principal import Principal
+from nomadpy.errors import (
+    DefiniteError,
+    InvalidRequestError,
+    PermissionDeniedError,
+    ValidationError,
+)
+from nomadpy.jobspec.faults import format_errors
+from nomadpy.models.job import Job
+from nomadpy.models.job_policy import ADVISORY, SOFT, SentinelPolicy
+from nomadpy.server.job_policies.messages import Question, Submitter, Variables, Verdict
+from nomadpy.state.snapshot import Snapshot
+from nomadpy.workers.pool import WorkerEndedError, WorkerPool, WorkerStartError
+
+log = logs.get(__name__)
+
+MAX_S = 2.0
+PROCESSES = 2
+IDLE_S = 600.0
+
+
+class Enforcement:
+    """One for each server. A cluster without policies starts no process, and no caller waits."""
+
+    def __init__(self) -> None:
+        self._workers = WorkerPool(
+            f"{__package__}.evaluate", Verdict, processes=PROCESSES, max_s=MAX_S, idle_s=IDLE_S
+        )
+        self.evaluate: Callable[[Question], Awaitable[Verdict]] = self._in_worker
+        """Replaced on virtual time, which has no processes."""
+
+    async def run(self) -> None:
+        """End the processes when cancelled."""
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await self._workers.close()
+
+    async def check_source(self, policy: SentinelPolicy) -> None:
+        """Raise InvalidRequestError unless the policy is an expression over the known variables."""
+        verdict = await self.evaluate(Question(policy.policy))
+        if not verdict.passed:
+            raise InvalidRequestError(
+                f'policy "{policy.name}": {verdict.reason}. A policy is one expression in CEL, such as: job.Priority <= 70'
+            )
+
+    async def check(
+        self, snapshot: Snapshot, job: Job, who: Principal, *, override: bool = False
+    ) -> list[str]:
+        """Return the warnings for a job. override: let it pass soft mandatory policies.
+
+        Raises ValidationError with all policies that refuse it, and PermissionDeniedError for an override without the right.
+        """
+        warnings, refusals, overridden = [], [], []
+        for policy, reason in await self._unmet(snapshot, job, who):
+            level = policy.enforcement_level
+            text = f'{level} policy "{policy.name}": {reason}'
+            if level == ADVISORY:
+                warnings.append(text)
+            elif level == SOFT and override:
+                warnings.append(f"{text} (overridden)")
+                overridden.append(policy.name)
+            else:
+                refusals.append(
+                    text + (" (-policy-override lets it pass)" if level == SOFT else "")
+                )
+        if refusals:
+            raise ValidationError(format_errors(refusals))
+        if overridden:
+            _check_override(job, who, overridden)
+        return warnings
+
+    async def _unmet(
+        self, snapshot: Snapshot, job: Job, who: Principal
+    ) -> list[tuple[SentinelPolicy, str]]:
+        policies = list(snapshot.job_policies())
+        variables = msgspec.msgpack.encode(_variables(snapshot, job, who)) if policies else b""
+        unmet = []
+        for policy in policies:
+            verdict = await self.evaluate(Question(policy.policy, variables))
+            if not verdict.passed:
+                unmet.append(
+                    (policy, verdict.reason or policy.description or "the job does not meet it")
+                )
+        return unmet
+
+    async def _in_worker(self, question: Question) -> Verdict:
+        try:
+            return await self._workers.ask(question)
+        except TimeoutError:
+            return Verdict(passed=False, reason=f"it takes longer than {MAX_S:g} s")
+        except WorkerEndedError:
+            return Verdict(passed=False, reason="it needs too much memory, or is nested too deeply")
+        except WorkerStartError as cause:
+            raise DefiniteError(
+                f"the process that evaluates policies did not start on the leader ({cause}): try again",
+                status=503,
+            ) from cause
+
+
+def _variables(snapshot: Snapshot, job: Job, who: Principal) -> Variables:
+    policies = list(who.token.policies or ()) if who.token is not None else []
+    return Variables(
+        job=job,
+        existing_job=snapshot.job(job.namespace, job.id),
+        job_namespace=snapshot.namespace(job.namespace),
+        token=Submitter(name=who.name, management=who.rights.management, policies=policies),
+    )
+
+
+def _check_override(job: Job, who: Principal, names: list[str]) -> None:
+    if not who.rights.allows("namespace:sentinel-override", job.namespace):
+        raise PermissionDeniedError(
+            f'Permission denied: overriding a policy needs sentinel-override in namespace "{job.namespace}"'
+        )
+    log.warning(
+        "policies overridden",
+        policies=",".join(names),
+        namespace=job.namespace,
+        job_id=job.id,
+        accessor_id=who.accessor_id,
+    )

@@ -1,0 +1,133 @@
+"""Evaluate one policy. Run as a module, this is the process that does it for a server.
+
+The library has no limit of cost and holds the interpreter while it computes, so servers never import it.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+import typing
+from typing import Any
+
+import cel
+import msgspec
+
+from nomadpy.printable import one_line
+from nomadpy.server.job_policies.messages import Question, Variables, Verdict
+from nomadpy.workers.serving import serve
+
+MAX_MEMORY = 512 << 20
+MAX_REASON = 1000
+_SYNTAX = re.compile(r"ERROR: <input>:(\d+):(\d+): (.*)")
+_LOOP_VARIABLE = re.compile(r"\.\s*(?:all|exists|exists_one|filter|map)\s*\(\s*(\w+)\s*,")
+_TYPES = ("bool", "bytes", "double", "int", "list", "map", "null_type", "string", "type", "uint")
+_QUOTED = re.compile(r"'(\w+)'")
+_FAILURES: dict[type[Exception], str] = {
+    KeyError: "a field or key is missing; ask with has() or `in` first",
+    IndexError: "an index is beyond the end of its list",
+    TypeError: "an operator or function got a value of another type, such as null",
+    ArithmeticError: "a number is out of range, or was divided by zero",
+}
+
+
+def evaluate(question: Question) -> Verdict:
+    """Return the verdict. A policy that cannot be evaluated does not pass."""
+    try:
+        program = _compiled(question.source)
+    except ValueError as error:
+        found = _SYNTAX.search(str(error))
+        return _failed(
+            f"line {found[1]}, column {found[2]}: {found[3]}"
+            if found
+            else "it is nested too deeply"
+        )
+    if question.variables is None:
+        return _names_checked(program, question.source)
+    try:
+        return _verdict_of(program.execute(_context(question.variables)))
+    except (
+        LookupError,
+        TypeError,
+        ArithmeticError,
+        RuntimeError,
+        ValueError,
+        AttributeError,
+    ) as error:
+        return _failed(_without_values(error, question.source))
+
+
+@functools.lru_cache(maxsize=128)
+def _compiled(source: str) -> Any:
+    return cel.compile(source)
+
+
+def _names_checked(program: Any, source: str) -> Verdict:
+    given = Variables.__struct_fields__
+    unknown = set(program.variables()) - {*given, *_TYPES, *_LOOP_VARIABLE.findall(source)}
+    if unknown:
+        return _failed(f'there is no variable "{min(unknown)}"; there are {", ".join(given)}')
+    return Verdict(passed=True)
+
+
+def _verdict_of(result: object) -> Verdict:
+    if isinstance(result, bool):
+        return Verdict(passed=result)
+    reasons: list[Any] = result if isinstance(result, list) else [result]
+    if not all(isinstance(one, str) for one in reasons):
+        return _failed("its result is neither true or false, nor a string, nor a list of strings")
+    return _failed("; ".join(filter(None, reasons))) if any(reasons) else Verdict(passed=True)
+
+
+def _failed(reason: str) -> Verdict:
+    return Verdict(passed=False, reason=one_line(reason[:MAX_REASON]))
+
+
+def _without_values(error: Exception, source: str) -> str:
+    """The library's messages can quote the job, which may hold secrets. Only a name that the policy has is kept."""
+    why = next(
+        (text for kind, text in _FAILURES.items() if isinstance(error, kind)),
+        "a function is unknown, or cannot use its argument",
+    )
+    name = _QUOTED.search(str(error))
+    at = f' at "{name[1]}"' if name and name[1] in re.findall(r"\w+", source) else ""
+    return f"it cannot be evaluated{at}: {why}"
+
+
+@functools.lru_cache(maxsize=1)
+def _context(encoded: bytes) -> dict[str, Any]:
+    variables = msgspec.structs.asdict(msgspec.msgpack.decode(encoded, type=Variables))
+    return {name: _document(value) for name, value in variables.items()}
+
+
+def _document(value: Any) -> Any:
+    """A value as in the API's JSON, but without null: lists and maps are empty instead, and other fields are left out."""
+    if isinstance(value, list):
+        return [_document(one) for one in value]
+    if isinstance(value, dict):
+        return {key: _document(one) for key, one in value.items()}
+    if not isinstance(value, msgspec.Struct):
+        return value
+    fields = {}
+    for name, wire_name, empty in _fields(type(value)):
+        if (inner := getattr(value, name)) is not None:
+            fields[wire_name] = _document(inner)
+        elif empty is not None:
+            fields[wire_name] = empty()
+    return fields
+
+
+@functools.cache
+def _fields(struct: Any) -> list[tuple[str, str, type | None]]:
+    """Name, name on the wire, and `list` or `dict` for a field that is one of these or None."""
+    found = []
+    for field in msgspec.structs.fields(struct):
+        kinds: list[Any] = [typing.get_origin(one) for one in typing.get_args(field.type)]
+        found.append(
+            (field.name, field.encode_name, next((k for k in kinds if k in (list, dict)), None))
+        )
+    return found
+
+
+if __name__ == "__main__":
+    serve(Question, evaluate, max_memory=MAX_MEMORY, no_memory=_failed("it needs too much memory"))
