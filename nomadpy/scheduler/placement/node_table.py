@@ -235,8 +235,10 @@ class NodeTable:
         As `node_plan_fits` says it, without adding up what is there where sums are all that counts.
         """
         node = self._state.node(node_id)
-        if node is None or not wanted.placements or any(map(self._individual, wanted.placements)):
-            return node_plan_fits(node, self.allocs(node_id) if node else (), wanted)
+        if node is None or not wanted.placements:
+            return node_plan_fits(node, (), wanted)
+        if any(map(self._individual, wanted.placements)):
+            return node_plan_fits(node, self.allocs(node_id), wanted)
         row = self._row(node)
         cpu, memory_mb, disk_mb, count = row.cpu, row.memory_mb, row.disk_mb, row.count
         gone = {
