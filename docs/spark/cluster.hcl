@@ -86,7 +86,8 @@ job "spark" {
     }
 
     task "scaler" {
-      driver = var.driver
+      driver      = var.driver
+      kill_signal = "SIGTERM"
 
       config {
         command = "python3"

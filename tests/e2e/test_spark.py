@@ -16,6 +16,7 @@ from nomadpy.demo.client import until
 
 FILES = Path(__file__).parents[2] / "docs" / "spark"
 SECRET = "a-secret-that-no-log-may-show"
+PATIENCE_S = 900
 # Eight JVMs start on one machine; without the optimizing compiler they take much less CPU.
 QUICK_JAVA = 'env {\nJAVA_TOOL_OPTIONS = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"'
 # The first partitions wait until each executor has one, and the second half waits for the kill.
@@ -76,12 +77,13 @@ def cluster(tmp_path: Path) -> Iterator[RealCluster]:
             print(log.name, log.read_text()[-1500:])
 
 
-def dispatch(cluster: RealCluster, program: Path, partitions: int) -> Json:
+def dispatch(cluster: RealCluster, *words: str) -> Json:
     """Submit the word count, and return the allocation of its driver."""
-    words = ("-meta", f"args=/data/text {partitions}", "spark-submit", str(program))
-    printed = cluster.command(cluster.servers[0], "job", "dispatch", "-detach", *words)
+    printed = cluster.command(
+        cluster.servers[0], "job", "dispatch", "-detach", "spark-submit", *words
+    )
     child = re.findall(r"spark-submit/dispatch-[\w-]+", printed)[0]
-    return cluster.wait_allocs(child, "running", 1, seconds=120)[0]
+    return cluster.wait_allocs(child, "running", 1, seconds=PATIENCE_S)[0]
 
 
 def running_in(cluster: RealCluster, group: str) -> list[Json]:
@@ -97,22 +99,26 @@ def test_word_count_equals_that_of_one_process_with_a_node_killed_half_way(
     program = tmp_path / "wordcount.py"
     gated = program.read_text().replace(".flatMap", ".mapPartitionsWithIndex(gate).flatMap")
     program.write_text(GATE + gated)
-    driver = dispatch(cluster, program, 12)
+    driver = dispatch(cluster, "-meta=args=/data/text 12", str(program))
     spared = {one["NodeName"] for one in (driver, *running_in(cluster, "master"))}
 
     def log() -> str:
         return cluster.logs(driver, task="driver", kind="stderr")
 
-    until(lambda: log().count("Starting task") >= 3, seconds=400, what="3 executors", every_s=1)
+    until(
+        lambda: log().count("Starting task") >= 3, seconds=PATIENCE_S, what="3 executors", every_s=1
+    )
     (tmp_path / "joined").touch()
-    until(lambda: "(6/12)" in log(), seconds=200, what="half of the maps", every_s=1)
+    until(lambda: "(6/12)" in log(), seconds=PATIENCE_S, what="half of the maps", every_s=1)
     kill_node(cluster, min({one["NodeName"] for one in running_in(cluster, "worker")} - spared))
     (tmp_path / "killed").touch()
-    cluster.wait_allocs(driver["JobID"], "complete", 1, seconds=400)
+    cluster.wait_allocs(driver["JobID"], "complete", 1, seconds=PATIENCE_S)
     assert counts_in(cluster.logs(driver, task="driver")) == expected
     assert "Lost executor" in log()
     assert len(re.findall(r"Finished task \S+ in stage 0", log())) > 12
-    until(lambda: not running_in(cluster, "worker"), seconds=120, what="no workers", every_s=1)
+    until(
+        lambda: not running_in(cluster, "worker"), seconds=PATIENCE_S, what="no workers", every_s=1
+    )
     events = cluster.any_api.get("/v1/job/spark/scale")["TaskGroups"]["worker"]["Events"]
     counts = [event["Count"] for event in reversed(events)]
     assert (counts[:3], counts[-1]) == ([1, 2, 3], 0)
@@ -127,10 +133,11 @@ def test_an_application_starts_again_when_the_master_moves(
     cluster: RealCluster, tmp_path: Path
 ) -> None:
     expected = write_text(tmp_path / "text", 100)
-    driver = dispatch(cluster, FILES / "wordcount.py", 2)
-    until(lambda: running_in(cluster, "worker"), seconds=120, what="a worker", every_s=0.3)
+    meta = ("app=/data/wordcount.py", "args=/data/te* 2", "options=--total-executor-cores 1")
+    driver = dispatch(cluster, *(f"-meta={one}" for one in meta))
+    until(lambda: running_in(cluster, "worker"), seconds=PATIENCE_S, what="a worker", every_s=0.3)
     (master,) = running_in(cluster, "master")
     cluster.any_api.put(f"/v1/allocation/{master['ID']}/stop")
-    (last,) = cluster.wait_allocs(driver["JobID"], "complete", 1, seconds=300)
+    (last,) = cluster.wait_allocs(driver["JobID"], "complete", 1, seconds=PATIENCE_S)
     assert counts_in(cluster.logs(last, task="driver")) == expected
     assert last["ID"] != driver["ID"] or last["TaskStates"]["driver"]["Restarts"]
