@@ -40,12 +40,19 @@ Runs = dict[Path, Future[tuple[int, str]]]
 
 
 @pytest.fixture(scope="module")
-def runs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Runs]:
+def runs(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Runs]:
     """Several documents at once where each has its own network: their commands wait as much as they work."""
+    selected = [
+        item.callspec.params["document"]
+        for item in request.session.items
+        if item.originalname == test_every_command_of_the_document_works.__name__
+    ]
     with ThreadPoolExecutor(AT_ONCE if namespaces() else 1) as pool:
         yield {
             document: pool.submit(run, script_of(document), tmp_path_factory.mktemp("document"))
-            for document in WITH_COMMANDS
+            for document in selected
         }
 
 
