@@ -55,25 +55,26 @@ class Watchdog:
 
     def _watch(self, loop: asyncio.AbstractEventLoop, thread_id: int) -> None:
         try:
-            while not self._ended.wait(ASK_EVERY_S):
+            while not self._ended.is_set():
                 self._ask(loop, thread_id)
         except RuntimeError:
             # The loop is closed.
             log.debug("watchdog ended with the loop")
 
     def _ask(self, loop: asyncio.AbstractEventLoop, thread_id: int) -> None:
-        """Wait until the loop runs a callback. Raises RuntimeError when the loop is closed."""
+        """Wait until the loop runs a timer. Raises RuntimeError when the loop is closed."""
         answered = threading.Event()
-        answered_s = asked_s = self._clock.monotonic()
+        answered_s = due_s = self._clock.monotonic() + ASK_EVERY_S
 
         def answer() -> None:
             nonlocal answered_s
             answered_s = self._clock.monotonic()
             answered.set()
 
-        loop.call_soon_threadsafe(answer)
+        # The pause is the loop's own: a call that holds the interpreter would pass unseen while this thread sleeps.
+        loop.call_soon_threadsafe(loop.call_later, ASK_EVERY_S, answer)
         task, work = "", UNKNOWN
-        if not answered.wait(STALL_S):
+        if not answered.wait(ASK_EVERY_S + STALL_S):
             current = asyncio.current_task(loop)
             frames = other_frames()
             if not answered.is_set():
@@ -86,8 +87,8 @@ class Watchdog:
             while not answered.wait(STALL_S):
                 if self._ended.is_set():
                     return
-        if answered_s - asked_s > STALL_S:
-            self._report(loop, answered_s - asked_s, task, work)
+        if answered_s - due_s > STALL_S:
+            self._report(loop, answered_s - due_s, task, work)
 
     def _report(
         self, loop: asyncio.AbstractEventLoop, stalled_s: float, task: str, work: str

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import gc
 import sys
 import threading
@@ -66,6 +67,18 @@ async def test_what_a_stalled_function_held_is_freed_without_the_garbage_collect
     finally:
         gc.enable()
         watching.stop()
+
+
+@pytest.mark.real_time
+async def test_one_call_that_holds_the_interpreter_is_seen() -> None:
+    metrics = Registry(SystemClock())
+    watching = watchdog.Watchdog(metrics, SystemClock())
+    watching.start()
+    await asyncio.sleep(0.02)
+    ctypes.PyDLL(None).usleep(300_000)
+    await asyncio.sleep(0.3)
+    watching.stop()
+    assert "event_loop_stall" in metrics.prometheus_text()
 
 
 def test_a_stack_is_described_from_the_inside() -> None:
