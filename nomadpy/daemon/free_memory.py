@@ -10,6 +10,7 @@ import asyncio
 import ctypes
 
 from nomadpy.state.changes import ChangeSet
+from nomadpy.state.release import release
 from nomadpy.state.store import StateStore
 
 PAUSES_S = (2.0, 8.0, 20.0, 60.0)
@@ -21,6 +22,9 @@ class FreeMemory:
 
     def __init__(self, store: StateStore) -> None:
         self._restored = asyncio.Event()
+        self._store = store
+        self._newest = store.snapshot()
+        self._replaced: list[object] = []
         store.subscribe(self._changed)
 
     async def run(self) -> None:
@@ -30,11 +34,15 @@ class FreeMemory:
             self._restored.clear()
             for pause_s in PAUSES_S:
                 await asyncio.sleep(pause_s)
+                await asyncio.to_thread(release, self._replaced)
                 await asyncio.to_thread(trim)
 
     def _changed(self, changes: ChangeSet) -> None:
         if changes.restored:
+            # Otherwise the event loop would free the old tables, all at once.
+            self._replaced.append(self._newest)
             self._restored.set()
+        self._newest = self._store.snapshot()
 
 
 def trim() -> bool:

@@ -35,6 +35,7 @@ from nomadpy.scheduler.placement.node_table import NodeRow, NodeTable
 from nomadpy.scheduler.schedule import schedule
 from nomadpy.state import allocs as alloc_writes
 from nomadpy.state import evals, jobs, nodes, plan_results
+from nomadpy.state.release import release
 from nomadpy.state.schema import ALLOCS
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.store import StateStore
@@ -62,7 +63,11 @@ def what_if(
     world = _World(snapshot, now_ns, entropy)
     world.change(request, list(changed))
     settled = world.settle()
-    return world.outcome(settled=settled)
+    outcome = world.outcome(settled=settled)
+    held: list[object] = [world]
+    del world
+    release(held)
+    return outcome
 
 
 class _World:
