@@ -80,8 +80,8 @@ def running(
         process.wait(30)
 
 
-def told(api: ApiClient) -> dict[str, Any]:
-    """The answers that show what is stored, by path."""
+def told(api: ApiClient, *, logs: bool = True) -> dict[str, Any]:
+    """The answers that show what is stored, by path. logs: also those of tasks, which need their node."""
     answers: dict[str, Any] = {}
 
     def ask(path: str) -> Any:
@@ -94,7 +94,7 @@ def told(api: ApiClient) -> dict[str, Any]:
             ask(at + part)
     for alloc in ask("/v1/allocations"):
         ask(f"/v1/allocation/{alloc['ID']}")
-        for task in alloc["TaskStates"] or {}:
+        for task in (alloc["TaskStates"] or {}) if logs else ():
             with contextlib.suppress(ApiError):
                 ask(f"/v1/client/fs/logs/{alloc['ID']}?task={task}&type=stdout&plain=true")
     for evaluation in ask("/v1/evaluations"):
@@ -131,4 +131,10 @@ def told(api: ApiClient) -> dict[str, Any]:
     with contextlib.suppress(ApiError):
         ask("/v1/cluster/authority")
         ask("/v1/cluster/join-tokens")
+    for policy in ask("/v1/sentinel/policies"):
+        ask(f"/v1/sentinel/policy/{policy['Name']}")
+    for framework in ask("/v1/frameworks"):
+        path = f"/v1/framework/{framework['ID']}/reconcile"
+        answers[path] = api.put(path, {})
+    ask("/v1/framework-roles")
     return answers

@@ -113,6 +113,7 @@ def write(api: ApiClient) -> None:
     share(api)
     let_join(api)
     attend(api)
+    extend(api)
     by_clock = _job("yearly", "true", "batch")
     by_clock["Periodic"] = {"Enabled": True, "SpecType": "cron", "Spec": "0 0 1 1 *"}
     register(by_clock)
@@ -182,6 +183,22 @@ def share(api: ApiClient) -> None:
     api.put("/v1/acl/auth-method", method)
     rule = {"AuthMethod": "ci", "BindType": "role", "BindName": "members"}
     api.put("/v1/acl/binding-rule", rule)
+
+
+def extend(api: ApiClient) -> None:
+    """A policy for jobs, and a framework with a role and a task whose updates are not acknowledged."""
+    api.put("/v1/sentinel/policy/modest", {"Name": "modest", "Policy": "job.Priority < 90"})
+    api.put("/v1/framework-role/default", {"Weight": 2})
+    api.put("/v1/frameworks", {"ID": "own"})
+    subscribe = urllib.request.Request(
+        f"http://{api.address}/v1/framework/own/stream", headers={"X-Nomad-Token": TOKEN}
+    )
+    with urllib.request.urlopen(subscribe, timeout=30) as stream:
+        events = (json.loads(line[5:]) for line in stream if line.startswith(b"data:"))
+        offer = next(event["Offer"] for event in events if event["Type"] == "OFFER")
+        (task,) = _job("one", "true", "batch")["TaskGroups"][0]["Tasks"]
+        tasks = [{"ID": "one", "Task": task}]
+        api.put("/v1/framework/own/accept", {"OfferIDs": [offer["ID"]], "Tasks": tasks})
 
 
 def let_join(api: ApiClient) -> None:

@@ -109,4 +109,4 @@ def test_a_saved_snapshot_is_restored_whole(stored: Path) -> None:
         )
         with urllib.request.urlopen(request) as answer:
             assert answer.status == 200
-        check(kept, told(api))
+        check(kept, told(api, logs=False))
