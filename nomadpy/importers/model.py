@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+import unicodedata
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
@@ -29,7 +30,8 @@ def reference(name: str) -> str:
 
 def slug(*parts: object, longest: int = 50) -> str:
     """A name that is valid for jobs, services, variables and files. A shortened one ends with a hash."""
-    whole = "-".join(map(str, parts))
+    letters = unicodedata.normalize("NFKD", "-".join(map(str, parts)))
+    whole = "".join(one for one in letters if not unicodedata.combining(one))
     name = re.sub(r"[^a-z0-9]+", "-", whole.lower()).strip("-")
     if name and len(name) <= longest:
         return name

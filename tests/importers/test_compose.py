@@ -161,3 +161,10 @@ def test_a_reservation_needs_no_limit_and_the_report_says_what_holds() -> None:
     resources = found.group().tasks[0].resources
     assert (resources.cpu, resources.memory_mb, resources.memory_max_mb) == (500, 128, -1)
     assert "it is 128 MiB unless" in found.report[0].reason
+
+
+@pytest.mark.parametrize(
+    "port", ["'127.0.0.1:81:80'", "{target: 80, published: 81, host_ip: 127.0.0.1, mode: host}"]
+)
+def test_the_report_says_that_a_port_at_loopback_is_not_private(port: str) -> None:
+    assert "other machines reach" in service(f"ports: [{port}]").report[-1].reason

@@ -141,3 +141,8 @@ def test_a_job_whose_schedule_is_switched_off_runs_nothing() -> None:
         changed("kubernetes/web.yaml", "concurrencyPolicy: Forbid", "suspend: true").job(1),
     ):
         assert (job.periodic.enabled, job.task_groups[0].count) == (False, 0)
+
+
+@pytest.mark.parametrize("word", ["Caf\u00e9", "Cafe\u0301"])
+def test_a_name_gives_one_job_however_its_accents_are_encoded(word: str) -> None:
+    assert changed("chronos/repeat.json", "Hourly", word).job().id == "cafe-report"

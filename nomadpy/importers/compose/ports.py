@@ -19,7 +19,6 @@ USUAL_PORTS = {
 """By the name of an image. Compose files seldom list the ports that only other services use."""
 _SHORT = re.compile(r"(?:(?:(.*):)?([\d-]*):)?([\d-]+)(?:/(tcp|udp))?", re.IGNORECASE)
 _MENTION = re.compile(r"(?<![\w.-])(?:(https?)://)?([\w.-]++)(?::(\d{2,5})\b)?", re.ASCII)
-_LOOPBACK = ("127.0.0.1", "::1", "[::1]")
 
 
 class _Mapping(NamedTuple):
@@ -105,9 +104,11 @@ def _mappings(entry: Field) -> list[_Mapping]:
         entry.differs("only the first port of the range is published")
     if address in ("0.0.0.0", "::", "[::]"):  # noqa: S104 - compared, not bound
         address = ""
-    if address and address not in _LOOPBACK:
+    if address and on_host:
+        entry.differs("the address is not taken: other machines reach the port")
+    elif address:
         entry.differs(
-            "an address cannot be chosen, so the port is published to each node itself only"
+            "it is published at each node's loopback, and other machines reach the instance at a dynamic port"
         )
     if udp:
         entry.differs("other services reach a UDP port where it is published, not by name")
