@@ -90,10 +90,10 @@ def _stream(method: StreamMethod[calls.Read]) -> StreamHandler:
                 while chunk is not None:
                     await response.write(chunk)
                     chunk = await opened.receive()
-            except NomadError as error:
+            except (NomadError, ConnectionError) as error:
                 # The client subscribes again, and then gets the status of an error that lasts.
-                log.debug("framework stream broke", error=error.message)
-        await response.write_eof()
+                log.debug("framework stream broke", error=str(error))
+        # aiohttp ends the body, and expects a client that has left after an ERROR event.
         return response
 
     return handle

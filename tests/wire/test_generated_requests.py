@@ -69,6 +69,8 @@ NEVER_WELL = (
     "/debug/pprof/",
     "/v1/client/fs/",
     "/v1/cluster/authority",
+    "/v1/framework/",
+    "/v1/executor/",
 )
 """Reads of what this agent has none of, or that need a name which no document can tell."""
 

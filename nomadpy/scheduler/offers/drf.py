@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 
 import msgspec
 
@@ -116,11 +116,13 @@ Grants = dict[tuple[Owner, str], Size]
 """Owner and node id to what the owner gets there."""
 
 
-def fill(claimants: Iterable[Claimant], rooms: list[Room], usage: Usage) -> Grants:
+def fill(claimants: list[Claimant], rooms: list[Room], usage: Usage) -> Grants:
     """Divide the rooms, and count the grants in `rooms` and `usage`. Of equal members of a role, the earlier is first."""
     members: dict[str, list[tuple[float, int, Claimant, Iterator[tuple[str, Size]]]]] = {}
+    # One that is alone need not take turns.
+    share = _STEP if len(claimants) > 1 else 1.0
     for order, one in enumerate(claimants):
-        entry = (usage.of_claimant(one), order, one, _steps(one, rooms, usage.total))
+        entry = (usage.of_claimant(one), order, one, _steps(one, rooms, usage.total, share))
         heapq.heappush(members.setdefault(one.role, []), entry)
     roles = sorted((usage.of_role(role), role) for role in members)
     grants: Grants = {}
@@ -137,10 +139,15 @@ def fill(claimants: Iterable[Claimant], rooms: list[Room], usage: Usage) -> Gran
     return grants
 
 
-def _steps(claimant: Claimant, rooms: list[Room], total: Size) -> Iterator[tuple[str, Size]]:
-    """Take the claimant's next grant each time it has its turn. Rooms only shrink, so none is visited twice."""
+def _steps(
+    claimant: Claimant, rooms: list[Room], total: Size, share: float
+) -> Iterator[tuple[str, Size]]:
+    """Take the claimant's next grant each time it has its turn. Rooms only shrink, so none is visited twice.
+
+    share: of the total, that one grant of several units may reach.
+    """
     unit = claimant.unit
-    at_once = max(1, int(_STEP / (dominant_share(unit or total, total) or 1)))
+    at_once = max(1, int(share / (dominant_share(unit or total, total) or 1)))
     for room in rooms:
         if claimant.node_pool not in (ALL_POOL, room.node.node_pool or DEFAULT_POOL):
             continue
