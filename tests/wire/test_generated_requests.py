@@ -71,6 +71,7 @@ NEVER_WELL = (
     "/v1/cluster/authority",
     "/v1/framework/",
     "/v1/executor/",
+    "/v1/sentinel/policy/",
 )
 """Reads of what this agent has none of, or that need a name which no document can tell."""
 
