@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import socket
 
 from aiohttp import web
+from aiohttp.http import HttpProcessingError
 
 from nomadpy import logs
 from nomadpy.api.connection import Connection, Connections
@@ -19,6 +21,17 @@ log = logs.get(__name__)
 _UNIX = "unix://"
 STOP_S = 0.5  # aiohttp waits this long twice, and a blocking query uses all of it
 _NEVER_S = 1e9  # idle connections are closed by Connection, which knows more than aiohttp
+MAX_LINE_BYTES = 16 << 10
+"""Of a request line. The longest filter fits when each of its characters takes three."""
+
+
+def _is_own_failure(record: logging.LogRecord) -> bool:
+    """A malformed request is the client's fault, and aiohttp would log the line, which may hold a token."""
+    return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
+
+
+_http_log = logging.getLogger(f"{__name__}.http")
+_http_log.addFilter(_is_own_failure)
 
 
 class ApiServer:
@@ -49,6 +62,8 @@ class ApiServer:
         runner = web.AppRunner(
             self._app,
             access_log=None,
+            logger=_http_log,
+            max_line_size=MAX_LINE_BYTES,
             handler_cancellation=True,
             keepalive_timeout=_NEVER_S,
             shutdown_timeout=STOP_S,

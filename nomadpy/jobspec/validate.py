@@ -23,7 +23,7 @@ from nomadpy.models.job import Job, ParameterizedJobConfig, PeriodicConfig
 TYPES = ("service", "batch", "system", "sysbatch")
 PAYLOAD_MODES = ("optional", "required", "forbidden")
 MAX_ID_IN_URL = 7168
-"""Longest job id once it is escaped: a request line holds 8190 bytes, the rest of the route and its query included."""
+"""Longest job id once it is escaped: many proxies take a request line of 8190 bytes, the rest of the route and its query included."""
 
 
 def validate(job: Job, *, max_priority: int = 100, max_count: int = 0) -> list[str]:

@@ -174,7 +174,7 @@ LONG = [
     get("/v1/echo/a", "X-Wide: \xe9"),
     get("/v1/echo/a", "X-Big: " + "x" * MAX_HEAD_BYTES),
     get("/v1/echo/a", "X-Big: " + "x" * 9000),
-    get("/v1/echo/" + "x" * 9000),
+    get("/v1/echo/" + "x" * 17_000),
     get("/v1/echo/a", "Content-Length: 2") + b"{}",
     get("/v1/client/fs/cat/a"),
 ]
@@ -209,6 +209,17 @@ async def test_what_is_no_plain_read_goes_to_aiohttp() -> None:
             ours, theirs = await both(api, data)
             assert ours == theirs
             assert api.short == 0, data
+
+
+async def test_a_malformed_request_is_not_logged_and_a_long_filter_is_none(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with server() as api:
+        refused, _ = await both(api, get("/v1/echo/a", "X-Nomad-Token hunter2"))
+        assert "400 Bad Request" in str(refused)
+        assert "hunter2" not in caplog.text
+        taken, _ = await both(api, get("/v1/echo/a?filter=" + "%22" * 4096))
+        assert "200 OK" in str(taken)
 
 
 async def test_random_heads_mean_the_same_on_both_ways() -> None:
