@@ -12,6 +12,7 @@ from typing import Any
 
 import cel
 import msgspec
+from cel.stdlib import STDLIB_FUNCTIONS
 
 from nomadpy.printable import one_line
 from nomadpy.server.job_policies.messages import Question, Variables, Verdict
@@ -22,6 +23,14 @@ MAX_REASON = 1000
 _SYNTAX = re.compile(r"ERROR: <input>:(\d+):(\d+): (.*)")
 _LOOP_VARIABLE = re.compile(r"\.\s*(?:all|exists|exists_one|filter|map)\s*\(\s*(\w+)\s*,")
 _TYPES = ("bool", "bytes", "double", "int", "list", "map", "null_type", "string", "type", "uint")
+_BUILT_IN = """
+    bytes contains double duration dyn endsWith int matches size startsWith string timestamp type uint
+    getDate getDayOfMonth getDayOfWeek getDayOfYear getFullYear getHours getMilliseconds getMinutes getMonth getSeconds
+""".split()
+_EXTENSIONS = {
+    name: STDLIB_FUNCTIONS[name]
+    for name in "bool distinct flatten indexOf join lowerAscii max min replace split substring sum trim upperAscii".split()
+}
 _QUOTED = re.compile(r"'(\w+)'")
 _FAILURES: dict[type[Exception], str] = {
     KeyError: "a field or key is missing; ask with has() or `in` first",
@@ -67,6 +76,11 @@ def _names_checked(program: Any, source: str) -> Verdict:
     unknown = set(program.variables()) - {*given, *_TYPES, *_LOOP_VARIABLE.findall(source)}
     if unknown:
         return _failed(f'there is no variable "{min(unknown)}"; there are {", ".join(given)}')
+    functions = sorted([*_BUILT_IN, *_EXTENSIONS])
+    # Operators are among them, with names such as `_+_`.
+    unknown = set(filter(str.isidentifier, program.functions())) - set(functions)
+    if unknown:
+        return _failed(f'there is no function "{min(unknown)}"; there are {", ".join(functions)}')
     return Verdict(passed=True)
 
 
@@ -87,7 +101,7 @@ def _without_values(error: Exception, source: str) -> str:
     """The library's messages can quote the job, which may hold secrets. Only a name that the policy has is kept."""
     why = next(
         (text for kind, text in _FAILURES.items() if isinstance(error, kind)),
-        "a function is unknown, or cannot use its argument",
+        "a function cannot use its arguments",
     )
     name = _QUOTED.search(str(error))
     at = f' at "{name[1]}"' if name and name[1] in re.findall(r"\w+", source) else ""
@@ -97,7 +111,7 @@ def _without_values(error: Exception, source: str) -> str:
 @functools.lru_cache(maxsize=1)
 def _context(encoded: bytes) -> dict[str, Any]:
     variables = msgspec.structs.asdict(msgspec.msgpack.decode(encoded, type=Variables))
-    return {name: _document(value) for name, value in variables.items()}
+    return {name: _document(value) for name, value in variables.items()} | _EXTENSIONS
 
 
 def _document(value: Any) -> Any:
