@@ -30,3 +30,8 @@ def is_launched(job: Job) -> bool:
     """Whether a job is launched by the clock: periodic, and neither stopped nor a template for dispatches."""
     template = job.parameterized_job is not None and not job.dispatched
     return job.periodic is not None and job.periodic.enabled and not job.stop and not template
+
+
+def is_periodic(job: Job) -> bool:
+    """Whether a job runs only as launches, even while its schedule is disabled. Other types may have only a disabled one."""
+    return job.periodic is not None and job.type in ("batch", "sysbatch")

@@ -6,6 +6,7 @@ Pure; the ids come from an Entropy.
 from __future__ import annotations
 
 from nomadpy.entropy import Entropy
+from nomadpy.jobspec.periodic import is_periodic
 from nomadpy.models.deployment import Deployment
 from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.job import Job
@@ -65,7 +66,7 @@ def for_deployment(
 
 def is_schedulable(job: Job) -> bool:
     """False for parents that only launch children: periodic and parameterized jobs."""
-    if job.periodic is not None and job.periodic.enabled:
+    if is_periodic(job):
         return False
     return job.parameterized_job is None or job.dispatched
 

@@ -7,6 +7,7 @@ import msgspec
 from nomadpy.errors import InvalidRequestError, NotFoundError, ValidationError
 from nomadpy.fsm import commands
 from nomadpy.jobspec.faults import format_errors, format_warnings
+from nomadpy.jobspec.periodic import is_periodic
 from nomadpy.models import calls
 from nomadpy.models.allocation import DesiredTransition
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer, WriteOptions
@@ -26,6 +27,7 @@ from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.group_scaling import scale_group
 from nomadpy.server.namespace_rules import rule_errors
 from nomadpy.server.over_present import SCALED_COUNTS, over_present, reverted
+from nomadpy.state.schema import ALLOCS
 from nomadpy.state.snapshot import Snapshot
 
 
@@ -154,7 +156,9 @@ class JobWrites:
         if job is None:
             return written(JobDeregisterResponse())
         evaluation: Evaluation | None = None
-        if new_evaluations.is_schedulable(job):
+        # A parent has allocations of its own when an earlier version of it was no parent.
+        live = core.snapshot().rows(ALLOCS).count("live_job", (namespace, job.id))
+        if live or new_evaluations.is_schedulable(job):
             evaluation = new_evaluations.for_job(
                 job,
                 "job-deregister",
@@ -186,7 +190,7 @@ class JobWrites:
         """Have a job looked at again; force_reschedule gives its failed allocations another try at once."""
         core = self._core
         job = self._job(request.options, request.job_id)
-        if job.periodic is not None and job.periodic.enabled:
+        if is_periodic(job):
             raise ValidationError("can't evaluate periodic job")
         if job.parameterized_job is not None and not job.dispatched:
             raise ValidationError("can't evaluate parameterized job")
