@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import inspect
+import socket
 import sys
 
 import pytest
 
 from nomadpy.raft.messages import AppendEntries, FrameDecoder, encode_frame
 from nomadpy.raft.pysyncobj_seam import PYSYNCOBJ_VERSION, check_pysyncobj
+
+
+def test_importing_it_leaves_the_socket_module_usable() -> None:
+    assert socket.inet_ntop(socket.AF_INET, bytes([127, 0, 0, 1])) == "127.0.0.1"
 
 
 def test_another_version_or_source_is_refused_with_advice() -> None:
