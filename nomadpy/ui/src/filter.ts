@@ -1,7 +1,10 @@
 /** Expressions for the parameter `filter` of lists. Pure. */
 
+/** How the parent of a framework's tasks begins. It is no job, and has no page that would show them. */
+export const FRAMEWORK = "framework/";
+
 /** Jobs that no other job has started. Those of a schedule may be thousands, and are shown with it. */
-export const NO_RUNS = 'ParentID == ""';
+export const NO_RUNS = `ParentID == "" or ParentID matches "^${FRAMEWORK}"`;
 
 const quote = (text: string): string => `"${text.replace(/[\\"]/g, "\\$&")}"`;
 

@@ -8,6 +8,7 @@ import { Time } from "../../components/figures.tsx";
 import { Head, Tabs } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
+import { FRAMEWORK } from "../../filter.ts";
 import { jobState } from "../../job-state.ts";
 import { jobOf } from "../../match.ts";
 import type { PageProps } from "../../pages.ts";
@@ -51,7 +52,7 @@ export default function JobPage({ params }: PageProps) {
     <>
       <Head
         title={live.data?.Name ?? id}
-        above={live.data?.ParentID ? [jobLink(live.data.ParentID, namespace), live.data.ParentID] : [`${BASE}/jobs`, "Jobs"]}
+        above={live.data?.ParentID && !live.data.ParentID.startsWith(FRAMEWORK) ? [jobLink(live.data.ParentID, namespace), live.data.ParentID] : [`${BASE}/jobs`, "Jobs"]}
         actions={live.data && <JobActions job={live.data} />}
       >
         {live.data && (
