@@ -17,6 +17,7 @@ from nomadpy.api.messages import Request
 ANY_PATH = r"/{rest:[\s\S]*}"
 """aiohttp's own pattern for all that comes here."""
 
+_SUBJECT = len("/v1/node".split("/"))
 _NAME = re.compile(r"\{(\w+)(?::\.([*+]))?\}")
 
 
@@ -47,7 +48,13 @@ class Router:
         self._exact = {path: handlers for path, handlers in by_path.items() if "{" not in path}
         patterns = [_pattern(path, handlers) for path, handlers in by_path.items() if "{" in path]
         # The pattern that names more words decides: /v1/node/pool/{name} before /v1/node/{id}/drain.
-        self._patterns = sorted(patterns, key=lambda one: -_words(one.parts))
+        patterns.sort(key=lambda one: -_words(one.parts))
+        # A request tries only the patterns of its subject, such as /v1/node, and those that have none.
+        self._general = [one for one in patterns if _words(one.parts) < _SUBJECT]
+        self._by_subject = {
+            subject: [one for one in patterns if one.parts[:_SUBJECT] == subject] + self._general
+            for subject in {one.parts[:_SUBJECT] for one in patterns if one not in self._general}
+        }
 
     def find(self, raw_path: str) -> Found | None:
         """Return the route of a path in its encoded form, or None."""
@@ -60,7 +67,7 @@ class Router:
             handlers = self._exact.get("/".join(parts))
             if handlers is not None:
                 return Found(handlers, {})
-        for pattern in self._patterns:
+        for pattern in self._by_subject.get(tuple(parts[:_SUBJECT]), self._general):
             names = _match(pattern, parts, sent)
             if names is not None:
                 return Found(pattern.by_method, names)

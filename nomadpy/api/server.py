@@ -26,8 +26,9 @@ MAX_LINE_BYTES = 16 << 10
 
 
 def _is_own_failure(record: logging.LogRecord) -> bool:
-    """A malformed request is the client's fault, and aiohttp would log the line, which may hold a token."""
-    return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
+    """False for a client that has gone, and for a malformed request: aiohttp would log its line, which may hold a token."""
+    of_client = (HttpProcessingError, ConnectionResetError, BrokenPipeError)
+    return not (record.exc_info and isinstance(record.exc_info[1], of_client))
 
 
 _http_log = logging.getLogger(f"{__name__}.http")
