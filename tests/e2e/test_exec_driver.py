@@ -281,7 +281,8 @@ def test_a_full_disk_of_the_allocation_ends_it_with_the_limit(
     name = f"disk-{task.__name__}"
     wanted = group(task(fill), EphemeralDisk={"SizeMB": 40}, **ONCE)
     cluster.any_api.put("/v1/jobs", {"Job": job(name, wanted, kind="batch")})
-    (alloc,) = cluster.wait_allocs(name, "failed", 1)
+    # When others free as much of the disk meanwhile, only the count of each minute finds it.
+    (alloc,) = cluster.wait_allocs(name, "failed", 1, seconds=100)
     said = events(cluster, alloc)
     assert "MiB of disk, its group has 40 MiB" in said
     assert "`ephemeral_disk`" in said
