@@ -12,6 +12,7 @@ import asyncio
 import collections
 import contextlib
 import os
+import re
 import signal
 import sys
 import tempfile
@@ -32,13 +33,14 @@ LENGTH = "NOMADPY_FAULT_S"
 """The variable that tells a start command how many seconds its fault lasts."""
 READY = b"ready\n"
 """The first line that the keeper writes."""
+_ASKED_AT = re.compile(rb"asked at (\d+\.\d+)$")
 
 
 class Fault(msgspec.Struct, frozen=True):
     """The commands of a fault, for the user's shell. stop: "" for a fault that ends by itself.
 
     own_timer: a node carries it out and undoes it. The start command prints a line when the fault begins, runs until it has
-    ended, and stops it on SIGTERM.
+    ended, and stops it on SIGTERM. The line ends with "asked at" and the monotonic time before its request.
     """
 
     name: str
@@ -57,7 +59,8 @@ class Begin(msgspec.Struct, frozen=True):
 class Told(msgspec.Struct, frozen=True, kw_only=True):
     """What became of a fault. at: by the machine's monotonic clock. group: the process group of its start command.
 
-    began: the start command runs. missed: it failed, and the fault is undone at once. ended: it is undone.
+    began: the start command runs, and `at` is a moment before it could strike.
+    missed: it failed, and the fault is undone at once. ended: it is undone.
     stuck: the stop command failed or did not end, so the fault may still be at work.
     """
 
@@ -162,8 +165,9 @@ class Keeper:
         fault = asked.fault
         try:
             with tempfile.TemporaryFile() as output:
+                at = self._clock.monotonic()
                 process = await launch(fault.start, output, asked.for_s)
-                self._tell(fault, "began", group=process.pid)
+                self._tell(fault, "began", group=process.pid, at=at)
                 await self._last(process, asked)
                 code = process.returncode
                 if code is None:
@@ -190,12 +194,15 @@ class Keeper:
     async def _follow_node(self, asked: Begin) -> str:
         """Run the command of a node's fault; return why the fault may still be at work, or ""."""
         with tempfile.TemporaryFile() as output:
+            launched = self._clock.monotonic()
             process = await launch(asked.fault.start, output, asked.for_s, piped=True)
             assert process.stdout is not None
             async with asyncio.TaskGroup() as tasks:
                 stopping = tasks.create_task(self._stop_when_over(process), name="stop")
                 if began := await process.stdout.readline():
-                    self._tell(asked.fault, "began", group=process.pid)
+                    said = _ASKED_AT.search(began)
+                    at = float(said[1]) if said else launched
+                    self._tell(asked.fault, "began", group=process.pid, at=at)
                 code = await process.wait()
                 stopping.cancel()
             why = f"asking the cluster ended with {_told(code, output)}"
@@ -233,10 +240,10 @@ class Keeper:
         event: Literal["began", "missed", "ended", "stuck"],
         text: str = "",
         group: int = 0,
+        at: float | None = None,
     ) -> None:
-        told = Told(
-            name=fault.name, event=event, at=self._clock.monotonic(), text=text, group=group
-        )
+        at = self._clock.monotonic() if at is None else at
+        told = Told(name=fault.name, event=event, at=at, text=text, group=group)
         try:
             os.write(1, msgspec.json.encode(told) + b"\n")
         except OSError:

@@ -11,7 +11,7 @@ from nomadpy.chaos.figures import quantile
 from nomadpy.chaos.history import Call
 
 STEADY = 10
-"""Good answers in a row after the end of a fault that make a service well again."""
+"""After this many good answers in a row, a fault that has ended is not blamed for further failures."""
 S = 1_000_000_000
 
 

@@ -218,8 +218,13 @@ def _show(outcome: Outcome, found: list[Row], verdict: str) -> None:
 def _check_report(call: Call) -> None:
     """Find out before the run, not after it, that the file cannot be written."""
     if path := call.options.text("report"):
-        with open(path, "a", encoding="utf-8"):
-            pass
+        try:
+            with open(path, "a", encoding="utf-8"):
+                pass
+        except OSError as error:
+            raise UsageError(
+                f'-report "{path}" cannot be written: {error.strerror}. Check its folder and permissions'
+            ) from error
 
 
 def _write_report(call: Call, outcome: Outcome, found: list[Row], verdict: str) -> None:

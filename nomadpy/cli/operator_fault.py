@@ -51,8 +51,10 @@ def fault(call: Call) -> int:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, lambda got, _: signals.append(got))
     settings, fallbacks = call.client.settings, call.options.many("fallback")
+    asked_at = SystemClock().monotonic()
     begun = FaultApi(settings, fallbacks).begin(wanted, duration_ns)
-    say(_named(begun))
+    # A fault may strike before the node answers, so `nomadpy chaos` counts from the request.
+    say(_named(begun) + (f", asked at {asked_at:.6f}" if LENGTH in os.environ else ""))
     if call.options.on("wait"):
         _await_end(FaultApi(settings, fallbacks, LOOK_S), begun, duration_ns / 1e9, signals)
     return 0

@@ -160,6 +160,7 @@ def test_the_fault_is_undone_when_a_process_is_killed(
             ["-probe", "URL", "-fault-start", "a: true", "-time-limit", "2s"],
             "too short for a fault",
         ),
+        (["-probe", "URL", "-report", "no/such/folder/r.html"], "cannot be written"),
         (["-probe", "URL", "-abort-if", "errors"], "is no condition"),
         (["-probe", "URLmissing?token=secret"], "missing?...: status 503, before any fault"),
     ],

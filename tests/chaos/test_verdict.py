@@ -73,3 +73,8 @@ def test_each_probe_has_rows_of_its_own() -> None:
         ("", "a", 0),
         ("", "b", 0),
     ]
+
+
+def test_one_good_answer_is_enough_when_the_run_ends_after_it() -> None:
+    calls = [asked(1000, error="refused"), asked(3000)]
+    assert rows(calls, [strike("db", 1000, 2000)], ["web"])[0].well_after_s == 2.0
