@@ -8,6 +8,8 @@ from nomadpy.importers.source import Field
 
 SHELL = ["/bin/sh", "-c"]
 NEEDS_VOLUMES = "it is a path of the node, whose docker plugin needs volumes { enabled = true }"
+MAX_KILL_TIMEOUT_S = 30
+"""The default of a node's `client.max_kill_timeout`."""
 
 
 def words(command: Field) -> list[str]:
@@ -33,3 +35,13 @@ def privileged(field: Field) -> bool:
     if field.flag():
         field.differs("the node's docker plugin needs allow_privileged = true")
     return field.flag()
+
+
+def grace_period(field: Field, usual_s: float, *, with_unit: bool = False) -> float:
+    """The seconds that a task gets to stop, with a remark where nodes allow fewer."""
+    wait_s = field.seconds(usual_s) if with_unit else field.number(usual_s)
+    if wait_s > MAX_KILL_TIMEOUT_S:
+        field.differs(
+            f"nodes kill the task after {MAX_KILL_TIMEOUT_S} s unless their client.max_kill_timeout is raised"
+        )
+    return wait_s

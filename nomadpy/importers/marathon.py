@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from nomadpy.importers import mesos
-from nomadpy.importers.docker import SHELL, privileged
+from nomadpy.importers.docker import SHELL, grace_period, privileged
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import (
     Check,
@@ -122,7 +122,7 @@ def _container(app: _App) -> Container:
     else:
         container.args = spec["args"].texts()
     container.user = spec["user"].text()
-    container.stop_wait_s = spec["taskKillGracePeriodSeconds"].number(3)
+    container.stop_wait_s = grace_period(spec["taskKillGracePeriodSeconds"], 3)
     container.options = {
         "force_pull": docker["forcePullImage"].flag(),
         "privileged": privileged(docker["privileged"]),
@@ -156,7 +156,13 @@ def _volumes(app: _App, container: Container) -> None:
         if name in persistent:
             one["persistent"].accept(type="root")
             container.mounts.append(
-                Mount("member", slug(app.path, name), target, mesos.is_read_only(one))
+                Mount(
+                    "member",
+                    slug(app.path, name),
+                    target,
+                    mesos.is_read_only(one),
+                    f"{name} of {app.path}",
+                )
             )
         elif one["secret"] and container.image:
             container.files.append(File(target, _secret(app.spec, one)))

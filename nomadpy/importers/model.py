@@ -49,10 +49,14 @@ def _digest(text: str) -> str:
 
 
 class Secret(NamedTuple):
-    """A value that goes into a variable and never into a job. content: None where the user has to supply it."""
+    """A value that goes into a variable and never into a job. content: None where the user has to supply it.
+
+    original: what the files call it, where two can get the same name.
+    """
 
     name: str
     content: bytes | None = None
+    original: str = ""
 
 
 class File(NamedTuple):
@@ -70,12 +74,14 @@ class Mount(NamedTuple):
 
     kind: `volume`, a host volume that the import creates; `member`, one such for each instance; `external`, one that exists;
     `host`, a path of the node; `scratch`, a folder that lives as long as the allocation.
+    original: what the files call it, if `source` is normalized.
     """
 
     kind: Literal["volume", "member", "external", "host", "scratch"]
     source: str
     target: str
     read_only: bool = False
+    original: str = ""
 
 
 class Download(NamedTuple):
@@ -123,7 +129,7 @@ class Container:
     entrypoint: list[str] = field(default_factory=list)
     args: list[str] = field(default_factory=list)
     env: dict[str, str] = field(default_factory=dict)
-    secrets: dict[str, Secret] = field(default_factory=dict)
+    secrets: list[Secret] = field(default_factory=list)
     user: str = ""
     work_dir: str = ""
     cores: float = 0
@@ -145,7 +151,7 @@ class Container:
 
     def reveal(self, secret: Secret) -> str:
         """A piece of text that becomes the secret when the task starts."""
-        self.secrets[secret.name] = secret
+        self.secrets.append(secret)
         block = "supplied" if secret.content is None else "imported"
         return reference(f"secret.{block}.{identifier(secret.name)}")
 
@@ -174,6 +180,7 @@ class Endpoint:
 
     service: its registered name. hosts, port: where the other imported containers connect to.
     published: the port of every node; with `local`, for the node alone. members: also the hosts of each instance, with `{}` for its index.
+    original: what the files call a service that several groups may share.
     """
 
     service: str
@@ -185,6 +192,7 @@ class Endpoint:
     local: bool = False
     web_names: list[str] = field(default_factory=list)
     members: list[str] = field(default_factory=list)
+    original: str = ""
 
 
 class Rule(NamedTuple):

@@ -7,7 +7,9 @@ from pathlib import Path
 import pytest
 from import_samples import imported, sample
 
+from nomadpy.agent.runner.lifecycle import may_start
 from nomadpy.errors import InvalidRequestError
+from nomadpy.models.allocation import TaskState
 
 JOB = "\njobs = [Job(role='r', task=SimpleTask('t', x))]"
 
@@ -70,3 +72,22 @@ def test_a_file_that_would_write_writes_nothing(tmp_path: Path) -> None:
 def test_anything_else_is_refused_with_its_line(text: str, message: str) -> None:
     with pytest.raises(InvalidRequestError, match=rf"file0:\d+: .*{message}"):
         imported("aurora", text + JOB)
+
+
+@pytest.mark.parametrize(("service", "ephemeral"), [(True, False), (False, True), (False, False)])
+def test_a_process_outside_an_order_starts_at_once_or_is_reported(
+    service: bool, ephemeral: bool
+) -> None:
+    text = f"""
+db = Process(name='db', cmdline='x', ephemeral={ephemeral})
+wait = Process(name='wait', cmdline='x')
+app = Process(name='app', cmdline='x')
+task = Task(processes=[db, wait, app], constraints=order(wait, app), resources=Resources(cpu=1))
+jobs = [Job(role='r', name='p', service={service}, task=task)]
+"""
+    found = imported("aurora", text)
+    tasks, early = found.group().tasks, service or ephemeral
+    first = may_start(tasks, {one.name: TaskState() for one in tasks})
+    assert first == (["db", "wait"] if early else ["wait"])
+    assert sum(one.resources.cpu for one in tasks if one.name in first) == 1000
+    assert ("only after the end of wait" in str(found.report)) != early

@@ -168,3 +168,16 @@ def test_a_reservation_needs_no_limit_and_the_report_says_what_holds() -> None:
 )
 def test_the_report_says_that_a_port_at_loopback_is_not_private(port: str) -> None:
     assert "other machines reach" in service(f"ports: [{port}]").report[-1].reason
+
+
+def test_a_variable_that_gets_no_value_is_reported_without_its_text() -> None:
+    text = (
+        'services: {a: {image: i, mem_limit: 64m, env_file: e, environment: ["A: s3cret", B, C]}}'
+    )
+    report = imported("compose", text, files={"e": "s3cret"}, C="1").report
+    assert [(one.path, one.kind) for one in report] == [
+        ("services.a.environment[0]", "not taken"),
+        ("services.a.environment.B", "differs"),
+        ("", "differs"),
+    ]
+    assert "s3cret" not in str(report)

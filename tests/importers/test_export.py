@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import pytest
 import yaml
@@ -13,13 +14,19 @@ from nomadpy.errors import InvalidRequestError
 from nomadpy.importers.export.registry import export
 
 
+def command_of(config: dict[str, Any]) -> tuple[list[str] | None, int]:
+    """The entrypoint and the number of arguments. After an empty entrypoint, the arguments are the program."""
+    entrypoint, args = config.get("entrypoint"), config.get("args", [])
+    return (args, 0) if entrypoint == [""] else (entrypoint, len(args))
+
+
 def essence(found: Imported) -> list[str]:
     """What runs, how often and with how much."""
     jobs = [found.job(at) for at in range(len(found.stack.jobs))]
     return sorted(
         f"{job.type} {group.count} {task.resources.cpu} {task.resources.memory_mb} {task.user} "
-        f"{[task.config.get(key) for key in ('image', 'entrypoint', 'memory_hard_limit')]} "
-        f"{len(task.config.get('args', ()))} {[one.destination for one in task.volume_mounts or ()]}"
+        f"{[task.config.get(key) for key in ('image', 'memory_hard_limit')]} "
+        f"{command_of(task.config)} {[one.destination for one in task.volume_mounts or ()]}"
         for job in jobs
         for group in job.task_groups
         for task in group.tasks
@@ -71,3 +78,48 @@ def test_a_job_file_is_exported_without_a_cluster(capsys: pytest.CaptureFixture[
     assert main(["export", "k8s", str(Path(__file__).parents[2] / "docs/examples/web.hcl")]) == 0
     deployment = next(yaml.safe_load_all(capsys.readouterr().out))
     assert (deployment["kind"], deployment["spec"]["replicas"]) == ("Deployment", 2)
+
+
+def exported(target: str, found: Imported) -> tuple[list[Any], str]:
+    """The documents and the report."""
+    text, report = export(target, [one.job for one in found.stack.jobs])
+    return list(yaml.safe_load_all(text)), str(report)
+
+
+def test_names_and_ports_that_tasks_call_are_kept_or_reported() -> None:
+    found = imported(
+        "compose",
+        "services: {api: {image: i, ports: ['8080:80'], container_name: my_api}, front: {image: i}}",
+    )
+    objects, report = exported("kubernetes", found)
+    assert next(one["spec"] for one in objects if one["metadata"]["name"] == "api") == {
+        "selector": {"app.kubernetes.io/name": "s-api"},
+        "ports": [{"name": "p80", "port": 80, "targetPort": 80}],
+    }
+    assert "cannot reach my_api:80, tasks.api:80 there" in report
+    (project,), report = exported("compose", found)
+    assert "my_api" in project["services"]["api"]["networks"]["default"]["aliases"]
+    assert "cannot reach" not in report
+    assert "cannot reach api:80" in str(export("compose", [found.stack.jobs[1].job])[1])
+
+
+def test_a_mapped_port_is_lost_in_compose_only() -> None:
+    found = sample("kubernetes/web.yaml")
+    assert "site:80" in exported("compose", found)[1]
+    assert "cannot reach" not in exported("kubernetes", found)[1]
+
+
+@pytest.mark.parametrize(("command", "words"), [("run it", ["run", "it"]), ("", None)])
+def test_an_empty_entrypoint_is_no_command_of_a_pod(command: str, words: list[str] | None) -> None:
+    text = f"services: {{a: {{image: i, entrypoint: '', command: '{command}'}}}}"
+    (deployment,), report = exported("kubernetes", imported("compose", text))
+    (container,) = deployment["spec"]["template"]["spec"]["containers"]
+    assert (container.get("command"), container.get("args")) == (words, None)
+    assert ("entrypoint" in report) == (not command)
+
+
+def test_two_volumes_are_not_exported_as_one() -> None:
+    text = "services: {a: {image: i, volumes: [a_b:/x, a-b:/y]}}\nvolumes: {a_b: {external: true}, a-b: {external: true}}"
+    found = imported("compose", text)
+    with pytest.raises(InvalidRequestError, match='both become the volume "a-b"'):
+        exported("kubernetes", found)

@@ -135,14 +135,93 @@ def test_an_app_waits_for_a_dependency_that_is_not_in_the_files() -> None:
     assert "it is not in the files" in found.report[-1].reason
 
 
-def test_a_job_whose_schedule_is_switched_off_runs_nothing() -> None:
+def test_a_job_whose_schedule_is_switched_off_keeps_its_count() -> None:
     for job in (
         changed("chronos/repeat.json", '"async": false', '"disabled": true').job(),
         changed("kubernetes/web.yaml", "concurrencyPolicy: Forbid", "suspend: true").job(1),
     ):
-        assert (job.periodic.enabled, job.task_groups[0].count) == (False, 0)
+        assert (job.periodic.enabled, job.task_groups[0].count) == (False, 1)
 
 
 @pytest.mark.parametrize("word", ["Caf\u00e9", "Cafe\u0301"])
 def test_a_name_gives_one_job_however_its_accents_are_encoded(word: str) -> None:
     assert changed("chronos/repeat.json", "Hourly", word).job().id == "cafe-report"
+
+
+def ecs_task(*containers: dict[str, object], **more: object) -> str:
+    specs = [{"image": "i", "memory": 64, **one} for one in containers]
+    return json.dumps({"family": "w", "containerDefinitions": specs, **more})
+
+
+POD = "{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{name: c, image: i, %s}], %s}}"
+
+
+@pytest.mark.parametrize(
+    ("format_", "text"),
+    [
+        ("marathon", '{"id": "a", "cmd": "x", "taskKillGracePeriodSeconds": 30}'),
+        ("compose", "services: {a: {image: i, stop_grace_period: 30s}}"),
+        ("ecs", ecs_task({"name": "a", "stopTimeout": 30})),
+        ("kubernetes", POD % ("", "terminationGracePeriodSeconds: 30")),
+    ],
+)
+def test_a_grace_period_that_nodes_cut_is_reported(format_: str, text: str) -> None:
+    assert "max_kill_timeout" not in str(imported(format_, text).report)
+    assert "max_kill_timeout" in str(imported(format_, text.replace("30", "31")).report)
+
+
+@pytest.mark.parametrize(
+    "held", [{"revision": 4}, {"taskDefinitionArn": "arn:aws:ecs:r:1:task-definition/w:4"}]
+)
+def test_another_revision_of_a_task_definition_is_reported(held: dict[str, object]) -> None:
+    for wanted, missing in (("w:3", ["taskDefinition"]), ("w:4", []), ("w", [])):
+        service = json.dumps({"serviceName": "w", "taskDefinition": wanted})
+        assert imported("ecs", ecs_task({"name": "a"}, **held), service).missing == missing
+
+
+def test_an_ecs_container_that_waits_longer_here_is_reported() -> None:
+    needs = [{"containerName": "wait", "condition": "SUCCESS"}]
+    text = ecs_task({"name": "db"}, {"name": "wait"}, {"name": "app", "dependsOn": needs})
+    late = [one.path for one in imported("ecs", text).report if "end of wait" in one.reason]
+    assert late == ["containerDefinitions[0]"]
+
+
+@pytest.mark.parametrize(
+    ("format_", "text", "message"),
+    [
+        (
+            "compose",
+            "services: {a: {image: i, volumes: [a_b:/x, a-b:/y]}}\nvolumes: {a_b: , a-b: }",
+            'the volume "s-a-b"',
+        ),
+        ("compose", "services: {a_b: {image: i}, a-b: {image: i}}", 'the job "s-a-b"'),
+        (
+            "compose",
+            "services: {a: {image: i, expose: [1, 2]}, a-2: {image: i, expose: [3]}}",
+            'the service "s-a-2"',
+        ),
+        (
+            "compose",
+            "services: {a: {image: i, secrets: [k], configs: [k]}}\nsecrets: {k: {external: true}}\nconfigs: {k: {external: true}}",
+            'the secret "k"',
+        ),
+        (
+            "kubernetes",
+            POD
+            % (
+                "volumeMounts: [{name: v, mountPath: /x, subPath: a/b}, {name: v, mountPath: /y, subPath: a-b}]",
+                "volumes: [{name: v, persistentVolumeClaim: {claimName: v}}]",
+            ),
+            'the volume "v-a-b"',
+        ),
+        ("ecs", ecs_task({"name": "a_b"}, {"name": "a-b"}), "a-b"),
+        (
+            "chronos",
+            '[{"name": "a_b", "command": "x", "schedule": "R//P1D"}, {"name": "a-b", "command": "x", "parents": ["a_b"]}]',
+            "a-b",
+        ),
+    ],
+)
+def test_two_names_that_become_one_are_refused(format_: str, text: str, message: str) -> None:
+    with pytest.raises(InvalidRequestError, match=message):
+        imported(format_, text)

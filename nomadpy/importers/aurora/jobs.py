@@ -29,6 +29,7 @@ from nomadpy.importers.model import (
     slug,
 )
 from nomadpy.importers.source import Field
+from nomadpy.importers.start_order import held_back, late_start
 
 REASONS = {
     "cluster": "jobs run on the nodes of this cluster",
@@ -120,7 +121,7 @@ def _processes(spec: Field) -> list[Container]:
     if not processes or len(processes) < len(list(task["processes"])):
         raise task["processes"].error("needs processes with different names")
     containers = {name: _container(one, spec) for name, one in processes.items()}
-    ordered = _in_order(task, containers)
+    ordered = _in_order(task, containers, service=spec["service"].flag())
     main = [one for one in ordered if not one.stage]
     if not main:
         raise task["processes"].error("needs a process that is neither ephemeral nor final")
@@ -128,20 +129,36 @@ def _processes(spec: Field) -> list[Container]:
     main[0].gpus = resources["gpu"].integer()
     memory_mb = resources["ram"].number(most=_MOST_BYTES) / MIB
     for one in ordered:
-        # Processes of different stages do not run together, so each stage has all of it.
-        stage = one.stage.replace("poststart", "")
-        sharing = sum(other.stage.replace("poststart", "") == stage for other in ordered)
+        sharing = _sharing(one, ordered)
         one.cores = resources["cpu"].number() / sharing
         one.memory_mb, one.memory_limit_mb = memory_mb / sharing, memory_mb
         if sharing > 1 and not one.image:
             resources["ram"].differs(
                 "processes have equal parts of it, unless the cluster allows oversubscription"
             )
-    if len(main) > 1 and spec["service"].flag():
+    lasting = [
+        one
+        for name, one in containers.items()
+        if one.sidecar and not processes[name]["ephemeral"].flag()
+    ]
+    if len(main + lasting) > 1 and spec["service"].flag():
         task["processes"].differs(
             "each process that no other one follows is restarted when it ends"
         )
     return ordered
+
+
+def _sharing(process: Container, processes: list[Container]) -> float:
+    """By what the task's resources are divided for a process.
+
+    Stages do not run together, so each has all that the sidecars of the first stage leave.
+    """
+    together = sum(one.sidecar or not one.stage for one in processes)
+    if process.sidecar or not process.stage:
+        return together
+    early = sum(one.sidecar and one.stage == "prestart" for one in processes)
+    peers = sum(one.stage == process.stage and not one.sidecar for one in processes)
+    return peers * together / (together - early)
 
 
 def _container(process: Field, spec: Field) -> Container:
@@ -178,7 +195,7 @@ def _container(process: Field, spec: Field) -> Container:
     return container
 
 
-def _in_order(task: Field, containers: dict[str, Container]) -> list[Container]:
+def _in_order(task: Field, containers: dict[str, Container], *, service: bool) -> list[Container]:
     """A process that another one follows becomes a prestart task."""
     orders = [one["order"].texts() for one in task["constraints"]]
     if task["sequential"].flag():
@@ -196,15 +213,35 @@ def _in_order(task: Field, containers: dict[str, Container]) -> list[Container]:
             continue
         needs[second].append(first)
         containers[first].stage = "prestart"
-    for name, one in containers.items():
-        if one.stage == "prestart":
-            one.after = [containers[other].name for other in needs[name]]
     try:
-        return [containers[name] for name in TopologicalSorter(needs).static_order()]
+        ordered = [containers[name] for name in TopologicalSorter(needs).static_order()]
     except CycleError as cause:
         raise task["constraints"].error(
             f"lead in a circle: {' -> '.join(cause.args[1])}"
         ) from cause
+    _start_early(task, containers, held_back(containers, needs), service=service)
+    for name, one in containers.items():
+        if one.stage == "prestart":
+            one.after = [containers[other].name for other in needs[name]]
+    return ordered
+
+
+def _start_early(
+    task: Field, containers: dict[str, Container], late: dict[str, set[str]], *, service: bool
+) -> None:
+    """Make prestart sidecars of the processes that are held back, or report them.
+
+    A sidecar is restarted when it ends and killed after the main tasks, so it cannot stand for a process that runs once.
+    """
+    processes = {one["name"].text(): one for one in task["processes"]}
+    for name, others in late.items():
+        container = containers[name]
+        main_remains = any(not one.stage and one is not container for one in containers.values())
+        if container.sidecar or (service and main_remains):
+            container.stage, container.sidecar = "prestart", True
+        else:
+            advice = "; with ephemeral=True it starts without waiting" if main_remains else ""
+            processes[name].differs(late_start(others) + advice)
 
 
 def _update(config: Field) -> Update:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import os.path
+import re
 
 from nomadpy.importers.compose.variables import read_env, substitute
 from nomadpy.importers.inputs import Inputs
@@ -11,6 +12,7 @@ from nomadpy.importers.model import slug
 from nomadpy.importers.source import Field, below
 
 MAX_EXTENDS = 20
+PLAIN_NAME = re.compile(r"[\w./-]+")
 _REPLACED = ("command", "entrypoint", "test")
 """Lists that a later file replaces; it adds to all others."""
 _MAPS = ("environment", "labels", "sysctls", "depends_on", "networks")
@@ -108,9 +110,9 @@ def _make_map(field: Field) -> None:
         entries = {}
         for item in field:
             name, equals, value = item.text().partition("=")
-            entries[name] = Field(
-                value if equals else None, item.file, item.line, below(field.path, name)
-            )
+            # A mistyped `NAME: VALUE` must not bring its value into the report.
+            path = below(field.path, name) if PLAIN_NAME.fullmatch(name) else item.path
+            entries[name] = Field(value if equals else None, item.file, item.line, path)
             entries[name].remarks = item.remarks
         field.value = entries
 

@@ -7,11 +7,13 @@ from typing import Any
 
 from nomadpy.importers.compose.deploy import add_deployment
 from nomadpy.importers.compose.ports import connect
-from nomadpy.importers.compose.project import Project
+from nomadpy.importers.compose.project import PLAIN_NAME, Project
 from nomadpy.importers.compose.storage import add_storage, size_bytes
-from nomadpy.importers.docker import health_command, privileged, words
+from nomadpy.importers.compose.variables import UNSET
+from nomadpy.importers.docker import grace_period, health_command, privileged, words
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import Check, Container, Group, Wait, Workload, reference, slug
+from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
 
 REASONS = {
@@ -96,7 +98,7 @@ def _container(project: Project, name: str, service: Field) -> Container:
         work_dir=service["working_dir"].text(),
         options=_options(service),
         stop_signal=service["stop_signal"].text(),
-        stop_wait_s=service["stop_grace_period"].seconds(10),
+        stop_wait_s=grace_period(service["stop_grace_period"], 10, with_unit=True),
     )
     _health(service["healthcheck"], container)
     add_storage(project, service, container)
@@ -116,6 +118,10 @@ def _environment(project: Project, service: Field) -> dict[str, str]:
             found[name] = _PLACEHOLDER.sub(
                 _placeholder, entry.text(project.variables.get(name, ""))
             )
+        elif not PLAIN_NAME.fullmatch(name):
+            entry.remarks.append((NOT_TAKEN, "an item of this list is written NAME=VALUE"))
+        elif name not in found:
+            entry.remarks.append(("differs", UNSET))
     service["environment"].asked.update(service["environment"].entries())
     return found
 

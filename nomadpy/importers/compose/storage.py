@@ -60,7 +60,8 @@ def _volume(project: Project, entry: Field, container: Container) -> Mount | Fil
         if _is_external(volume):
             volume.differs("a node needs a host volume of this name")
             return Mount("external", name or source, target, read_only)
-        return Mount("volume", slug(name) if name else project.scoped(source), target, read_only)
+        ours = slug(name) if name else project.scoped(source)
+        return Mount("volume", ours, target, read_only, name or f"{project.inputs.name}_{source}")
     return None
 
 
@@ -97,7 +98,9 @@ def _is_external(declared: Field) -> bool:
 def _file(project: Project, section: str, entry: Field) -> File:
     name = (entry if entry.is_text else entry["source"]).required()
     held = _content(project, project.declared(section, name, entry))
-    content = Secret(name, held) if section == "secrets" or held is None else held
+    content = (
+        Secret(name, held, f"{section}.{name}") if section == "secrets" or held is None else held
+    )
     folder = "/run/secrets" if section == "secrets" else "/"
     if entry.is_text:
         return File(posixpath.join(folder, name), content, 0o444)

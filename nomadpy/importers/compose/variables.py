@@ -10,6 +10,7 @@ from nomadpy.importers.source import Field
 
 MAX_NESTING = 20
 MAX_LENGTH = 1024 * 1024
+UNSET = "it has no value and no such variable is set, so it is left out"
 _TOKEN = re.compile(r"\$\$|\$([A-Za-z_]\w*)|\$\{", re.ASCII)
 _INSIDE = re.compile(r"([A-Za-z_]\w*)(?:(:?)([-+?])(.*))?", re.ASCII | re.DOTALL)
 _BRACE = re.compile(r"[{}]")
@@ -86,6 +87,10 @@ def read_env(
         reported.append(where)
         if (value := _entry_value(entry, visible, where)) is not None:
             found[entry["name"]] = value
+        else:
+            # The line may be a piece of a secret, so only its number is shown.
+            where.path = ""
+            where.differs(UNSET)
         at, line = entry.end(), line + entry[0].count("\n")
     return found
 

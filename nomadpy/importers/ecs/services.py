@@ -78,6 +78,17 @@ def _family(service: Field) -> str:
     return service["taskDefinition"].text().rpartition("/")[2].partition(":")[0]
 
 
+def _revision(name: Field) -> str:
+    return name.text().rpartition("/")[2].partition(":")[2]
+
+
+def _check_revision(wanted: Field, task: Field) -> None:
+    """A definition that was never registered has no revision, and stands for any."""
+    held = task["revision"].text() or _revision(task["taskDefinitionArn"])
+    if held and _revision(wanted) not in ("", held):
+        wanted.skip(f"the files lack this revision: the job runs revision {held} of {task.place}")
+
+
 def _single_run(task: Field) -> Workload:
     group = read_task(task)
     group.restart = Restart(0)
@@ -97,6 +108,7 @@ def _service(service: Field, tasks: dict[str, Field]) -> Workload:
         raise service["taskDefinition"].error(
             f'names "{_family(service)}": add the file of that task definition'
         )
+    _check_revision(service["taskDefinition"], task)
     service.ignore(*_STATUS, "enableExecuteCommand")
     service["deploymentController"].accept(type="ECS")
     group = read_task(task)

@@ -6,7 +6,7 @@ import re
 from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
-from nomadpy.importers.docker import NEEDS_VOLUMES, health_command, privileged
+from nomadpy.importers.docker import NEEDS_VOLUMES, grace_period, health_command, privileged
 from nomadpy.importers.model import (
     ARCHITECTURES,
     MIB,
@@ -20,6 +20,7 @@ from nomadpy.importers.model import (
     slug,
 )
 from nomadpy.importers.source import Field
+from nomadpy.importers.start_order import held_back, late_start
 
 _STATUS = "taskDefinitionArn revision status requiresAttributes compatibilities registeredAt registeredBy".split()
 _NETWORKS = {"bridge": "bridge", "awsvpc": "bridge", "host": "host", "none": "none"}
@@ -73,7 +74,7 @@ def _container(spec: Field, task: Field) -> Container:
         user=spec["user"].text(),
         work_dir=spec["workingDirectory"].text(),
         options=_options(spec),
-        stop_wait_s=spec["stopTimeout"].integer(30),
+        stop_wait_s=grace_period(spec["stopTimeout"], 30),
         mounts=[_mount(one, task) for one in spec["mountPoints"]],
     )
     for one in spec["secrets"]:
@@ -152,9 +153,10 @@ def _mount(point: Field, task: Field) -> Mount:
     docker = volume["dockerVolumeConfiguration"]
     docker.accept(driver="local", autoprovision="true")
     if docker["scope"].choice({"task": False, "shared": True}, False):
-        return mount._replace(kind="volume", source=slug(name))
+        return mount._replace(kind="volume", source=slug(name), original=name)
     if volume["efsVolumeConfiguration"]:
-        return mount._replace(kind="volume", source=slug(task["family"].text(), name))
+        family = task["family"].text()
+        return mount._replace(kind="volume", source=slug(family, name), original=f"{family}/{name}")
     return mount
 
 
@@ -219,6 +221,8 @@ def _in_order(specs: dict[str, Field], containers: dict[str, Container]) -> list
             container.after = [containers[one].name for one in needs[name]]
     _keep_a_main_task(specs, containers)
     try:
+        for name, others in held_back(containers, needs).items():
+            specs[name].differs(f"{late_start(others)} without dependsOn")
         return [containers[name] for name in TopologicalSorter(needs).static_order()]
     except CycleError as cause:
         circle = cause.args[1]

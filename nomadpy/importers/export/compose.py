@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from nomadpy.importers.collisions import TakenNames
 from nomadpy.importers.compose.deploy import ATTRIBUTES, MODES
 from nomadpy.importers.compose.services import CONDITIONS, FLAGS, LISTS
+from nomadpy.importers.export.addresses import Address, carry_addresses, own_names
 from nomadpy.importers.export.jobs import Unit, extra_hosts, given, memory_mb, seconds
 from nomadpy.importers.jobs.stack import STACK_KEY
 from nomadpy.importers.model import MHZ_PER_CORE, slug
@@ -18,15 +20,19 @@ def documents(units: list[Unit]) -> list[Block]:
     """One project for all."""
     project: Block = {"services": {}, "volumes": {}, "configs": {}}
     names = _names(units)
+    hosts, taken = _host_names(names), TakenNames()
     for unit in units:
         first, *others = (one for one in unit.tasks if not one["Lifecycle"])
         name = names[unit]
-        service = _service(unit, first, project) | _network(unit, name)
+        taken.take("service", name, unit.name, first)
+        service = _service(unit, first, project) | _network(unit, name, hosts[unit])
         project["services"][name] = service | given(depends_on=_dependencies(unit, names))
         for task in others:
             task.differs("it shares the network of the first task, which Swarm does not do")
             beside = _service(unit, task, project) | {"network_mode": f"service:{name}"}
-            project["services"][slug(name, task["Name"].text())] = beside
+            its_name = slug(name, task["Name"].text())
+            taken.take("service", its_name, f"{unit.name}/{task['Name'].text()}", task)
+            project["services"][its_name] = beside
         for task in unit.tasks:
             if task["Lifecycle"]:
                 task.skip("a service has no tasks before, beside or after it")
@@ -37,6 +43,23 @@ def _names(units: list[Unit]) -> dict[Unit, str]:
     """Services of a stack get their names back, unless two would be the same."""
     short = {one: one.name.removeprefix(f"{one.job['Meta'][STACK_KEY].text()}-") for one in units}
     return short if len(set(short.values())) == len(units) else {one: one.name for one in units}
+
+
+def _host_names(names: dict[Unit, str]) -> dict[Unit, set[str]]:
+    """The names by which each group is called. A project has no namespaces, and its network maps no ports."""
+    found = {unit: set(own_names(unit)) for unit in names}
+    namespaces: dict[str, str] = {}
+
+    def keep(one: Address) -> bool:
+        if any(task["Config"]["network_mode"] for task in one.target.tasks):
+            return False
+        if namespaces.setdefault(one.host, one.target.namespace) != one.target.namespace:
+            return False
+        found[one.target].add(one.host)
+        return one.port == one.inside
+
+    carry_addresses(list(names), keep)
+    return found
 
 
 def _escaped(value: Any) -> Any:
@@ -114,7 +137,7 @@ def _storage(unit: Unit, task: Field, project: Block) -> Block:
     return {"volumes": volumes, "configs": configs}
 
 
-def _network(unit: Unit, name: str) -> Block:
+def _network(unit: Unit, name: str, hosts: set[str]) -> Block:
     ports = [
         {"target": unit.ports[label], "published": port, "mode": "host"}
         for label, port in unit.static.items()
@@ -134,9 +157,8 @@ def _network(unit: Unit, name: str) -> Block:
                     host_ip=address,
                 )
             )
-    aliases = sorted(
-        {one["Name"].text() for one in served if "${" not in one["Name"].text()} - {name}
-    )
+    registered = {one["Name"].text() for one in served if "${" not in one["Name"].text()}
+    aliases = sorted((registered | hosts) - {name})
     if any(one["Config"]["network_mode"] for one in unit.tasks):
         aliases = []
     return given(

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from nomadpy.hcl.durations import SECOND
+from nomadpy.importers.collisions import TakenNames
 from nomadpy.importers.jobs.stack import STACK_KEY
 from nomadpy.importers.model import slug
 from nomadpy.importers.source import Field, field_of
@@ -101,6 +102,7 @@ class Unit:
         self.job, self.group = job, group
         parts = job["ID"].text(), group["Name"].text()
         self.name = slug(*parts[: len(list(job["TaskGroups"]))])
+        self.namespace = str(job["Namespace"].value)
         self.tasks = [one for one in group["Tasks"] if one["Driver"].text() == "docker"]
         for task in group["Tasks"]:
             task["Config"].ignore("ports")
@@ -120,7 +122,6 @@ class Unit:
                 )
         self.services = [one for holder in (group, *self.tasks) for one in holder["Services"]]
         for one in self.services:
-            one["Connect"].skip("services are reached by their names there")
             one.ignore("Name", "Namespace", "Provider", "TaskName")
 
     def port(self, label: Field) -> int:
@@ -220,4 +221,16 @@ def units_of(jobs: list[Field]) -> list[Unit]:
             unit.group.skip("only tasks of the docker driver have an image")
         elif found.setdefault(unit.name, unit) is not unit:
             raise unit.group.error(f'would be the second "{unit.name}": export them apart')
+    _check_names(list(found.values()))
     return list(found.values())
+
+
+def _check_names(units: list[Unit]) -> None:
+    taken = TakenNames()
+    for unit in units:
+        for task in unit.tasks:
+            name = task["Name"].text()
+            taken.take("container", slug(name), name, task, unit)
+        for volume in unit.group["Volumes"].entries().values():
+            name = str(volume["Source"].value)
+            taken.take("volume", slug(name), name, volume)

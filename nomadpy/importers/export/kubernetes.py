@@ -6,8 +6,9 @@ import re
 from typing import Any
 
 from nomadpy.importers.export.jobs import Unit, extra_hosts, given, memory_mb, seconds
+from nomadpy.importers.export.kubernetes_services import Services
 from nomadpy.importers.kubernetes.placement import ATTRIBUTES
-from nomadpy.importers.model import slug
+from nomadpy.importers.model import identifier, slug
 from nomadpy.importers.source import Field
 from nomadpy.models.lifecycle import START_AFTER
 
@@ -17,7 +18,8 @@ _CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage"
 
 def documents(units: list[Unit]) -> list[Block]:
     """An object that several groups need is written once."""
-    found = (one for unit in units for one in _Manifests(unit).objects())
+    services = Services(units).specs
+    found = (one for unit in units for one in _Manifests(unit).objects(services[unit]))
     return list({(one["kind"], *one["metadata"].values()): one for one in found}.values())
 
 
@@ -36,12 +38,15 @@ class _Manifests:
         self._member_claims: set[str] = set()
         self._others: list[Block] = []
 
-    def objects(self) -> list[Block]:
+    def objects(self, services: dict[str, Block]) -> list[Block]:
         metadata = given(labels=self._labels, annotations=self._unit.group["Meta"].mapping())
         controller = self._controller({"metadata": metadata, "spec": self._pod()})
         if self._files:
             self._others.append(self._object("v1", "ConfigMap", data=self._files))
-        return [*self._others, controller, *self._services()]
+        return [*self._others, controller] + [
+            self._object("v1", "Service", name, spec={"selector": self._labels, **spec})
+            for name, spec in services.items()
+        ]
 
     def _object(self, version: str, kind: str, name: str = "", **body: Any) -> Block:
         namespace = self._unit.job["Namespace"].text()
@@ -166,8 +171,7 @@ class _Manifests:
             name=slug(task["Name"].text()),
             image=unit.text(config["image"]),
             imagePullPolicy=config["force_pull"].flag() and "Always",
-            command=[_escaped(one) for one in unit.words(config["entrypoint"])],
-            args=[_escaped(one) for one in unit.words(config["command"], config["args"])],
+            **_command(unit, config),
             workingDir=unit.text(config["work_dir"]),
             env=[
                 {"name": key, "value": _escaped(value)}
@@ -197,12 +201,11 @@ class _Manifests:
                 bind.origin.skip("there is no folder of the task")
                 continue
             on_node = bind.source.startswith("/")
-            self._volumes[slug(bind.source)] = (
+            name = slug(identifier(bind.source))
+            self._volumes[name] = (
                 {"hostPath": {"path": bind.source}} if on_node else {"emptyDir": {}}
             )
-            found.append(
-                given(name=slug(bind.source), mountPath=bind.target, readOnly=bind.read_only)
-            )
+            found.append(given(name=name, mountPath=bind.target, readOnly=bind.read_only))
         return found + [
             given(
                 name=self._claim(one),
@@ -263,29 +266,15 @@ class _Manifests:
         }
         return {**check["Type"].choice(actions, {}), **times, "failureThreshold": failures}
 
-    def _services(self) -> list[Block]:
-        specs: dict[str, Block] = {}
-        for service in self._unit.services:
-            name, proxy, target = (
-                service["Name"].text(),
-                service["Proxy"],
-                self._unit.port(service["PortLabel"]),
-            )
-            if "${" in name:
-                service.skip("a Service needs a fixed name")
-            elif target:
-                spec = specs.setdefault(slug(name), {"selector": self._labels, "ports": []})
-                spec |= given(type=proxy["Publish"].flag() and "LoadBalancer")
-                port = proxy["Port"].port() or target
-                spec["ports"].append(
-                    given(
-                        name=f"p{port}",
-                        port=port,
-                        targetPort=target,
-                        protocol=proxy["Protocol"].text().upper(),
-                    )
-                )
-        return [self._object("v1", "Service", name, spec=spec) for name, spec in specs.items()]
+
+def _command(unit: Unit, config: Field) -> Block:
+    command, args = unit.words(config["entrypoint"]), unit.words(config["command"], config["args"])
+    if command == [""]:
+        # Docker's way to drop the entrypoint of the image. In a pod, any command does that.
+        command, args = args, []
+        if not command:
+            config["entrypoint"].skip("without a command, a pod runs the entrypoint of the image")
+    return {"command": list(map(_escaped, command)), "args": list(map(_escaped, args))}
 
 
 def _security(task: Field) -> Block:

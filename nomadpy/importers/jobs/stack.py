@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from nomadpy.errors import InvalidRequestError, NomadError
 from nomadpy.hcl.faults import HclFaultsError, NamedText
+from nomadpy.importers.collisions import check_names
 from nomadpy.importers.jobs.groups import group_block
 from nomadpy.importers.jobs.hcl_text import Block
 from nomadpy.importers.jobs.names import Route, names_for, routes_of
@@ -50,7 +51,9 @@ def stack_of(name: str, workloads: list[Workload]) -> Stack:
     _check_published(workloads)
     routes = routes_of(workloads)
     stack = Stack(name, [], [], volume_sets(workloads))
-    for workload in _ordered(workloads):
+    ordered = _ordered(workloads)
+    check_names(workloads)
+    for workload in ordered:
         _adapt(workload)
         try:
             text = _job_block(workload, routes, stack).text()
@@ -99,10 +102,6 @@ def _check_published(workloads: list[Workload]) -> None:
 def _adapt(workload: Workload) -> None:
     """Report what the intermediate form can say and a job cannot."""
     for group in workload.groups:
-        if workload.schedule and not workload.schedule.enabled:
-            # Servers run a job whose schedule is not enabled at once.
-            group.count = 0
-            workload.origin.differs("its schedule is switched off, so the job has a count of 0")
         if workload.type == "system" and (group.spreads or any(one.weight for one in group.rules)):
             group.spreads, group.rules = [], [one for one in group.rules if not one.weight]
             workload.origin.differs("it runs on every node, so preferences for nodes are left out")

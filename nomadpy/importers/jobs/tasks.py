@@ -81,7 +81,7 @@ def task_block(container: Container, group: Group, hosts: list[str], variables: 
     if container.stage:
         task.add("lifecycle", hook=container.stage, sidecar=container.sidecar or None)
     task.blocks.append(_docker(container, group, hosts) if container.image else _exec(container))
-    for path in sorted({variables.keep(one) for one in container.secrets.values()}):
+    for path in sorted({variables.keep(one) for one in container.secrets}):
         name = "supplied" if path == variables.supplied_path else "imported"
         task.add("secret", name, provider="nomad", path=path)
     task.blocks += [_template(one, at, variables) for at, one in enumerate(container.files)]
@@ -159,7 +159,7 @@ def _binds(container: Container, group: Group) -> list[str]:
         if one.kind == "host":
             binds.append((one.source, one.target, one.read_only))
         elif one.kind == "scratch":
-            folder = folders.get(one.source) or slug("scratch", one.source)
+            folder = folders.get(one.source) or slug("scratch", identifier(one.source))
             binds.append((f"../alloc/{folder}", one.target, one.read_only))
     for source, target, _ in binds:
         if ":" in source + target:

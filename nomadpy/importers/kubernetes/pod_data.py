@@ -47,12 +47,14 @@ class Pod:
                 return {}
             if not keys:
                 raise source.error(f'needs all items of the {kind} "{name}": add its file')
-            return {key: Secret(f"{prefix}__{key}") for key in keys}
+            return {key: Secret(f"{prefix}__{key}", None, f"{kind}/{name}/{key}") for key in keys}
         data = data_of(document)
         if not optional and (missing := [key for key in keys if key not in data]):
             raise source.error(f'needs the item "{missing[0]}", which the {kind} "{name}" lacks')
         return {
-            key: Secret(f"{prefix}__{key}", value) if kind == "Secret" else value
+            key: Secret(f"{prefix}__{key}", value, f"{kind}/{name}/{key}")
+            if kind == "Secret"
+            else value
             for key, value in data.items()
             if key in keys or not keys
         }
@@ -123,7 +125,14 @@ def add_mounts(pod: Pod, spec: Field, container: Container) -> None:
         mount = Mount("scratch", name, target, entry["readOnly"].flag())
         if name in pod.claims:
             container.mounts.append(
-                _part(mount._replace(kind="member", source=pod.claims[name]), entry)
+                _part(
+                    mount._replace(
+                        kind="member",
+                        source=pod.claims[name],
+                        original=f"{name} of {pod.group.name}",
+                    ),
+                    entry,
+                )
             )
         elif name in volumes:
             _add_volume(pod, volumes[name], entry, mount, container)
@@ -140,7 +149,7 @@ def _add_volume(pod: Pod, volume: Field, entry: Field, mount: Mount, container: 
     elif claim := volume["persistentVolumeClaim"]:
         name = claim["claimName"].required()
         mount = mount._replace(
-            source=slug(name), read_only=claim["readOnly"].flag() or mount.read_only
+            source=slug(name), original=name, read_only=claim["readOnly"].flag() or mount.read_only
         )
         if document := pod.objects.find("PersistentVolumeClaim", pod.namespace, name):
             read_claim(document)
@@ -164,7 +173,9 @@ def _part(mount: Mount, entry: Field) -> Mount:
     if not entry["subPath"].text():
         return mount
     entry["subPath"].differs("the folder becomes a volume of its own")
-    return mount._replace(source=slug(mount.source, entry["subPath"].text()))
+    part = entry["subPath"].text()
+    original = posixpath.normpath(f"{mount.original or mount.source}/{part}")
+    return mount._replace(source=slug(mount.source, part), original=original)
 
 
 def read_claim(claim: Field) -> None:

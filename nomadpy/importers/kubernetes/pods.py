@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.importers.docker import privileged
+from nomadpy.importers.docker import grace_period, privileged
 from nomadpy.importers.kubernetes.objects import quantity
 from nomadpy.importers.kubernetes.placement import add_placement
 from nomadpy.importers.kubernetes.pod_data import Pod, add_environment, add_mounts, expand
@@ -55,7 +55,7 @@ def _container(pod: Pod, spec: Field) -> Container:
         slug(spec["name"].required()),
         image=spec["image"].required(),
         work_dir=spec["workingDir"].text(),
-        stop_wait_s=pod.spec["terminationGracePeriodSeconds"].integer(30),
+        stop_wait_s=grace_period(pod.spec["terminationGracePeriodSeconds"], 30),
     )
     spec.accept(terminationMessagePath="/dev/termination-log", terminationMessagePolicy="File")
     add_environment(pod, spec, container)

@@ -43,7 +43,7 @@ def add_service(service: Field, targets: Targets) -> None:
         governs = workload.origin["spec"]["serviceName"]
         for at, one in enumerate(endpoints):
             one.service = slug(name, one.port, "udp" * one.udp) if at else slug(name)
-            one.hosts = hosts
+            one.hosts, one.original = hosts, name
             if governs.value == name:
                 one.members = [f"{workload.id}-{{}}.{governs.text()}{end}" for end in domains]
         pod.group.endpoints += endpoints

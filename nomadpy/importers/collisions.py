@@ -1,0 +1,44 @@
+"""Refuse different things whose names become the same when they are normalized."""
+
+from __future__ import annotations
+
+from nomadpy.importers.model import Container, Secret, Workload
+from nomadpy.importers.source import Field
+
+
+class TakenNames:
+    """The names that are given out, each with what it stands for."""
+
+    def __init__(self) -> None:
+        self._originals: dict[tuple[str, str, object], str] = {}
+
+    def take(self, kind: str, name: str, original: str, where: Field, scope: object = None) -> None:
+        """Raises InvalidRequestError when the name stands for something else in the scope."""
+        first = self._originals.setdefault((kind, name, scope), original)
+        if first != original:
+            raise where.error(
+                f'has a name conflict: "{first}" and "{original}" both become the {kind} "{name}"; rename one'
+            )
+
+
+def check_names(workloads: list[Workload]) -> None:
+    """Check services, volumes and secrets. The validation of a job finds equal groups and tasks."""
+    taken = TakenNames()
+    for job in workloads:
+        for group in job.groups:
+            for one in group.endpoints:
+                original = one.original or f"port {one.label} of {job.id}"
+                taken.take("service", one.service, original, job.origin, job.namespace)
+            for container in group.containers:
+                _check_storage(container, job, taken)
+
+
+def _check_storage(container: Container, job: Workload, taken: TakenNames) -> None:
+    in_job = job.namespace, job.id
+    for one in container.mounts:
+        scope = in_job if one.kind == "scratch" else job.namespace
+        taken.take("volume", one.source, one.original or one.source, job.origin, scope)
+    for secret in (*container.secrets, *(file.content for file in container.files)):
+        if isinstance(secret, Secret):
+            variable = in_job, secret.content is None
+            taken.take("secret", secret.name, secret.original, job.origin, variable)

@@ -1,0 +1,74 @@
+"""The host names and ports at which exported tasks call services, and the report of those that a target loses."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from nomadpy.importers.export.jobs import Unit
+from nomadpy.importers.source import Field
+from nomadpy.models.proxy import REDIRECTED_PREFIX
+
+
+class Address(NamedTuple):
+    """`caller` connects to `host` and `port`, and reaches the port `inside` of `target`."""
+
+    caller: Unit
+    host: str
+    port: int
+    target: Unit
+    inside: int
+
+
+def carry_addresses(units: list[Unit], keep: Callable[[Address], bool]) -> None:
+    """Offer each address of an upstream to `keep`, which returns whether it works in the target. Report all others."""
+    served: dict[tuple[str, str], list[tuple[Unit, int]]] = defaultdict(list)
+    for unit in units:
+        for service in unit.services:
+            if inside := unit.port(service["PortLabel"]):
+                served[unit.namespace, service["Name"].text()].append((unit, inside))
+    for unit in units:
+        hosts = _hosts(unit)
+        for upstream in _upstreams(unit):
+            namespace = upstream["DestinationNamespace"].text() or unit.namespace
+            targets = served[namespace, upstream["DestinationName"].text()]
+            bound, port = upstream["LocalBindAddress"].text(), upstream["LocalBindPort"].port()
+            if not bound.startswith(REDIRECTED_PREFIX) or bound not in hosts:
+                upstream.skip(
+                    "nothing listens at its local port there: call the service by its name"
+                )
+                continue
+            lost = [
+                f"{host}:{port}"
+                for host in hosts[bound]
+                if not sum(keep(Address(unit, host, port, *one)) for one in targets)
+            ]
+            if lost:
+                why = "" if targets else ", because the service is not exported"
+                upstream.differs(f"the task cannot reach {', '.join(lost)} there{why}")
+
+
+def own_names(unit: Unit) -> list[str]:
+    """The fixed names that an import has pointed at the instance itself."""
+    own = (names for address, names in _hosts(unit).items() if "${NOMAD_ALLOC_IP_" in address)
+    return [name for names in own for name in names if "${" not in name]
+
+
+def _hosts(unit: Unit) -> dict[str, list[str]]:
+    """The names of each address in `extra_hosts`."""
+    found: dict[str, list[str]] = {}
+    for entry in sorted(
+        {one for task in unit.tasks for one in task["Config"]["extra_hosts"].texts()}
+    ):
+        name, _, address = entry.partition(":")
+        found.setdefault(address, []).append(name)
+    return found
+
+
+def _upstreams(unit: Unit) -> Iterator[Field]:
+    for service in unit.services:
+        upstreams = list(service["Connect"]["SidecarService"]["Proxy"]["Upstreams"])
+        if not upstreams:
+            service["Connect"].skip("there is no service mesh")
+        yield from upstreams

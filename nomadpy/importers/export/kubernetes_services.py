@@ -1,0 +1,61 @@
+"""The Services of exported groups: one for each registered service, and for each host name that tasks call."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from nomadpy.importers.export.addresses import Address, carry_addresses, own_names
+from nomadpy.importers.export.jobs import Unit, given
+from nomadpy.importers.model import slug
+from nomadpy.importers.source import Field
+
+_HOST = re.compile(
+    r"([a-z](?:[a-z0-9-]{0,61}[a-z0-9])?)(?:\.([a-z0-9-]+)(?:\.svc(?:\.cluster\.local)?)?)?"
+)
+"""The names that a cluster resolves: a Service, maybe with its namespace."""
+
+
+class Services:
+    """specs: of each group by name, without their selector."""
+
+    def __init__(self, units: list[Unit]) -> None:
+        self.specs: dict[Unit, dict[str, dict[str, Any]]] = {unit: {} for unit in units}
+        self._owners: dict[tuple[str, str], Unit] = {}
+        for unit in units:
+            for service in unit.services:
+                self._register(unit, service)
+        carry_addresses(units, self._keep)
+        for unit in units:
+            if lost := [one for one in own_names(unit) if one not in self.specs[unit]]:
+                unit.group.differs(f"the pod cannot reach itself as {', '.join(lost)}")
+
+    def _register(self, unit: Unit, service: Field) -> None:
+        name, proxy = slug(service["Name"].text()), service["Proxy"]
+        inside = unit.port(service["PortLabel"])
+        if "${" in service["Name"].text():
+            service.skip("a Service needs a fixed name")
+        elif inside:
+            port, udp = proxy["Port"].port() or inside, proxy["Protocol"].text().lower() == "udp"
+            if not self._add(unit, name, port, inside, udp=udp):
+                service.skip(f'the Service "{name}" already leads to another group or port')
+            elif proxy["Publish"].flag():
+                self.specs[unit][name]["type"] = "LoadBalancer"
+
+    def _keep(self, address: Address) -> bool:
+        host = _HOST.fullmatch(address.host.lower())
+        if not host or slug(host[2] or address.caller.namespace) != slug(address.target.namespace):
+            return False
+        return self._add(address.target, host[1], address.port, address.inside)
+
+    def _add(self, unit: Unit, name: str, port: int, inside: int, *, udp: bool = False) -> bool:
+        """Give a Service a port; False when the name or the port leads elsewhere."""
+        if self._owners.setdefault((slug(unit.namespace), name), unit) is not unit:
+            return False
+        ports = self.specs[unit].setdefault(name, {"ports": []})["ports"]
+        new = given(
+            name=f"p{port}{'-udp' * udp}", port=port, targetPort=inside, protocol=udp and "UDP"
+        )
+        if all(one["name"] != new["name"] for one in ports):
+            ports.append(new)
+        return new in ports

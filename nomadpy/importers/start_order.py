@@ -1,0 +1,32 @@
+"""Find where the stages of a group make a task wait for more than its file asks for."""
+
+from __future__ import annotations
+
+from graphlib import TopologicalSorter
+
+from nomadpy.importers.model import Container
+
+
+def held_back(containers: dict[str, Container], needs: dict[str, list[str]]) -> dict[str, set[str]]:
+    """Main and poststart tasks, each with the prestart tasks whose end it awaits without needing them.
+
+    needs: the direct dependencies of each. Raises CycleError.
+    """
+    blocking = {
+        name for name, one in containers.items() if one.stage == "prestart" and not one.sidecar
+    }
+    unneeded: dict[str, set[str]] = {}
+    for name in TopologicalSorter(needs).static_order():
+        unneeded[name] = blocking.intersection(*(unneeded[one] for one in needs[name])) - {name}
+    return {
+        name: others
+        for name, others in unneeded.items()
+        if others and containers[name].stage in ("", "poststart")
+    }
+
+
+def late_start(others: set[str]) -> str:
+    """The words of the report for a task that is held back."""
+    return (
+        f"it starts only after the end of {', '.join(sorted(others))}, which must not wait for it"
+    )
