@@ -7,10 +7,8 @@ apply loop, replication, compaction and membership are replaced by methods that 
 
 from __future__ import annotations
 
-import _socket
 import hashlib
 import inspect
-import socket
 import sys
 from typing import Any
 
@@ -33,9 +31,6 @@ REGULAR, NO_OP, MEMBERSHIP = 0, 1, 2
 """The first byte of a command says what it is."""
 
 _core: Any = sys.modules["pysyncobj.syncobj"]
-
-# Importing PySyncObj replaces this function, on every system, by one that works on Windows only. psutil needs it.
-socket.inet_ntop = _socket.inet_ntop
 
 
 def check_pysyncobj(version: str, source: str) -> None:
