@@ -116,9 +116,16 @@ def test_no_request_fails_while_agents_and_instances_come_and_go(cluster: RealCl
         until(
             lambda: set(requests.answers[-20:]) == {"two"}, seconds=60, what="answers of version 2"
         )
+        # Until then one instance may be ending, or not listen yet.
+        done = {"JobVersion": cluster.any_api.get("/v1/job/web")["Version"], "Status": "successful"}
+        until(
+            lambda: done.items() <= cluster.any_api.get("/v1/job/web/deployment").items(),
+            seconds=60,
+            what="the end of the update",
+        )
         assert requests.failures == []
         # Without a word: only what was on its way may fail.
-        alloc = cluster.allocs("web", status="running")[0]
+        alloc = max(cluster.allocs("web", status="running"), key=lambda one: one["CreateIndex"])
         (port_there,) = cluster.alloc(alloc["ID"])["AllocatedResources"]["Shared"]["Ports"]
         os.kill(_listener(port_there["Value"]), signal.SIGKILL)
         requests.go_on()
