@@ -160,7 +160,10 @@ class ChaosRun:
 
     def _hear(self, told: Told) -> None:
         at = int((told.at - self._began) * 1e9)
-        strike = self._strikes.get(told.name) or Strike(fault=told.name, begin_ns=at, end_ns=at)
+        now = int((self._clock.monotonic() - self._began) * 1e9)
+        strike = self._strikes.get(told.name) or Strike(
+            fault=told.name, begin_ns=at, end_ns=at, confirmed_ns=now
+        )
         words = {"began": "begins", "missed": "did not strike", "ended": "is undone"}
         word = words.get(told.event, "may still be at work")
         self._say(f"{at / 1e9:7.1f} s  {told.name} {word}{told.text and ': '}{told.text}")

@@ -16,11 +16,15 @@ S = 1_000_000_000
 
 
 class Strike(msgspec.Struct, frozen=True, kw_only=True):
-    """A fault that was at work, in nanoseconds since the run began. trouble: that it did not strike, or is not undone."""
+    """A fault that was at work, in nanoseconds since the run began. trouble: that it did not strike, or is not undone.
+
+    confirmed_ns: from when it was certainly at work; a node may need seconds to begin it.
+    """
 
     fault: str
     begin_ns: int
     end_ns: int
+    confirmed_ns: int = 0
     trouble: str = ""
 
 
@@ -69,7 +73,9 @@ def rows(calls: Sequence[Call], strikes: Sequence[Strike], probes: Sequence[str]
             span = strike.begin_ns, max(strike.end_ns, until if well is None else well)
             spans.append(span)
             after = None if well is None else round((well - strike.begin_ns) / S, 2)
-            row = _row([c for c in own if _meets(c, span)], strike.fault, probe)
+            row = _row(
+                [c for c in own if _meets(c, span)], strike.fault, probe, strike.confirmed_ns
+            )
             found.append(
                 msgspec.structs.replace(
                     row,
@@ -114,8 +120,9 @@ def _meets(call: Call, span: tuple[int, int]) -> bool:
     return call.start_ns < span[1] and call.done.time >= span[0]
 
 
-def _row(calls: Sequence[Call], fault: str, probe: str) -> Row:
-    good = sorted((c.done.time - c.start_ns) / 1e6 for c in calls if c.done.type == "ok")
+def _row(calls: Sequence[Call], fault: str, probe: str, since_ns: int = 0) -> Row:
+    timed = [c for c in calls if c.done.type == "ok" and c.done.time >= since_ns]
+    good = sorted((c.done.time - c.start_ns) / 1e6 for c in timed)
     reasons = Counter(c.done.error for c in calls if c.done.type != "ok")
     p50, p95, p99, slowest = (round(quantile(good, q), 1) for q in (0.5, 0.95, 0.99, 1.0))
     return Row(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 from chaos.requests_made import MS, asked
 
 from nomadpy.chaos.verdict import STEADY, Strike, rows
@@ -78,3 +79,10 @@ def test_each_probe_has_rows_of_its_own() -> None:
 def test_one_good_answer_is_enough_when_the_run_ends_after_it() -> None:
     calls = [asked(1000, error="refused"), asked(3000)]
     assert rows(calls, [strike("db", 1000, 2000)], ["web"])[0].well_after_s == 2.0
+
+
+def test_before_a_fault_is_confirmed_failures_count_and_latencies_do_not() -> None:
+    slow = msgspec.structs.replace(strike("slow", 1000, 4000), confirmed_ns=3_000_000_000)
+    calls = [asked(1100), asked(1200), asked(1300), asked(2900, error="refused"), asked(3100, 400)]
+    row = rows(calls, [slow], ["web"])[0]
+    assert (row.requests, row.failed, row.p50_ms) == (5, 1, 400)
