@@ -67,6 +67,7 @@ class AllocNetworks:
         self._firewall = firewall
         # By container: what must stay as it is, see `is_whole`.
         self._expected: dict[str, tuple[frozenset[str], int]] = {}
+        self._removing: set[str] = set()
 
     def folder(self, container: str) -> str:
         """Where the files of an allocation's network are."""
@@ -106,6 +107,7 @@ class AllocNetworks:
     def create(self, record: Record) -> None:
         """Make the namespace. Raises NamespaceError."""
         with self._locked(record.container):
+            self._removing.discard(record.container)
             if record.isolated:
                 namespaces.create(self.namespace(record.container))
 
@@ -139,10 +141,12 @@ class AllocNetworks:
 
     def remove(self, record: Record) -> None:
         """Take everything away, also what was only begun. Raises PluginError or NamespaceError when something stays."""
+        self._removing.add(record.container)
         self._expected.pop(record.container, None)
         failures = self._disconnect(record)
         with self._locked(record.container):
             namespaces.remove(self.namespace(record.container))
+            self._removing.discard(record.container)
             if not failures:
                 shutil.rmtree(self.folder(record.container), ignore_errors=True)
         if failures:
@@ -160,6 +164,7 @@ class AllocNetworks:
             try:
                 self._call("CHECK", record, step)
             except PluginError as error:
+                self._require_present(record)
                 if step == 0:
                     log.warning(
                         "network of an allocation made anew",
@@ -239,8 +244,18 @@ class AllocNetworks:
             namespace=path if namespaces.exists(path) else "",
             arguments=record.arguments,
         )
+        if command != "DEL":
+            self._require_present(record)
         with self._locked(record.container) as lock:
+            if command == "ADD":
+                # The removal may have begun while this waited for the lock.
+                self._require_present(record)
             return self._plugins.call(command, config, attachment, held=[lock])
+
+    def _require_present(self, record: Record) -> None:
+        """Raise PluginError once the removal has begun: the thread of a cancelled hook goes on, and its rules would stay."""
+        if record.container in self._removing or not self.exists(record):
+            raise PluginError("the allocation's network namespace was removed")
 
     @contextmanager
     def _locked(self, container: str) -> Iterator[int]:

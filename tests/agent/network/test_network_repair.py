@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import shutil
 import socket
@@ -20,11 +21,11 @@ from nomadpy.agent.fingerprint.parts import FingerprintConfig
 from nomadpy.agent.hooks import network
 from nomadpy.agent.hooks.base import HookState
 from nomadpy.agent.hooks.network import NetworkHook
-from nomadpy.agent.network import alloc_networks
-from nomadpy.agent.network.alloc_networks import AllocNetworks
+from nomadpy.agent.network import alloc_networks, chains
+from nomadpy.agent.network.alloc_networks import AllocNetworks, Record
 from nomadpy.agent.network.fingerprint import REASON, NetworkFingerprint
 from nomadpy.agent.network.firewall import Firewall
-from nomadpy.agent.network.plugins import Plugins
+from nomadpy.agent.network.plugins import PluginError, Plugins
 from nomadpy.agent.network.settings import PACKAGED, NetworkSettings
 from nomadpy.agent.pulse import Pulse
 from nomadpy.clock import SystemClock
@@ -187,3 +188,44 @@ async def test_a_network_is_mended_while_its_tasks_run(
         await hook.stop(subject, state)
     assert os.listdir(settings.run_dir) == ["firewall.lock"]
     assert not [rule for rule in firewall.rules() if address in rule]
+
+
+@pytest.mark.parametrize("undone", [1, 2, 3, None], ids=lambda plugins: f"after {plugins or 'all'}")
+def test_a_repair_that_outlives_its_hook_adds_nothing_to_a_network_that_is_removed(
+    settings: NetworkSettings, monkeypatch: pytest.MonkeyPatch, undone: int | None
+) -> None:
+    firewall = Firewall(settings.run_dir)
+    networks = AllocNetworks(
+        settings.run_dir, Plugins(settings.plugin_dirs), firewall, SystemClock()
+    )
+    ports = {"portMappings": [{"hostPort": 24310, "containerPort": 80, "protocol": "tcp"}]}
+    record = Record(
+        container="late",
+        chain=chains.bridge(settings),
+        runtime=ports,
+        bridge=settings.bridge,
+        subnets=[settings.subnet],
+    )
+    networks.create(record)
+    for step in range(networks.steps(record)):
+        record = networks.add(record, step)
+    assert "24310" in str(firewall.rules())
+    call, calls = networks._call, []
+
+    def repair() -> None:
+        with contextlib.suppress(PluginError):
+            networks.mend(record)
+
+    def interleaved(*arguments: Any) -> Any:
+        result = call(*arguments)
+        calls.append(arguments)
+        if len(calls) == undone:
+            repair()
+        return result
+
+    monkeypatch.setattr(networks, "_call", interleaved)
+    networks.remove(record)
+    if undone is None:
+        repair()
+    assert "24310" not in str(firewall.rules())
+    assert not os.path.exists(networks.folder("late"))
