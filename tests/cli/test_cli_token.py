@@ -17,10 +17,13 @@ MORE = {
     "acl auth-method update": METHOD,
     "acl binding-rule create": ("-auth-method=a", "-bind-type=role", "-bind-name=a"),
     "acl role create": ("-name=a", "-policy=a"),
+    "export": ("compose", "a"),
+    "import": ("-apply", "compose", "compose.yaml"),
     "job action": ("-job=a",),
     "job init": ("-list-templates",),
     "job tag apply": ("-name=a",),
     "job tag unset": ("-name=a",),
+    "mapreduce": ("-input=abcd", "-output=out", "-mapper=cat", "-reducer=cat"),
     "node config": ("-servers",),
     "node drain": ("-enable", "-yes"),
     "node eligibility": ("-enable",),
@@ -32,9 +35,12 @@ MORE = {
     "operator raft transfer-leadership": ("-peer-id=a",),
     "setup vault": ("-check",),
     "simulate change": ("-node-down=a",),
+    "stack deploy": ("-c=compose.yaml",),
 }
 NO_OPERAND = {
     "acl token create",
+    "export",
+    "import",
     "node config",
     "node meta apply",
     "operator api",
@@ -45,6 +51,8 @@ NO_OPERAND = {
 OFFLINE = {"operator snapshot inspect", "operator snapshot redact", "operator snapshot state"}
 BY_ANOTHER_COMMAND = {"chaos"}
 """Its faults are carried out by `operator fault`."""
+TWO_CLUSTERS = {"migrate-from"}
+"""Its own tests give each cluster another token."""
 REFUSE_THE_FILE = {
     "node pool apply",
     "operator snapshot restore",
@@ -59,6 +67,7 @@ def test_every_command_that_asks_an_agent_shows_it_the_token(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("NOMAD_TOKEN", "another")
     (tmp_path / "abcd").write_text('{"ID": "a"}')
+    (tmp_path / "compose.yaml").write_text("services: {a: {image: a}}")
     silent = set()
     with answering({}, monkeypatch) as agent:
         for name, entry in COMMANDS.items():
@@ -74,7 +83,7 @@ def test_every_command_that_asks_an_agent_shows_it_the_token(
         assert set(agent.tokens) == {"secret"}
         run(capsys, "job", "status")
         assert agent.tokens[-1] == "another"
-    assert silent == OFFLINE | REFUSE_THE_FILE | BY_ANOTHER_COMMAND
+    assert silent == OFFLINE | REFUSE_THE_FILE | BY_ANOTHER_COMMAND | TWO_CLUSTERS
 
 
 def test_a_token_that_no_header_can_carry_is_refused_without_being_shown(
