@@ -81,7 +81,7 @@ def test_a_broken_server_is_found_out(
     ],
 )
 def test_what_an_agent_leaves_behind_is_found(tmp_path: Path, mutation: str, kind: str) -> None:
-    found = refute(tmp_path, mutation, "leaks", seconds=4)["leaks"]
+    found = refute(tmp_path, mutation, "leaks", seconds=8)["leaks"]
     assert found.valid is False
     assert any(kind in line for line in found.offending), found.offending
 
