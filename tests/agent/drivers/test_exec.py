@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 from pathlib import Path
@@ -53,12 +54,26 @@ async def run(driver: ExecDriver, task: TaskConfig) -> int:
 
 
 def read_limit(task: TaskConfig, *names: str) -> str:
+    return limit_file(task, *names).read_text().strip()
+
+
+def assert_reserved(task: TaskConfig, root: Path, size: int) -> None:
+    """The runtime was asked for it, and the group is as after setting it: new kernels ignore the soft limit of cgroup v1."""
+    (bundle,) = root.rglob("config.json")
+    assert json.loads(bundle.read_text())["linux"]["resources"]["memory"]["reservation"] == size
+    file = limit_file(task, "memory.soft_limit_in_bytes", "memory.low")
+    found = file.read_text()
+    file.write_text(str(size))
+    assert found == file.read_text()
+
+
+def limit_file(task: TaskConfig, *names: str) -> Path:
     """A file of the task's control groups, by its name in either version."""
     scope = f"nomad.slice/{task.alloc_id}.{task.task}.{task.attempt}.scope"
     for folder in cgroups.container_folders(cgroups.detect(), scope):
         for name in names:
             if os.path.exists(f"{folder}/{name}"):
-                return Path(folder, name).read_text().strip()
+                return Path(folder, name)
     raise AssertionError(f"{names} in no group of {scope}")
 
 
@@ -72,7 +87,7 @@ async def test_oversubscribed_memory_and_reserved_cores_are_limits(tmp_path: Pat
     task = make_task(open_to_all(tmp_path), "exec sleep 60", resources=resources)
     await driver.start(task)
     assert read_limit(task, "memory.limit_in_bytes", "memory.max") == str(64 * MIB)
-    assert read_limit(task, "memory.soft_limit_in_bytes", "memory.low") == str(32 * MIB)
+    assert_reserved(task, tmp_path, 32 * MIB)
     assert read_limit(task, "cpuset.cpus") == "0"
     await driver.stop(task.id, signal="", timeout_s=5)
     await driver.destroy(task.id)
