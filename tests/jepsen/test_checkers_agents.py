@@ -341,6 +341,12 @@ def test_anything_left_is_invalid_and_named(fields: dict[str, Any]) -> None:
     assert len(result.offending) == 1
 
 
+def test_many_leaks_of_one_kind_hide_no_other_kind() -> None:
+    result = check_leaks(drained(processes=[f"{n}: sleep" for n in range(100)], namespaces=["/n"]))
+    assert result.summary.startswith("101 things")
+    assert "network namespaces: /n" in result.offending
+
+
 # -- deployments ------------------------------------------------------------------------------------------------
 
 

@@ -9,6 +9,8 @@ from nomadpy.chaos.history import History
 
 MORE_FILES = 12
 """So many more open files than at the start are connections and the like."""
+SHOWN = 30
+"""So many things of each kind are named."""
 
 
 class Remains(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,18 +71,19 @@ def check_leaks(history: History) -> Result:
     before = msgspec.convert(started[0].done.value, Remains)
     after = msgspec.convert(last.done.value, Remains)
     facts |= {"files_before": before.files, "files_after": after.files}
-    left = [f"{kind}: {one}" for kind, all_of in after.kinds.items() for one in all_of]
-    left += [
+    by_kind = [[f"{kind}: {one}" for one in all_of] for kind, all_of in after.kinds.items()]
+    files = [
         f"{agent} has {count} files open, {before.files.get(agent, 0)} at the start"
         for agent, count in after.files.items()
         if count > before.files.get(agent, 0) + MORE_FILES
     ]
-    if left:
+    by_kind.append(files)
+    if left := sum(map(len, by_kind)):
         return Result(
             checker="leaks",
             valid=False,
-            summary=f"{len(left)} things were left {after.seconds:.0f} s after all jobs had been purged",
-            offending=left[:30],
+            summary=f"{left} things were left {after.seconds:.0f} s after all jobs had been purged",
+            offending=[line for lines in by_kind for line in lines[:SHOWN]],
             moments=moments,
             facts=facts,
         )
