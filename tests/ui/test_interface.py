@@ -60,7 +60,7 @@ def test_a_page_opens_by_its_address_is_accessible_and_fits_on_a_phone(
 ) -> None:
     reader.goto(stage.at(path))
     reader.locator("h1").wait_for()
-    reader.locator(".loading").wait_for(state="detached")
+    expect(reader.locator(".loading")).to_have_count(0)
     assert reader.locator(".problem").all_inner_texts() == []
     reader.evaluate(AXE.read_text(encoding="utf-8"))
     for scheme in ("light", "dark"):
