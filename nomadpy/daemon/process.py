@@ -6,8 +6,6 @@ import asyncio
 import contextlib
 import dataclasses
 import functools
-import os
-import re
 import shutil
 import signal
 import socket
@@ -17,94 +15,54 @@ from pathlib import Path
 from typing import Any
 
 from nomadpy import logs
-from nomadpy.agent.agent import Agent
-from nomadpy.agent.dns.feed import NameFeed
-from nomadpy.agent.dns.settings import dns_settings, with_gateways
 from nomadpy.agent.drivers.base import Driver
-from nomadpy.agent.drivers.registry import build
-from nomadpy.agent.fingerprint.cpu import core_mhz
-from nomadpy.agent.fingerprint.run import HostFingerprint
-from nomadpy.agent.hooks.order import HookOrder
-from nomadpy.agent.hooks.task_api import TaskApiHook
-from nomadpy.agent.known_servers import remember_servers
-from nomadpy.agent.link import Attachments, ClientCaller, LocalLink, caller_of_servers, is_about
-from nomadpy.agent.logs import RotatedLogs
-from nomadpy.agent.proxy.client import ProxyClient
-from nomadpy.agent.proxy.node_proxy import NodeProxy, attribute_of
-from nomadpy.agent.proxy.places import addresses_of, local_addresses, settings_of
-from nomadpy.agent.proxy.residents import Residents
-from nomadpy.agent.server_list import ServerList
-from nomadpy.agent.services.certificates import NodeProof
-from nomadpy.agent.stats import HostSampler
-from nomadpy.agent.task_dir import let_through
+from nomadpy.agent.link import ClientCaller, LocalLink, caller_of_servers, is_about
 from nomadpy.api.app import create_app
 from nomadpy.api.context import ApiConfig
 from nomadpy.api.server import ApiServer
 from nomadpy.api.task_sockets import TaskSockets, admit_task
 from nomadpy.config.addresses import Service, advertise_address, listen_addresses
 from nomadpy.config.check import check_tls
-from nomadpy.config.keyring import keyring_settings
 from nomadpy.config.load import network_interfaces
 from nomadpy.config.model import Config
-from nomadpy.daemon.alloc_networks import NodeNetworks
+from nomadpy.daemon import server_setup
 from nomadpy.daemon.audit import audit_log
-from nomadpy.daemon.authorities import with_authorities
 from nomadpy.daemon.blocked_gauges import BlockedGauges
 from nomadpy.daemon.certificate_renewal import CertificateRenewal
-from nomadpy.daemon.devices import build_devices, driver_plugins
+from nomadpy.daemon.client_setup import ClientParts
 from nomadpy.daemon.faults.handlers import SelfFaults
 from nomadpy.daemon.faults.skewed_clock import SkewedClock
 from nomadpy.daemon.free_memory import FreeMemory
 from nomadpy.daemon.gauges import (
     ClientGauges,
-    HostFigures,
     RuntimeGauges,
     ServerGauges,
     certificate_gauges,
 )
 from nomadpy.daemon.gc_tuning import collect_steadily
-from nomadpy.daemon.held_allocations import HeldAllocations
 from nomadpy.daemon.inspection import Inspection
 from nomadpy.daemon.job_gauges import JobSummaryGauges
-from nomadpy.daemon.kept_authority import keep_authority
 from nomadpy.daemon.local_node import LocalNode
 from nomadpy.daemon.lock import lock_data_dir
 from nomadpy.daemon.log_export import LogExporter
 from nomadpy.daemon.log_file import log_path
-from nomadpy.daemon.provider_web import provider_web
 from nomadpy.daemon.proxy_gauges import ProxyGauges
-from nomadpy.daemon.server_process import ServerProcess
-from nomadpy.daemon.settings import (
-    agent_config,
-    fingerprint_config,
-    network_settings,
-    raft_config,
-    rpc_address,
-    server_settings,
-)
 from nomadpy.daemon.task_gauges import TaskGauges
 from nomadpy.daemon.watchdog import Watchdog
 from nomadpy.entropy import SystemEntropy
 from nomadpy.errors import ConfigError, NomadError
 from nomadpy.faults.sockets import bind_source
 from nomadpy.metrics import Registry
-from nomadpy.models.node import Node as NodeFacts
-from nomadpy.models.root_key import RootKey
-from nomadpy.pki.keyring import Keyring, load_key_file
-from nomadpy.pki.keys import create_root_key
 from nomadpy.pki.tls import TLSMaterial, https_server_context, load_material, renew_https
 from nomadpy.raft.files import RealFiles
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.dispatch import Dispatcher
-from nomadpy.rpc.guard import Guard
-from nomadpy.rpc.pool import Pool
 from nomadpy.rpc.tls_network import TLSNetwork, split_address
 
 log = logs.get(__name__)
 
 LEAVE_TIMEOUT_S = 15.0
-SERVER_ID_FILE = "server-id"
-_SERVER_ID = re.compile(rb"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+SERVER_ID_FILE = server_setup.SERVER_ID_FILE
 SERVICES: tuple[Service, ...] = ("http", "rpc")
 
 
@@ -137,17 +95,31 @@ class Node:
         }
         self._rpc = advertise_address(config, "rpc", interfaces)
         self._http = advertise_address(config, "http", interfaces)
-        self.server = self._build_server() if config.server.enabled else None
-        self.servers: ServerList | None = None
-        self._pool: Pool | None = None
-        self.proxy: NodeProxy | None = None
-        self._attachments: Attachments | None = None
-        self._host: HostFigures | None = None
+        self.server = (
+            server_setup.build_server(
+                config,
+                rpc=self._rpc,
+                http=self._http,
+                listen=self._listen["rpc"][0],
+                network=self.network,
+                metrics=self.metrics,
+                clock=self._clock,
+                entropy=self._entropy,
+            )
+            if config.server.enabled
+            else None
+        )
         # A call of this node's API that ends at its own agent is counted where it came in.
         self._agent_calls = Dispatcher(None if config.server.enabled else self.metrics)
-        self.drivers: Mapping[str, Driver] = {}
         self._task_sockets = TaskSockets()
-        self.agent = self._build_agent() if config.client.enabled else None
+        client = self._build_client() if config.client.enabled else None
+        self.agent = client.agent if client else None
+        self.drivers: Mapping[str, Driver] = client.drivers if client else {}
+        self.proxy = client.proxy if client else None
+        self.servers = client.servers if client else None
+        self._pool = client.pool if client else None
+        self._attachments = client.attachments if client else None
+        self._host = client.host if client else None
         self.local = LocalNode(
             config,
             self.metrics,
@@ -205,140 +177,17 @@ class Node:
             now_ns=None if signs else self._clock.now_ns(),
         )
 
-    def _build_server(self) -> ServerProcess:
-        config = self.config
-        # The id lies beside the log: who loses the log loses the id, and cannot vote a second time as the same server.
-        home = Path(config.server.data_dir) / "raft"
-        RealFiles().make_directory(str(home))
-        server_id = _persistent_id(home / SERVER_ID_FILE, self._entropy.uuid)
-        process = ServerProcess(
-            with_authorities(server_settings(config, server_id, self._rpc, self._http)),
-            raft_config(config, server_id, self._rpc),
+    def _build_client(self) -> ClientParts:
+        return ClientParts(
+            self.config,
+            server=self.server,
+            http=self._http,
             network=self.network,
-            listen=self._listen["rpc"][0],
-            files=RealFiles(),
+            calls=self._agent_calls,
+            task_sockets=self._task_sockets,
             clock=self._clock,
             entropy=self._entropy,
-            make_root_key=self._make_root_key,
-            run_scheduler=asyncio.to_thread,
-            metrics=self.metrics,
-            keyring=self._keyring(),
-            web=provider_web,
         )
-        keep_authority(process, home)
-        return process
-
-    def _keyring(self) -> Keyring:
-        said = keyring_settings(self.config)
-        if not said.file:
-            return Keyring()
-        return Keyring(load_key_file(Path(said.file)), wrap_with_file=said.active == "file")
-
-    async def _make_root_key(self) -> RootKey:
-        # An RSA key takes a tenth of a second or more, which the event loop does not have.
-        return await asyncio.to_thread(
-            create_root_key, self.config.region, self._entropy, self._clock
-        )
-
-    def _build_agent(self) -> Agent:
-        config = self.config
-        caller: Caller
-        addresses: list[str] = []
-        if self.server is not None:
-            caller = self.server.server
-        else:
-            named = [*config.client.servers, *config.client.server_join.retry_join]
-            addresses = [rpc_address(a, config.ports) for a in named]
-            if not addresses:
-                raise ConfigError(
-                    "the client has no server addresses: set at least one in client { servers = [...] }"
-                )
-            self.servers = ServerList(addresses, self._entropy)
-            remember_servers(self.servers, Path(config.client.state_dir))
-            self._pool = Pool(self.network, self._agent_calls, self._entropy)
-            caller = caller_of_servers(self._pool, self.servers)
-        settings = agent_config(config, self._http, addresses)
-        for folder in (settings.data_dir, settings.alloc_dir):
-            Path(folder).mkdir(mode=0o711, parents=True, exist_ok=True)
-        let_through(Path(config.data_dir), Path(settings.alloc_dir))
-        speed = core_mhz()
-        drivers = self.drivers = build(
-            driver_plugins(config.plugins),
-            self._clock,
-            core_mhz=speed,
-            options=config.client.options,
-            mock=config.dev_mode or "mock_driver" in config.plugin,
-            state_dir=settings.data_dir,
-            alloc_dir=settings.alloc_dir,
-            chroot=config.client.chroot_env,
-        )
-        self._host = HostFigures(
-            HostSampler(self._clock, alloc_dir=settings.alloc_dir, core_mhz=speed), self._clock
-        )
-        networks = NodeNetworks(config, self._clock)
-        try:
-            chosen = addresses_of(config.client.options)
-            kept = (config.ports.http, config.ports.rpc)
-            node_settings = settings_of(config.client.options, kept)
-            dns = dns_settings(config.client.options, node_settings.kept)
-        except ValueError as error:
-            raise ConfigError(f"client {{ options }}: {error}") from error
-        residents = Residents(config.region, settings.alloc_dir, names=dns is not None)
-        agent = Agent(
-            settings,
-            caller=caller,
-            drivers=drivers,
-            fingerprint=HostFingerprint(
-                fingerprint_config(config, self._http),
-                drivers,
-                self._clock,
-                networks.fingerprinters(),
-            ),
-            host_stats=self._host.fresh,
-            task_logs=RotatedLogs(),
-            clock=self._clock,
-            entropy=self._entropy,
-            servers=self.servers,
-            devices=build_devices(config, self._clock, self._entropy),
-            inside=residents.inside_of,
-            more_hooks=HookOrder(
-                allocs=(networks.hook(self._known_node, residents),),
-                tasks=(TaskApiHook(self._task_sockets),),
-            ),
-        )
-        agent.register_endpoints(self._agent_calls)
-        self._agent_calls.guard = Guard(agent.tokens, self._held_allocations)
-        bridge = network_settings(config).bridge
-        self.proxy = NodeProxy(
-            ProxyClient(str(Path(settings.data_dir) / "proxy")),
-            caller,
-            lambda: _proof(agent),
-            self._entropy,
-            registered=agent.registration.registered,
-            settled=agent.settled,
-            addresses=lambda: chosen or local_addresses(bridge),
-            residents=residents,
-            names=NameFeed(
-                caller,
-                lambda: _proof(agent),
-                self._entropy,
-                registered=agent.registration.registered,
-                residents=residents,
-                settings=dns,
-                places=lambda found: with_gateways(found, local_addresses(bridge)),
-            ),
-            region=config.region,
-            settings=node_settings,
-            faults_changed=lambda faults: agent.say("proxy", attribute_of(faults)),
-            end_with_agent=settings.destroy_on_exit,
-        )
-        if self._pool is not None and self.servers is not None:
-            self._attachments = Attachments(self._pool, self.servers, agent.credentials)
-        return agent
-
-    def _known_node(self) -> NodeFacts:
-        assert self.agent is not None
-        return self.agent.registration.node
 
     def _serve_inspection(self) -> None:
         debug = self.config.enable_debug
@@ -373,9 +222,6 @@ class Node:
 
     def _bind_source(self, connection: socket.socket, peer_host: str) -> None:
         bind_source(split_address(self._rpc)[0], connection, peer_host)
-
-    def _held_allocations(self) -> HeldAllocations:
-        return HeldAllocations({} if self.agent is None else self.agent.sync.runners)
 
     def _api_caller(self) -> Caller:
         if self.server is not None:
@@ -562,27 +408,6 @@ def _metric_labels(config: Config) -> dict[str, str]:
     return {"host": config.name if config.telemetry.use_node_name else socket.gethostname()}
 
 
-def _persistent_id(path: Path, make: Callable[[], str]) -> str:
-    """The id in the file, made at the first start and durable before it is used."""
-    with contextlib.suppress(FileNotFoundError):
-        found = path.read_bytes().strip()
-        if _SERVER_ID.fullmatch(found):
-            return found.decode()
-        raise ConfigError(
-            f"{path} does not hold a server id; restore it, or empty the directory it is in, and the server joins as a "
-            "new one"
-        )
-    identity = make()
-    aside = path.with_suffix(".new")
-    with aside.open("w", encoding="ascii") as file:
-        file.write(identity + "\n")
-        file.flush()
-        os.fsync(file.fileno())
-    aside.rename(path)
-    RealFiles().sync_directory(str(path.parent))
-    return identity
-
-
 def discard_temporary(config: Config) -> None:
     """Remove the directory that a development agent was given because it named none."""
     if config.dev_mode and "data_dir" not in config.origins:
@@ -644,8 +469,3 @@ def describe(node: Node) -> list[tuple[str, str]]:
         ("Server", str(config.server.enabled).lower()),
     ]
     return [(name, str(value)) for name, value in rows]
-
-
-def _proof(agent: Agent) -> NodeProof:
-    node_id, secret_id = agent.credentials()
-    return NodeProof(node_id=node_id, secret_id=secret_id)

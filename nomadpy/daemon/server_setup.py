@@ -1,0 +1,101 @@
+"""Build the server of a node from its configuration, on the real disk."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import os
+import re
+from collections.abc import Callable
+from pathlib import Path
+
+from nomadpy.clock import Clock
+from nomadpy.config.keyring import keyring_settings
+from nomadpy.config.model import Config
+from nomadpy.daemon.authorities import with_authorities
+from nomadpy.daemon.kept_authority import keep_authority
+from nomadpy.daemon.provider_web import provider_web
+from nomadpy.daemon.server_process import ServerProcess
+from nomadpy.daemon.settings import (
+    raft_config,
+    server_settings,
+)
+from nomadpy.entropy import Entropy
+from nomadpy.errors import ConfigError
+from nomadpy.metrics import Registry
+from nomadpy.models.root_key import RootKey
+from nomadpy.pki.keyring import Keyring, load_key_file
+from nomadpy.pki.keys import create_root_key
+from nomadpy.raft.files import RealFiles
+from nomadpy.rpc.tls_network import TLSNetwork
+
+SERVER_ID_FILE = "server-id"
+_SERVER_ID = re.compile(rb"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+
+
+def build_server(
+    config: Config,
+    *,
+    rpc: str,
+    http: str,
+    listen: str,
+    network: TLSNetwork,
+    metrics: Registry,
+    clock: Clock,
+    entropy: Entropy,
+) -> ServerProcess:
+    """rpc, http: the advertised addresses. Nothing is started. Raises ConfigError and CorruptionError."""
+    # The id lies beside the log: who loses the log loses the id, and cannot vote a second time as the same server.
+    home = Path(config.server.data_dir) / "raft"
+    RealFiles().make_directory(str(home))
+    server_id = _persistent_id(home / SERVER_ID_FILE, entropy.uuid)
+    process = ServerProcess(
+        with_authorities(server_settings(config, server_id, rpc, http)),
+        raft_config(config, server_id, rpc),
+        network=network,
+        listen=listen,
+        files=RealFiles(),
+        clock=clock,
+        entropy=entropy,
+        make_root_key=functools.partial(_make_root_key, config, entropy, clock),
+        run_scheduler=asyncio.to_thread,
+        metrics=metrics,
+        keyring=_keyring(config),
+        web=provider_web,
+    )
+    keep_authority(process, home)
+    return process
+
+
+def _keyring(config: Config) -> Keyring:
+    said = keyring_settings(config)
+    if not said.file:
+        return Keyring()
+    return Keyring(load_key_file(Path(said.file)), wrap_with_file=said.active == "file")
+
+
+async def _make_root_key(config: Config, entropy: Entropy, clock: Clock) -> RootKey:
+    # An RSA key takes a tenth of a second or more, which the event loop does not have.
+    return await asyncio.to_thread(create_root_key, config.region, entropy, clock)
+
+
+def _persistent_id(path: Path, make: Callable[[], str]) -> str:
+    """The id in the file, made at the first start and durable before it is used."""
+    with contextlib.suppress(FileNotFoundError):
+        found = path.read_bytes().strip()
+        if _SERVER_ID.fullmatch(found):
+            return found.decode()
+        raise ConfigError(
+            f"{path} does not hold a server id; restore it, or empty the directory it is in, and the server joins as a "
+            "new one"
+        )
+    identity = make()
+    aside = path.with_suffix(".new")
+    with aside.open("w", encoding="ascii") as file:
+        file.write(identity + "\n")
+        file.flush()
+        os.fsync(file.fileno())
+    aside.rename(path)
+    RealFiles().sync_directory(str(path.parent))
+    return identity

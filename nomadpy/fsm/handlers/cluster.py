@@ -1,0 +1,67 @@
+"""Apply the commands about cluster settings, root keys and join tokens."""
+
+from __future__ import annotations
+
+from nomadpy.fsm import commands
+from nomadpy.fsm.handlers import Handlers
+from nomadpy.state import joining, operator
+from nomadpy.state.transaction import Transaction
+
+
+def _scheduler_config_set(tx: Transaction, c: commands.SchedulerConfigSet) -> object:
+    return operator.set_scheduler_config(tx, c.config, c.cas)
+
+
+def _autopilot_config_set(tx: Transaction, c: commands.AutopilotConfigSet) -> object:
+    return operator.set_autopilot_config(tx, c.config, c.cas)
+
+
+def _root_key_upsert(tx: Transaction, c: commands.RootKeyUpsert) -> None:
+    operator.upsert_root_key(tx, c.key, full=c.full)
+
+
+def _root_key_delete(tx: Transaction, c: commands.RootKeyDelete) -> None:
+    operator.delete_root_key(tx, c.key_id, force=c.force)
+
+
+def _cluster_metadata_set(tx: Transaction, c: commands.ClusterMetadataSet) -> object:
+    return operator.set_cluster_metadata(tx, c.cluster_id, log_format=c.log_format).cluster_id
+
+
+def _log_format_set(tx: Transaction, c: commands.LogFormatSet) -> None:
+    operator.raise_log_format(tx, c.version)
+
+
+def _node_authority_set(tx: Transaction, c: commands.NodeAuthoritySet) -> None:
+    joining.set_node_authority(tx, c.authority)
+
+
+def _join_token_upsert(tx: Transaction, c: commands.JoinTokenUpsert) -> None:
+    joining.upsert_join_token(tx, c.token)
+
+
+def _join_token_delete(tx: Transaction, c: commands.JoinTokenDelete) -> None:
+    joining.delete_join_token(tx, c.id)
+
+
+def _join_token_use(tx: Transaction, c: commands.JoinTokenUse) -> None:
+    joining.use_join_token(tx, c.id, c.role, c.machine)
+
+
+def _noop(_tx: Transaction, _: commands.Noop) -> None:
+    """Nothing."""
+
+
+HANDLERS: Handlers = {
+    commands.SchedulerConfigSet: _scheduler_config_set,
+    commands.AutopilotConfigSet: _autopilot_config_set,
+    commands.RootKeyUpsert: _root_key_upsert,
+    commands.RootKeyDelete: _root_key_delete,
+    commands.ClusterMetadataSet: _cluster_metadata_set,
+    commands.LogFormatSet: _log_format_set,
+    commands.NodeAuthoritySet: _node_authority_set,
+    commands.JoinTokenUpsert: _join_token_upsert,
+    commands.JoinTokenDelete: _join_token_delete,
+    commands.JoinTokenUse: _join_token_use,
+    commands.Noop: _noop,
+}
