@@ -14,6 +14,7 @@ from nomadpy.api.local import LocalNode
 from nomadpy.api.messages import Reply, Request
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.guard import Guard
+from nomadpy.rpc.region_caller import RegionCaller
 
 MEBIBYTE = 1024 * 1024
 LOGINS_AT_ONCE, LOGINS_PER_S = 60, 2.0
@@ -77,6 +78,15 @@ class Api:
     logins: ClientLimit = dataclasses.field(
         default_factory=lambda: ClientLimit(burst=LOGINS_AT_ONCE, per_s=LOGINS_PER_S, what="logins")
     )
+    other_region: str = ""
+    """The region that `caller` reaches; "" is that of this node."""
+
+    def in_region(self, region: str) -> Api:
+        """The same with a caller that reaches a region; "" changes nothing."""
+        if region in ("", self.local.region, self.other_region):
+            return self
+        caller = RegionCaller(self.caller, region)
+        return dataclasses.replace(self, caller=caller, other_region=region)
 
 
 Handler = Callable[[Api, Request], Awaitable[Reply]]

@@ -69,6 +69,8 @@ class Entry:
                 refuse_foreign_pages(self.api.config, request)
             if self.api.admit is not None:
                 await self.api.admit(self.api, request)
+            if "region=" in request.rel_url.raw_query_string:
+                return await handler(self.api.in_region(request.query.get("region", "")), request)
             return await handler(self.api, request)
         except NomadError as error:
             self._metrics.count("nomad.nomad.http.errors", code=str(error.status))

@@ -96,7 +96,8 @@ async def register(api: Api, request: Request, path_id: str = "") -> Reply:
         policy_override=body.policy_override,
         eval_priority=body.eval_priority,
     )
-    return await write_response(request, await api.caller.call(jobs.REGISTER, call))
+    caller = api.in_region(call.options.region).caller
+    return await write_response(request, await caller.call(jobs.REGISTER, call))
 
 
 async def validate(api: Api, request: Request) -> Reply:
@@ -104,7 +105,8 @@ async def validate(api: Api, request: Request) -> Reply:
     raw, body = await _job_body(api, request, bodies.JobValidateRequest)
     job = raw["Job"]
     options = _job_options(api, request, job, body.namespace, body.region)
-    answer = await api.caller.call(jobs.VALIDATE, calls.JobWrite(job=job, options=options))
+    caller = api.in_region(options.region).caller
+    answer = await caller.call(jobs.VALIDATE, calls.JobWrite(job=job, options=options))
     return await write_response(request, answer, index_header=False)
 
 
@@ -181,7 +183,8 @@ async def _plan(api: Api, request: Request, job_id: str) -> Reply:
         policy_override=body.policy_override,
         diff=body.diff,
     )
-    return await write_response(request, await api.caller.call(jobs.PLAN, call))
+    caller = api.in_region(call.options.region).caller
+    return await write_response(request, await caller.call(jobs.PLAN, call))
 
 
 async def graph(api: Api, request: Request) -> Reply:
@@ -202,7 +205,8 @@ async def _explain(api: Api, request: Request, job_id: str) -> Reply:
     )
     options = _job_options(api, request, changed, body.namespace, body.region)
     write = calls.JobWrite(job=changed, options=options)
-    return await write_response(request, await api.caller.call(jobs.EXPLAIN_CHANGE, write))
+    caller = api.in_region(options.region).caller
+    return await write_response(request, await caller.call(jobs.EXPLAIN_CHANGE, write))
 
 
 async def _evaluate(api: Api, request: Request, job_id: str) -> Reply:

@@ -17,7 +17,7 @@ class LocalNode(Protocol):
 
     @property
     def region(self) -> str:
-        """The region this node belongs to, e.g. global; a request for another one is refused."""
+        """The region this node belongs to, e.g. global; a request for another one is forwarded."""
         ...
 
     @property

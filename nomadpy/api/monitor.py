@@ -22,10 +22,11 @@ async def monitor(api: Api, request: web.Request) -> web.StreamResponse:
     The last lines of the log and then each new one, also of levels that the log itself leaves out. Framed as JSON objects
     with base64 Data and `{}` every second, or raw with plain=true.
     """
-    await require(api, request, "agent:read")
+    if not api.other_region:
+        await require(api, request, "agent:read")
     asked = _asked(request)
     content_type = "text/plain" if asked.plain else JSON
-    if not asked.server_id and asked.node_id in ("", api.local.node_id):
+    if not api.other_region and not asked.server_id and asked.node_id in ("", api.local.node_id):
         return await _own_log(api, request, asked, content_type)
     method = client.MONITOR if asked.node_id else operator.MONITOR
     async with api.caller.open(method, asked) as stream:

@@ -17,7 +17,7 @@ from multidict import istr
 
 from nomadpy.api.context import MEBIBYTE, Api
 from nomadpy.api.messages import Request
-from nomadpy.errors import DefiniteError, InvalidRequestError, TooLargeError
+from nomadpy.errors import InvalidRequestError, TooLargeError
 from nomadpy.jobspec.decode import decode_body
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, QueryOptions, WriteOptions
 from nomadpy.rpc.authorization import Capability
@@ -45,13 +45,13 @@ _MAX_INT32 = (1 << 31) - 1
 
 
 def query_options(api: Api, request: Request) -> QueryOptions:
-    """How the read is to be answered. Raises InvalidRequestError (400), DefiniteError for an unknown region (500)."""
+    """How the read is to be answered. Raises InvalidRequestError (400)."""
     token = _token(request)
     if not request.rel_url.raw_query_string:
         # The common case: nothing but a path.
         return QueryOptions(token=token) if token else _PLAIN_READ
     query = request.query
-    region = _region(api, query.get("region", ""))
+    region = api.other_region or query.get("region", "")
     return QueryOptions(
         region=region,
         namespace=query.get("namespace") or DEFAULT_NAMESPACE,
@@ -76,7 +76,7 @@ def write_options(
 ) -> WriteOptions:
     """Where the write goes; the query wins over what the body says."""
     query = request.query
-    region = _region(api, query.get("region") or body_region)
+    region = api.other_region or query.get("region") or body_region
     namespace = query.get("namespace") or body_namespace or DEFAULT_NAMESPACE
     return WriteOptions(
         region=region,
@@ -114,7 +114,7 @@ def target_of(
     node_id, server_id = request.query.get("node_id", ""), request.query.get("server_id", "")
     if node_id and server_id:
         raise InvalidRequestError(both)
-    if not server_id and not api.local.is_server:
+    if not server_id and not api.local.is_server and not api.other_region:
         node_id = node_id or api.local.node_id
     return node_id, server_id
 
@@ -267,12 +267,6 @@ def _token(request: Request) -> str:
 def _sendable(token: str) -> str:
     """The token; bytes in it that are no text, and which no token has, are written out so that other nodes can be asked."""
     return token if token.isascii() else token.encode(errors="backslashreplace").decode()
-
-
-def _region(api: Api, region: str) -> str:
-    if region and region != api.local.region:
-        raise DefiniteError("No path to region")
-    return region
 
 
 def _index(text: str | None) -> int:

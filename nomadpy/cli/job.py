@@ -79,6 +79,7 @@ def run(call: Call) -> int:
             ) from error
         raise
     _show_warnings(answer)
+    job_file.ask_its_region(call.client, file.job, answer)
     where = query.get("namespace") or mine.namespace
     open_page(call, job_page({"ID": file.job["ID"], "Namespace": where}))
     if not answer.get("EvalID"):

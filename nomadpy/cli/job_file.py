@@ -6,6 +6,7 @@ import json
 from typing import Any, NamedTuple
 
 from nomadpy.cli import hcl_job
+from nomadpy.cli.client import Client
 from nomadpy.cli.errors import CliError
 from nomadpy.cli.hcl_job import Variables
 from nomadpy.cli.text_input import read_file
@@ -61,6 +62,13 @@ def place(job: dict[str, Any], namespace: str, region: str) -> dict[str, str]:
     if region:
         query["region"] = region
     return {key: value for key, value in query.items() if value}
+
+
+def ask_its_region(client: Client, job: dict[str, Any], answer: dict[str, Any]) -> None:
+    """Send further requests to the region that answered a write of the job."""
+    named = "" if job.get("Region") == "global" else job.get("Region")
+    region = answer.get("Region") or client.settings.region or named or ""
+    client.settings = client.settings._replace(region=region)
 
 
 def _text(path: str) -> str:

@@ -148,7 +148,7 @@ def inspect(call: Call) -> int:
     """Print both."""
     quota = _find(call.client, call.operand())
     usage = _usage(call.client, quota["Name"])
-    usages = {limit["Region"]: usage for limit in quota["Limits"] or []}
+    usages = {limit["Region"]: usage for limit in (quota["Limits"] or [])[:1]}
     found = {"Spec": quota, "Usages": usages}
     if not call.formatted(found):
         say_json(found)
@@ -182,7 +182,7 @@ def show_limits(client: Client, quota: Row) -> None:
     """Every limit with what is used of it."""
     used = _usage(client, quota["Name"])["Used"] or {}
     lines: list[list[object]] = []
-    for limit in quota["Limits"] or []:
+    for limit in (quota["Limits"] or [])[:1]:  # the others are those of other regions
         taken = (used.get(limit["Hash"]) or {}).get("RegionLimit") or {}
         lines += _lines(limit["RegionLimit"] or {}, taken)
     section("Quota Limits", table("Resource|Used|Limit", lines))

@@ -88,11 +88,9 @@ def members(call: Call) -> int:
     open_page(call, "servers")
     if call.formatted(rows):
         return 0
-    try:
-        leader = call.client.get("/v1/status/leader", doing="querying leader")
-    except CliError:
-        # Without a leader the list is what one wants to see all the more.
-        leader = ""
+    leader = _leader(call, None)
+    regions = {(m["Tags"] or {}).get("region") for m in rows if m["Status"] == "alive"}
+    leaders = {leader, *(_leader(call, name) for name in regions - {found.get("ServerRegion")})}
     if call.options.on("detailed"):
         say(
             "\n\n".join(
@@ -110,7 +108,7 @@ def members(call: Call) -> int:
                 member["Addr"],
                 tags.get("port") or member["Port"],
                 member["Status"],
-                bool(leader) and address == leader,
+                address in leaders,
                 tags.get("raft_vsn", ""),
                 tags.get("build", ""),
                 tags.get("dc", ""),
@@ -122,6 +120,16 @@ def members(call: Call) -> int:
     if not leader:
         say("\nNo cluster leader: the servers are electing one, or most of them are down.")
     return 0
+
+
+def _leader(call: Call, region: str | None) -> str:
+    try:
+        return str(
+            call.client.get("/v1/status/leader", {"region": region}, doing="querying leader")
+        )
+    except CliError:
+        # Without a leader the list is what one wants to see all the more.
+        return ""
 
 
 @command("server join [options] <addr>...", "Join the asked server to others.", operands=(1, None))

@@ -137,10 +137,12 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     autoscaler, task_certificate_ttl and node_certificate_ttl are ours. The last two: how long certificates of tasks and of nodes
     live that the cluster signs; agents renew them at two thirds. So is
     state_check_interval: how often the servers compare what their states add up to, 0 for never.
+    federated_regions is ours too: the regions whose servers may connect.
     """
 
     enabled: bool = False
     authoritative_region: str = ""
+    federated_regions: list[str] = []
     bootstrap_expect: int = 0
     client_introduction: ClientIntroduction = ClientIntroduction()
     data_dir: str = ""

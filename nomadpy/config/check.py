@@ -23,6 +23,7 @@ SNAPSHOT_INTERVAL_MIN = 1_000_000_000
 def check(config: Config) -> None:
     """Raise ConfigError that lists everything wrong with the configuration, each with file and line where known."""
     faults = _mode(config) + _names(config) + _server(config) + _client(config) + _ports(config)
+    faults += _regions(config)
     faults += audit_faults(config)
     faults += keyring_faults(config) + _snapshot_agent(config)
     if len(faults) == 1:
@@ -152,6 +153,21 @@ def _mode(config: Config) -> list[str]:
     if config.server.bootstrap_expect and not config.server.enabled:
         faults.append(
             f"{config.origin('server.bootstrap_expect')}bootstrap_expect requires server mode to be enabled"
+        )
+    return faults
+
+
+def _regions(config: Config) -> list[str]:
+    others, source = config.other_regions, config.server.authoritative_region
+    faults = [
+        f"{config.origin('server.federated_regions')}server.federated_regions must list names of regions, not {name!r}"
+        for name in others
+        if not re.fullmatch(r"[A-Za-z0-9_-]+", name)
+    ]
+    if others and source not in ("", config.region, *others):
+        faults.append(
+            f"{config.origin('server.authoritative_region')}server.authoritative_region {source!r} is not in "
+            "server.federated_regions: add it there"
         )
     return faults
 

@@ -95,6 +95,12 @@ class Config(Settings, frozen=True, kw_only=True):
         """Each driver's `config` as written."""
         return {name: plugin.config for name, plugin in self.plugin.items()}
 
+    @property
+    def other_regions(self) -> tuple[str, ...]:
+        """The regions that this node's server may federate with."""
+        named = self.server.federated_regions if self.server.enabled else []
+        return tuple(sorted(set(named) - {self.region}))
+
     def origin(self, path: str) -> str:
         """Where a setting was made, as the start of an error text: "server.hcl:3: " or ""."""
         place = self.origins.get(path, "")

@@ -9,7 +9,7 @@ _GOSSIP = "servers find each other over rpc, without a gossip port"
 _LOGS = "the agent has one log, on standard error and in log_file"
 _CSI = "CSI volumes are not part of this version"
 _RIGHTS = "a changed policy or role counts at once; agents hear of it within seconds"
-_REGION = "one region is all there is in this version"
+_OF_FEDERATION = ("acl.replication_token", "server.authoritative_region")
 _CONSUL = "Consul and Vault are not part of this version"
 _SINKS = "metrics are read from /v1/metrics"
 _RAFT_STORE = "the log has one store"
@@ -27,7 +27,6 @@ _METRICS = "all metrics are offered, under one set of names and labels"
 
 REASONS: dict[str, str] = {
     "acl.policy_ttl": _RIGHTS,
-    "acl.replication_token": _REGION,
     "acl.role_ttl": _RIGHTS,
     "addresses.serf": _GOSSIP,
     "advertise.serf": _GOSSIP,
@@ -81,7 +80,6 @@ REASONS: dict[str, str] = {
     "reporting": _ENTERPRISE,
     "rpc": _TUNING,
     "sentinel": _ENTERPRISE,
-    "server.authoritative_region": _REGION,
     "server.csi_plugin_gc_threshold": _CSI,
     "server.csi_volume_claim_gc_interval": _CSI,
     "server.csi_volume_claim_gc_threshold": _CSI,
@@ -160,6 +158,8 @@ def unused_settings(config: Config) -> list[str]:
     lines: list[str] = []
     for path, origin in sorted(config.origins.items()):
         reason = _reason(path)
+        if path in _OF_FEDERATION and not config.other_regions:
+            reason = "server.federated_regions names no other region"
         if reason is not None and origin != "-dev" and not _is_outer(path, config):
             lines.append(f"{origin}: {path} has no effect: {reason}")
     return lines

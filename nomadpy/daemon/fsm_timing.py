@@ -86,6 +86,8 @@ _FSM: dict[type[Command], str] = {
     commands.ExecutorReport: "apply_executor_report",
     commands.JobPolicyUpsert: "apply_sentinel_policy_upsert",
     commands.JobPolicyDelete: "apply_sentinel_policy_delete",
+    commands.RegionServersSet: "apply_region_servers",
+    commands.Replicate: "apply_replication",
 }
 TIMERS = {command: f"nomad.nomad.fsm.{name}" for command, name in _FSM.items()}
 

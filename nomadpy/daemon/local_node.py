@@ -96,6 +96,8 @@ class LocalNode:
             found["nomad"] = self._nomad()
             found["serf"] = self._serf()
             found["state_check"] = self._server.server.state_check.stats()
+            if self._config.other_regions:
+                found["regions"] = self._server.server.federation.stats()
             if self._server.server.snapshots is not None:
                 found["snapshot_agent"] = self._server.server.snapshots.stats()
         if self._agent is not None:
@@ -111,7 +113,7 @@ class LocalNode:
             "leader": str(raft.is_leader).lower(),
             "leader_addr": leader.address if leader is not None else "",
             "bootstrap": str(self._config.server.bootstrap_expect == 1).lower(),
-            "known_regions": "1",
+            "known_regions": str(len(self._server.server.federation.peers.regions())),
             "log_format": str(self._server.store.snapshot().log_format()),
             "log_formats": "-".join(map(str, self._server.server.settings.log_formats)),
         }
@@ -193,7 +195,7 @@ class LocalNode:
         for address in addresses:
             target = rpc_address(address, self._config.ports)
             try:
-                await self._server.server.members.greet(target)
+                await self._server.server.federation.join(target)
             except NomadError as error:
                 failures.append(error.message)
             else:

@@ -87,6 +87,7 @@ class Node:
             self._material if config.tls.rpc else None,
             role=role,
             region=config.region,
+            federated=config.other_regions,
             prepare=self._bind_source if config.chaos.enabled else None,
         )
         interfaces = network_interfaces()

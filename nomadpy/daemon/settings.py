@@ -65,6 +65,11 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         id=server_id,
         name=config.name,
         region=config.region,
+        federated_regions=config.other_regions,
+        replicates_from=server.authoritative_region
+        if server.authoritative_region in config.other_regions
+        else "",
+        replication_token=config.acl.replication_token,
         datacenter=config.datacenter,
         version=NOMAD_COMPATIBLE,
         rpc_address=rpc,

@@ -36,7 +36,14 @@ from nomadpy.fsm.handlers import (
 from nomadpy.fsm.restoring import Restoring
 from nomadpy.state import persist
 from nomadpy.state.checksum import Sums, table_sums
-from nomadpy.state.schema import CLUSTER, JOIN_TOKENS, NODE_AUTHORITY, ONLY, RESTORED
+from nomadpy.state.schema import (
+    CLUSTER,
+    JOIN_TOKENS,
+    NODE_AUTHORITY,
+    ONLY,
+    REGION_SERVERS,
+    RESTORED,
+)
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.store import StateStore
 from nomadpy.state.table import Table
@@ -220,7 +227,10 @@ def _restored(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:
 
     Their certificates are of the present authority, and a join token that was deleted must not come back.
     """
-    kept = {spec.name: before.tables[spec.name] for spec in (NODE_AUTHORITY, JOIN_TOKENS)}
+    kept = {
+        spec.name: before.tables[spec.name]
+        for spec in (NODE_AUTHORITY, JOIN_TOKENS, REGION_SERVERS)
+    }
     return {**_not_below(before, found), **kept}
 
 

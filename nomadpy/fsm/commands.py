@@ -31,6 +31,7 @@ from nomadpy.models.node import DrainStrategy, Node, NodeEvent, NodePool
 from nomadpy.models.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.plan import Plan
 from nomadpy.models.quota import QuotaSpec
+from nomadpy.models.regions import RegionServer, RowKey, SharedRows
 from nomadpy.models.root_key import RootKey
 from nomadpy.models.scaling import ScalingEvent
 from nomadpy.models.service import ServiceRegistration
@@ -618,6 +619,21 @@ class JobPolicyDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     name: str
 
 
+class RegionServersSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=77):
+    """Replace the servers of another region."""
+
+    region: str
+    servers: list[RegionServer]
+
+
+class Replicate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=78):
+    """Remove and store copies of the authoritative region's rows. source: the id of its cluster."""
+
+    source: str
+    rows: SharedRows = SharedRows()
+    dropped: list[RowKey] = []
+
+
 Command = (
     JobRegister
     | JobDeregister
@@ -695,6 +711,8 @@ Command = (
     | ExecutorReport
     | JobPolicyUpsert
     | JobPolicyDelete
+    | RegionServersSet
+    | Replicate
 )
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+import msgspec
+
 from nomadpy.models import quota_use
 from nomadpy.models.exclusive import WHOLE_DEVICE
 from nomadpy.models.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage, QuotaUsage
@@ -74,15 +76,24 @@ def excesses(all_limits: Iterable[Limit], used: Use, more: Use) -> list[Excess]:
     return found
 
 
+def for_region(quota: QuotaSpec, region: str) -> QuotaSpec:
+    """Return the quota as a region stores it: its own limit comes first, and limits nothing when none was given."""
+    by_region = {limit.region: limit for limit in quota.limits or ()}
+    own = by_region.pop(region, QuotaLimit(region=region, hash=""))
+    return msgspec.structs.replace(
+        quota, limits=[own, *map(by_region.__getitem__, sorted(by_region))]
+    )
+
+
 def resources(quota: QuotaSpec) -> QuotaResources:
-    """Return the limits of this region; a quota that is stored has no others."""
-    (limit,) = quota.limits or [QuotaLimit()]
+    """Return the limits of this region, which a stored quota lists first."""
+    limit = quota.limits[0] if quota.limits else QuotaLimit()
     return limit.region_limit or QuotaResources()
 
 
 def usage(quota: QuotaSpec, used: Use) -> QuotaUsage:
     """Return what is taken, in the units of the limits; what is begun counts whole."""
-    (limit,) = quota.limits or [QuotaLimit()]
+    limit = quota.limits[0] if quota.limits else QuotaLimit()
     variables = _whole(used.get(quota_use.VARIABLES, 0), MEBIBYTE)
     taken = QuotaResources(
         cpu=used.get(quota_use.CPU, 0),

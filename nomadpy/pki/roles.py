@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 
 import msgspec
 
@@ -13,6 +14,8 @@ from nomadpy.errors import ConfigError, PermissionDeniedError
 
 ROLES = ("server", "client", "cli")
 DOMAIN = "nomad"
+FEDERATED = "federated server"
+"""The role that a server of a federated region has here. No certificate can state it."""
 
 # An X.509 common name has at most 64 characters: role, region and domain with their dots must fit.
 _REGION = re.compile(r"[A-Za-z0-9]([A-Za-z0-9_-]{0,49}[A-Za-z0-9])?")
@@ -51,3 +54,15 @@ def parse_common_name(name: str, *, fingerprint: str = "") -> Identity:
             f"certificate name {name[:80]!r} is not <role>.<region>.{DOMAIN} with a role of {', '.join(ROLES)}"
         )
     return Identity(role=match[1], region=match[2], name=name, fingerprint=fingerprint)
+
+
+def admitted(peer: Identity, region: str, federated: Collection[str]) -> Identity:
+    """Return a peer as a node of `region` sees it. Raises PermissionDeniedError for one that may not connect.
+
+    A server of a federated region loses the role "server", so every check for that role refuses it, raft's included.
+    """
+    if peer.region == region:
+        return peer
+    if peer.role == "server" and peer.region in federated:
+        return msgspec.structs.replace(peer, role=FEDERATED)
+    raise PermissionDeniedError(f"the peer is {peer.name}, of another region than {region}")

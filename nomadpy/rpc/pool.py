@@ -57,6 +57,10 @@ class Pool:
         self._tasks = Tasks()
         self._closed = False
 
+    def separate(self) -> Pool:
+        """A new pool on the same network, which serves no calls. Its owner closes it."""
+        return Pool(self._network, None, self._entropy)
+
     async def get(self, address: str, role: str = "server") -> Connection:
         """The open connection to host:port, dialing when there is none. Raises UnreachableError and
         PermissionDeniedError (the peer does not prove `role`), both definite.

@@ -14,7 +14,7 @@ import ipaddress
 import os
 import socket
 import ssl
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Collection, Coroutine, Iterator
 from typing import Any
 
 from nomadpy import logs
@@ -25,7 +25,7 @@ from nomadpy.errors import (
     PermissionDeniedError,
     UnreachableError,
 )
-from nomadpy.pki.roles import Identity, common_name, parse_common_name
+from nomadpy.pki.roles import FEDERATED, Identity, admitted, common_name, parse_common_name
 from nomadpy.pki.tls import (
     RPC_MINIMUM,
     TLSMaterial,
@@ -68,6 +68,7 @@ class TLSNetwork:
         *,
         role: str = "server",
         region: str = "global",
+        federated: Collection[str] = (),
         minimum: str = RPC_MINIMUM,
         handshake_timeout_s: float = HANDSHAKE_TIMEOUT_S,
         prepare: Callable[[socket.socket, str], None] | None = None,
@@ -75,9 +76,11 @@ class TLSNetwork:
         """tls None: bare TCP on loopback, and `role` and `region` are what we claim. With TLS the certificate says them.
 
         minimum: tls12 | tls13. prepare: gets each outgoing socket and the peer's host before it connects.
+        federated: the other regions whose servers may connect and be dialed.
         Raises ConfigError when the material cannot be used.
         """
         self._minimum = minimum
+        self._federated = federated
         self._prepare = prepare
         self._timeout_s = handshake_timeout_s
         self._refusals = Refusals()
@@ -86,6 +89,7 @@ class TLSNetwork:
         self._tls = tls
         self._server_context: ssl.SSLContext | None = None
         self._client_context: ssl.SSLContext | None = None
+        self._federated_context: ssl.SSLContext | None = None
         self.identity = Identity(role=role, region=region, name=common_name(role, region))
         if tls is not None:
             self.reload(tls)
@@ -105,11 +109,15 @@ class TLSNetwork:
         material = tls if tls is not None else self._require_tls().read_again()
         server = rpc_server_context(material, self._minimum)
         client = rpc_client_context(material, self._minimum)
+        federated = rpc_client_context(material, self._minimum)
+        # The region at an address is not known before the handshake; `_check_peer` checks the name after it.
+        federated.check_hostname = False
+        self._federated_context = federated
         self._tls, self._server_context, self._client_context = material, server, client
         self.identity = material.identity
 
     async def dial(self, address: str, *, role: str) -> TransportStream:
-        """Connect to host:port and demand that the peer proves `role` and our region.
+        """Connect to host:port and demand that the peer proves `role` and our region, or is FEDERATED.
 
         Raises UnreachableError when there is no such peer, PermissionDeniedError when it is not who it must be.
         """
@@ -179,19 +187,22 @@ class TLSNetwork:
     async def _open(self, address: str, place: tuple[str, int], role: str) -> TransportStream:
         """Connect to one address and demand `role` of who is there. Raises as `dial` does."""
         stream = TransportStream(address, paused=self._client_context is not None)
+        context, name = self._federated_context, "server.nomad"
+        if role != FEDERATED:
+            context, name = self._client_context, common_name(role, self.identity.region)
         proven = False
         try:
             await self._connect(stream, place)
-            if self._client_context is not None:
-                name = common_name(role, self.identity.region)
-                await self._secure(stream, self._client_context, server_hostname=name)
+            if context is not None:
+                await self._secure(stream, context, server_hostname=name)
             else:
                 await self._introduce(stream)
-            self._check_peer(stream.peer, role)
+            self._check_peer(stream, role)
             proven = True
         except ssl.SSLCertVerificationError as cause:
+            wanted = "a server" if role == FEDERATED else name
             raise PermissionDeniedError(
-                f"{address} does not prove to be {common_name(role, self.identity.region)}: {cause.verify_message}"
+                f"{address} does not prove to be {wanted}: {cause.verify_message}"
             ) from cause
         except OSError as cause:
             raise UnreachableError(f"{address}: {_reason(cause)}") from cause
@@ -220,11 +231,8 @@ class TLSNetwork:
             raise
         await loop.create_connection(lambda: stream, sock=connection)
 
-    def _check_peer(self, peer: Identity, role: str | None) -> None:
-        if peer.region != self.identity.region:
-            raise PermissionDeniedError(
-                f"the peer is {peer.name}, of another region than {self.identity.region}"
-            )
+    def _check_peer(self, stream: TransportStream, role: str | None) -> None:
+        peer = stream.peer = admitted(stream.peer, self.identity.region, self._federated)
         if role is not None and peer.role != role:
             raise PermissionDeniedError(f"the peer is {peer.name}, not a {role}")
 
@@ -237,7 +245,7 @@ class TLSNetwork:
             with self._handshake_place(address):
                 async with asyncio.timeout(self._timeout_s):
                     await self._shake_hands(stream, connection)
-            self._check_peer(stream.peer, None)
+            self._check_peer(stream, None)
         except (OSError, ValueError, NomadError) as error:
             stream.abort()
             self._refusals.report(address, _reason(error), asyncio.get_running_loop().time())

@@ -24,6 +24,9 @@ from nomadpy.state import schema
 from nomadpy.state.changes import Change, ChangeSet
 from nomadpy.state.snapshot import Snapshot
 
+_BY_ROW = "by row"
+"""Of a command that writes and deletes in several tables: each event is its topic, Upserted or Deleted."""
+
 TYPES = {
     "JobRegister": "JobRegistered",
     "JobDeregister": "JobDeregistered",
@@ -63,6 +66,7 @@ TYPES = {
     "ACLBindingRuleDelete": "ACLBindingRuleDeleted",
     "ServiceReport": "ServiceRegistration",
     "ServiceDelete": "ServiceDeregistration",
+    "Replicate": _BY_ROW,
     # Not Nomad's: it is silent about these.
     "FrameworkKill": "AllocationUpdateDesiredStatus",
     "FrameworkDelete": "AllocationUpdateDesiredStatus",
@@ -185,6 +189,8 @@ class EntryEvents:
                 row = change.before
             if kind.weigh is None:
                 type_ = "" if kind.types is None else kind.types[change.after is None]
+                if self._type == _BY_ROW:
+                    type_ = kind.topic + ("Deleted" if change.after is None else "Upserted")
                 self.append(self._made(kind, row, snapshot, type_))
             else:
                 self._items.append((kind, row))

@@ -7,7 +7,8 @@ again until `leader_wait_s` has passed: it carries a request id, so trying again
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+import functools
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, Protocol
 
@@ -94,6 +95,7 @@ class Router:
         self._pool = pool
         self._nodes = nodes
         self._other_servers = other_servers
+        self._around: dict[Method[Any, Any], Callable[..., Awaitable[Any]]] = {}
         self._me = CallContext(
             peer=Identity(role="server", region=core.settings.region, name="local"),
             address="local",
@@ -106,8 +108,16 @@ class Router:
                 elif isinstance(method, Method):
                     dispatcher.register(method, self._call_to_node(method))
 
+    def surround(
+        self, method: Method[Q, R], around: Callable[[Handler[Q, R], CallContext, Q], Awaitable[R]]
+    ) -> None:
+        """Serve a method by `around`, which gets the handler that is registered later."""
+        self._around[method] = around
+
     def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
         """Serve a method that runs on servers."""
+        if method in self._around:
+            handler = functools.partial(self._around[method], handler)
         if method.where == "leader":
             self._dispatcher.register(
                 method, handler, route=lambda served: self._on_leader(method, served)
@@ -291,7 +301,7 @@ class Router:
     def _stream_to_node(self, method: StreamMethod[Q]) -> StreamHandler[Q]:
         async def routed(context: CallContext, request: Q, stream: Stream) -> None:
             node_id = await self._node_of(request)
-            splice = _Splice(stream)
+            splice = Splice(stream)
             link = self._nodes.get(node_id)
             if link is not None:
                 async with link.open(method, request) as remote:
@@ -340,7 +350,7 @@ def _no_path(node_id: str) -> str:
     return f"No path to node {node_id}: it holds no connection to any server; is its agent running?"
 
 
-class _Splice:
+class Splice:
     """Copies chunks both ways between the near side and a far one, until the far side ends; what the near side sends
     ends with it.
 

@@ -85,6 +85,7 @@ class Members:
         self._differing: set[str] = set()
         """Servers that were named for their acl.enabled."""
         self._silent: dict[str, bool] = {}  # address: whether it can never be used
+        self.foreign: set[str] = set()  # addresses in other regions, set by regions/peers.py
         self.checked: StateSums | None = None  # sent with each hello, set by state_check.py
         self.found: Callable[[str, str], None] = lambda _id, _address: None
         """Told at which address a server has answered."""
@@ -194,7 +195,7 @@ class Members:
         known.update(server.rpc for server in self.configuration)
         if not self._core.raft.initialized or not self.other_addresses():
             # All may have got other addresses since the last start, and the names here lead to those.
-            known.update(self._settings.retry_join)
+            known.update(set(self._settings.retry_join) - self.foreign)
         known.discard(self._settings.rpc_address)
         return sorted(known)
 

@@ -88,6 +88,7 @@ from nomadpy.server.measures.all_sources import all_sources
 from nomadpy.server.measures.proxy_traffic import ProxyTraffic
 from nomadpy.server.members import Members
 from nomadpy.server.query import Queries
+from nomadpy.server.regions.federation import Federation
 from nomadpy.server.settings import ServerSettings
 from nomadpy.server.state_check import StateCheck
 from nomadpy.server.worker import RunBlocking
@@ -173,6 +174,7 @@ class Server:
             self.long_work,
             self.enforcement,
         )
+        self.federation = Federation(services, dispatcher, pool, run_blocking)
         for endpoints in (
             JobReads,
             JobGraphs,
@@ -219,7 +221,7 @@ class Server:
         self.events = EventStream(store.index, max_events=settings.event_buffer_size)
         Events(services, self.events, self.authenticator)
         FrameworkStreams(services, self.authenticator)
-        Operators(services)
+        Operators(services, self.federation.peers)
         Quorum(services, self.autopilot, self.state_check)
         Snapshots(services, run_blocking)
         Tokens(services, run_blocking)
@@ -238,6 +240,7 @@ class Server:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.raft.run(), name="raft")
             tasks.create_task(self.members.run(), name="members")
+            tasks.create_task(self.federation.run(), name="federation")
             tasks.create_task(self._lead_when_elected(), name="leadership")
             tasks.create_task(self.state_check.run(), name="state-check")
             tasks.create_task(self.long_work.run(), name="long-work")

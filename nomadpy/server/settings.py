@@ -63,11 +63,15 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     confirm. token_min_ttl_s, token_max_ttl_s: the shortest and longest life of a token that expires. acl_token_gc_s: how
     long an expired one stays. event_buffer_size: events kept for readers of the event stream, 0 for none. data_dir: where an
     operator permits another bootstrap; "" for a server without a disk. autoscaler: None evaluates no scaling policies.
+    federated_regions: the other regions that may be joined. replicates_from: the authoritative region, "" when it is this one.
     """
 
     id: str
     name: str
     region: str = "global"
+    federated_regions: tuple[str, ...] = ()
+    replicates_from: str = ""
+    replication_token: str = ""
     datacenter: str = "dc1"
     version: str = "0.1.0"
     build: str = __version__
@@ -118,6 +122,10 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     acl_token_gc_s: float = 3600.0
     event_buffer_size: int = 10_000
     data_dir: str = ""
+
+    def __repr__(self) -> str:
+        """What may be logged: no token."""
+        return f"ServerSettings({self.member_name!r})"
 
     @property
     def member_name(self) -> str:

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
+
 from nomadpy import __version__
 from nomadpy.daemon.server_process import ServerProcess
 from nomadpy.entropy import SeededEntropy
@@ -44,7 +46,7 @@ class SimServer:
     """One server host. Its disk outlives its process."""
 
     def __init__(self, cluster: SimCluster, number: int) -> None:
-        self.name = f"s{number}"
+        self.name = f"{cluster.prefix}s{number}"
         self.number = number
         self._cluster = cluster
         self.files = MemoryFiles(lying=cluster.lying_disks)
@@ -91,7 +93,8 @@ class SimServer:
             name=self.name,
             rpc_address=self.address,
             bootstrap_expect=cluster.server_count,
-            retry_join=[f"s{i}:{RPC_PORT}" for i in range(cluster.server_count)],
+            retry_join=[f"{cluster.prefix}s{i}:{RPC_PORT}" for i in range(cluster.server_count)],
+            region=cluster.region,
             heartbeat_min_ttl_s=2.0,
             heartbeat_grace_s=3.0,
             heartbeat_failover_ttl_s=10.0,
@@ -101,7 +104,9 @@ class SimServer:
             log_formats=self.formats,
             build=f"{__version__}-format-{self.formats[1]}",
         )
+        settings = msgspec.structs.replace(settings, **cluster.settings)
         raft = RaftConfig(
+            region=cluster.region,
             server_id=settings.id,
             name=self.name,
             address=self.address,
@@ -153,7 +158,12 @@ class SimServer:
         return ServerProcess(
             settings,
             raft,
-            network=self._cluster.network.host(self.name, role="server"),
+            network=self._cluster.network.host(
+                self.name,
+                role="server",
+                region=settings.region,
+                federated=settings.federated_regions,
+            ),
             listen=self.address,
             files=self.files,
             clock=clock,
@@ -194,7 +204,7 @@ class SimClient:
     """One agent host. Its tasks outlive its agent's process, but not its power."""
 
     def __init__(self, cluster: SimCluster, number: int) -> None:
-        self.name = f"c{number}"
+        self.name = f"{cluster.prefix}c{number}"
         self._cluster = cluster
         self.boots = 0
         entropy = SeededEntropy(f"{cluster.seed}-{self.name}")
@@ -215,7 +225,7 @@ class SimClient:
         self.agent = SimAgent(
             self.node,
             addresses,
-            network=cluster.network.host(self.name, role="client"),
+            network=cluster.network.host(self.name, role="client", region=cluster.region),
             clock=SimClock(asyncio.get_running_loop()),
             entropy=entropy,
             volumes=self.volumes,
@@ -272,9 +282,17 @@ class SimCluster:
         formats: Formats = OWN,
         wire: Callable[[SimServer], None] | None = None,
         make_client: Callable[[SimCluster, int], SimClient] | None = None,
+        region: str = "global",
+        network: SimNetwork | None = None,
     ) -> None:
         """formats: what the software reads that the servers begin with. wire: may change a server's process between its
-        making and its start, to break it on purpose. make_client: None makes agents that run no tasks."""
+        making and its start, to break it on purpose. make_client: None makes agents that run no tasks.
+        network: one that is shared with other regions; the names of the hosts then begin with the region."""
+        self.region = region
+        self.prefix = "" if network is None else f"{region}-"
+        self.settings: dict[
+            str, Any
+        ] = {}  # fields of ServerSettings, for servers that start from now on
         self.seed = seed
         self.entropy = SeededEntropy(f"{seed}-world")
         self.server_count = servers
@@ -282,7 +300,7 @@ class SimCluster:
         self.lying_disks = lying_disks
         self.first_formats = formats
         self.wire: Callable[[SimServer], None] = wire or (lambda _server: None)
-        self.network = SimNetwork(SeededEntropy(f"{seed}-network"))
+        self.network = network or SimNetwork(SeededEntropy(f"{seed}-network"))
         self.tasks = Tasks()
         self.broken: list[
             str
@@ -329,7 +347,7 @@ class SimCluster:
 def make_node(name: str, node_id: str, secret_id: str, entropy: SeededEntropy) -> Node:
     """A node with the mock driver; with a device; every other one is twice as large."""
     size = entropy.choice([1, 2])
-    address = f"10.0.0.{int(name[1:]) + 1}"
+    address = f"10.0.0.{int(name.rpartition('-')[2][1:]) + 1}"
     driver = DriverInfo(detected=True, healthy=True, health_description="Healthy")
     return Node(
         id=node_id,

@@ -13,6 +13,7 @@ from collections.abc import Iterable
 
 from nomadpy.entropy import Entropy
 from nomadpy.errors import PermissionDeniedError, UnreachableError
+from nomadpy.pki.roles import admitted
 from nomadpy.rpc.network import Accept, ByteStream, Identity
 from nomadpy.rpc.tls_network import HANDSHAKE_TIMEOUT_S
 from nomadpy.rpc.tls_stream import UNHEARD_MS
@@ -48,10 +49,17 @@ class SimNetwork:
         self._connections: dict[_Connection, None] = {}
         self._next_port = _FIRST_PORT
 
-    def host(self, name: str, *, role: str = "server", region: str = "global") -> HostNetwork:
+    def host(
+        self,
+        name: str,
+        *,
+        role: str = "server",
+        region: str = "global",
+        federated: tuple[str, ...] = (),
+    ) -> HostNetwork:
         """The network of one node. `name` is its address without the port; a node that starts again gets a new one."""
         identity = Identity(role=role, region=region, name=f"{role}.{region}.nomad")
-        host = HostNetwork(self, name, identity)
+        host = HostNetwork(self, name, identity, federated)
         self._hosts[name] = host
         self._without_power.pop(name, None)
         return host
@@ -151,12 +159,19 @@ class SimNetwork:
 class HostNetwork:
     """`rpc.network.Network` of one host."""
 
-    def __init__(self, world: SimNetwork, name: str, identity: Identity) -> None:
+    def __init__(
+        self, world: SimNetwork, name: str, identity: Identity, federated: tuple[str, ...] = ()
+    ) -> None:
+        self._federated = federated
         self.world = world
         self.name = name
         self.identity = identity
         self.dead = False
         self.ports: dict[str, SimListening] = {}
+
+    def sees(self, other: HostNetwork) -> Identity:
+        """Who another host is to this one. Raises PermissionDeniedError."""
+        return admitted(other.identity, self.identity.region, self._federated)
 
     async def dial(self, address: str, *, role: str) -> ByteStream:
         """Connect; UnreachableError when nobody serves the address, PermissionDeniedError for another role."""
@@ -171,7 +186,7 @@ class HostNetwork:
         target = world.find(address)
         if self.dead or target is None:
             raise UnreachableError(f"dial {address}: connection refused")
-        if target.identity.role != role:
+        if self.sees(target).role != role:
             raise PermissionDeniedError(f"dial {address}: the peer is a {target.identity.role}")
         connection = _Connection(world, self, target, address)
         target.ports[address].accept(connection.acceptor)
@@ -240,9 +255,9 @@ class _Connection:
         self, world: SimNetwork, dialer: HostNetwork, acceptor: HostNetwork, address: str
     ) -> None:
         self.world = world
-        self.dialer = SimStream(self, dialer, acceptor.identity, address)
+        self.dialer = SimStream(self, dialer, dialer.sees(acceptor), address)
         self.acceptor = SimStream(
-            self, acceptor, dialer.identity, f"{dialer.name}:{world.take_port()}"
+            self, acceptor, acceptor.sees(dialer), f"{dialer.name}:{world.take_port()}"
         )
         self.dialer.other, self.acceptor.other = self.acceptor, self.dialer
         world.connections()[self] = None

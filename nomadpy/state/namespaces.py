@@ -11,6 +11,7 @@ from nomadpy.jobspec.faults import format_errors
 from nomadpy.models.namespace import Namespace
 from nomadpy.models.quota_use import PRESENT
 from nomadpy.state import schema
+from nomadpy.state.reads import Reads
 from nomadpy.state.transaction import Transaction
 
 
@@ -39,12 +40,12 @@ def delete(tx: Transaction, names: Iterable[str], *, region: str) -> None:
             raise InvalidRequestError("can not delete default namespace", status=500)
         if tx.delete(schema.NAMESPACES, name) is None:
             raise NotFoundError("Namespace not found")
-        faults += [f'namespace "{name}" {what}: [{region}]' for what in _left_in(tx, name)]
+        faults += [f'namespace "{name}" {what}: [{region}]' for what in left_in(tx, name)]
     if faults:
         raise ValidationError(format_errors(faults))
 
 
-def _left_in(tx: Transaction, name: str) -> list[str]:
+def left_in(tx: Reads, name: str) -> list[str]:
     """What keeps a namespace, in the words of Nomad."""
     found: list[str] = []
     if any(job.status != "dead" for job in tx.jobs(name)):

@@ -32,6 +32,7 @@ from nomadpy.models.node import ALL_POOL, DEFAULT_POOL, Node, NodePool
 from nomadpy.models.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.queued_child import QueuedChild
 from nomadpy.models.quota import QuotaSpec
+from nomadpy.models.regions import RegionServer, RowKey
 from nomadpy.models.root_key import RootKey
 from nomadpy.models.scaling import ScalingEvent
 from nomadpy.models.service import ServiceRegistration
@@ -401,6 +402,11 @@ FRAMEWORK_TASKS: TableSpec[TaskKey, FrameworkTask] = TableSpec(
 JOB_POLICIES: TableSpec[str, SentinelPolicy] = TableSpec(
     "job_policies", key_type=str, row_type=SentinelPolicy, first_index=1
 )
+REGION_SERVERS: TableSpec[str, list[RegionServer]] = TableSpec(
+    "region_servers", key_type=str, row_type=list[RegionServer]
+)
+COPIES: TableSpec[RowKey, str] = TableSpec("copies", key_type=RowKey, row_type=str)
+"""The rows that came from the authoritative region, each with the id of that cluster."""
 
 TABLES: dict[str, TableSpec[Any, Any]] = {
     spec.name: spec
@@ -439,6 +445,8 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         FRAMEWORK_ROLES,
         FRAMEWORK_TASKS,
         JOB_POLICIES,
+        REGION_SERVERS,
+        COPIES,
     )
 }
 

@@ -61,7 +61,6 @@ async def test_the_bearer_token_counts_when_there_is_no_token_header() -> None:
         ("wait=99999999999999h", 400, "Invalid wait time"),
         ("per_page=many", 400, "Expect a number for `per_page` query string parameter"),
         ("stale=maybe", 400, "Expect `true` or `false` for `stale` query string parameter"),
-        ("region=mars", 500, "No path to region"),
     ],
 )
 async def test_a_bad_option_is_answered_with_nomads_text(

@@ -32,6 +32,7 @@ from nomadpy.models.node import DrainStrategy, NodeEvent, NodePool
 from nomadpy.models.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.plan import AllocStop, DeploymentStatusUpdate
 from nomadpy.models.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
+from nomadpy.models.regions import RegionServer, SharedRows
 from nomadpy.models.resources import RequestedDevice
 from nomadpy.models.root_key import RootKey, WrappedSecrets
 from nomadpy.models.scaling import ScalingEvent
@@ -408,6 +409,17 @@ COMMANDS: list[c.Command] = [
     ),
     c.JobPolicyUpsert(policy=SentinelPolicy(name="low", policy="job.Priority < 70")),
     c.JobPolicyDelete(name="low"),
+    c.RegionServersSet(
+        region="west",
+        servers=[
+            RegionServer(id="s1", name="one", datacenter="dc1", rpc="10.0.0.1:4647", version="1")
+        ],
+    ),
+    c.Replicate(
+        source="cluster",
+        rows=SharedRows(acl_policies=[Policy(name="copied")]),
+        dropped=[("namespaces", "old")],
+    ),
 ]
 
 

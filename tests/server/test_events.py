@@ -235,6 +235,8 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (of(c.JoinTokenDelete), ""),
     (of(c.JobPolicyUpsert), ""),
     (of(c.JobPolicyDelete), ""),
+    (of(c.RegionServersSet), ""),
+    (of(c.Replicate), "ACLPolicyUpserted: ACLPolicy/copied"),
     (of(c.FrameworkUpsert), ""),
     (of(c.FrameworkRoleUpsert), ""),
     (of(c.FrameworkRoleDelete), ""),

@@ -31,6 +31,8 @@ from nomadpy.fsm.commands import (
     OneTimeTokenUpsert,
     PlanResults,
     QuotaUpsert,
+    RegionServersSet,
+    Replicate,
     RootKeyUpsert,
     SchedulerConfigSet,
     ServiceReport,
@@ -47,6 +49,7 @@ from nomadpy.models.joining import JoinToken
 from nomadpy.models.node import HostVolumeInfo
 from nomadpy.models.operator import SchedulerConfiguration
 from nomadpy.models.quota import QuotaSpec
+from nomadpy.models.regions import RegionServer, SharedRows
 from nomadpy.models.resources import AllocatedResources, AllocatedTaskResources
 from nomadpy.models.root_key import RootKey
 from nomadpy.models.scaling import ScalingEvent
@@ -102,6 +105,9 @@ def full() -> Snapshot:
     m.run(NodeAuthoritySet(authority=RootKey(key_id="k2", ca_key_pem=b"\x00")))
     m.run(JoinTokenUpsert(token=JoinToken(id="j", role="client", secret_hash="", expires_ns=1)))
     _add_framework(m)
+    far = RegionServer(id="s", name="s", datacenter="dc1", rpc="s:4647", version="1")
+    m.run(RegionServersSet(region="west", servers=[far]))
+    m.run(Replicate(source="c", rows=SharedRows(acl_policies=[Policy(name="copied")])))
     m.run(JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")))
     return m.state
 

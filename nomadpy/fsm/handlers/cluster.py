@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.fsm import commands
 from nomadpy.fsm.handlers import Handlers
-from nomadpy.state import joining, operator
+from nomadpy.state import joining, operator, regions
 from nomadpy.state.transaction import Transaction
 
 
@@ -52,7 +52,18 @@ def _noop(_tx: Transaction, _: commands.Noop) -> None:
     """Nothing."""
 
 
+def _region_servers_set(tx: Transaction, c: commands.RegionServersSet) -> None:
+    regions.set_servers(tx, c.region, c.servers)
+
+
+def _replicate(tx: Transaction, c: commands.Replicate) -> None:
+    regions.drop_copies(tx, c.source, c.dropped)
+    regions.put_copies(tx, c.source, c.rows)
+
+
 HANDLERS: Handlers = {
+    commands.RegionServersSet: _region_servers_set,
+    commands.Replicate: _replicate,
     commands.SchedulerConfigSet: _scheduler_config_set,
     commands.AutopilotConfigSet: _autopilot_config_set,
     commands.RootKeyUpsert: _root_key_upsert,

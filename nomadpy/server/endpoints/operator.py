@@ -24,6 +24,7 @@ from nomadpy.server.cluster_capacity import cluster_capacity
 from nomadpy.server.endpoints.base import Services, done, written
 from nomadpy.server.members import Member
 from nomadpy.server.query import Found
+from nomadpy.server.regions.peers import Peers
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.watch import Key
 
@@ -33,7 +34,8 @@ SERF_PROTOCOL = {"ProtocolMin": 1, "ProtocolMax": 5, "ProtocolCur": 2}
 class Operators:
     """Handlers."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: Services, other_regions: Peers) -> None:
+        self._other_regions = other_regions
         self._core = services.core
         self._queries = services.queries
         self._members = services.members
@@ -84,8 +86,8 @@ class Operators:
         return written([server.rpc for server in self._members.configuration])
 
     async def regions(self, _: CallContext, _request: calls.Read) -> Answer:
-        """The regions known; one, until federation exists."""
-        return written([self._core.settings.region])
+        """This region and those that were joined."""
+        return written(self._other_regions.regions())
 
     async def member_list(self, _: CallContext, _request: calls.Read) -> Answer:
         """All servers, as /v1/agent/members shows them."""
@@ -94,7 +96,9 @@ class Operators:
             "ServerName": settings.name,
             "ServerRegion": settings.region,
             "ServerDC": settings.datacenter,
-            "Members": [agent_member(m) for m in self._members.all()],
+            "Members": [
+                agent_member(m) for m in (*self._members.all(), *self._other_regions.all())
+            ],
         }
         return written(body)
 

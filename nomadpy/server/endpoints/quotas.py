@@ -14,7 +14,8 @@ from nomadpy.jobspec.faults import format_errors
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
-from nomadpy.models.quota_limits import usage
+from nomadpy.models.quota_limits import for_region, usage
+from nomadpy.models.regions import REGIONS_FORMAT
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import quotas
 from nomadpy.server.encoded import encode
@@ -95,11 +96,14 @@ class Quotas:
     async def upsert(self, _: CallContext, request: calls.QuotaWrite) -> Answer:
         """Make a quota, or replace all of it."""
         quota = request.quota
-        faults = faults_of(quota, self._core.settings.region)
+        settings = self._core.settings
+        others = settings.federated_regions if self._core.log_format() >= REGIONS_FORMAT else ()
+        faults = faults_of(quota, settings.region, others)
         if faults:
             raise ValidationError(f'Invalid quota "{quota.name}": {format_errors(faults)}')
         applied = await self._core.propose(
-            commands.QuotaUpsert(quotas=[completed(quota)]), request_id=request.options.request_id
+            commands.QuotaUpsert(quotas=[for_region(completed(quota), settings.region)]),
+            request_id=request.options.request_id,
         )
         return Answer(index=applied.index)
 
@@ -111,7 +115,7 @@ class Quotas:
         return Answer(index=applied.index)
 
 
-def faults_of(quota: QuotaSpec, region: str) -> list[str]:
+def faults_of(quota: QuotaSpec, region: str, others: tuple[str, ...] = ()) -> list[str]:
     """What is wrong with a quota. Limits that nothing would check are faults, so that nobody relies on them."""
     faults: list[str] = []
     if not _NAME.fullmatch(quota.name):
@@ -119,11 +123,13 @@ def faults_of(quota: QuotaSpec, region: str) -> list[str]:
     if len(quota.description) > MOST_DESCRIPTION:
         faults.append(f"description longer than {MOST_DESCRIPTION}")
     limits = quota.limits or []
-    if len(limits) != 1 or limits[0].region != region:
+    known = {limit.region for limit in limits} & {region, *others}
+    if not limits or len(known) != len(limits):
         found = ", ".join(f'"{limit.region}"' for limit in limits) or "none"
-        faults.append(
-            f'a quota has one limit, for region "{region}", as the cluster has no other; found: {found}'
-        )
+        rule = f'one limit, for region "{region}", as the cluster has no other'
+        if others:
+            rule = f"one limit each for one or more of the regions {', '.join((region, *others))}"
+        faults.append(f"a quota has {rule}; found: {found}")
     for limit in limits:
         allowed = limit.region_limit or QuotaResources()
         faults += [

@@ -40,7 +40,8 @@ const KINDS: [string, Line["unit"], (amounts: Amounts) => number | null | undefi
 
 /** Of a limit, 0 or none is no limit, and a number below 0 allows nothing. */
 export function linesOf(quota: Quota, usage: QuotaUsage | undefined): Line[] {
-  return (quota.Limits ?? []).flatMap((limit) => {
+  // The first limit is that of this region.
+  return (quota.Limits ?? []).slice(0, 1).flatMap((limit) => {
     const used = usage?.Used?.[limit.Hash ?? ""]?.RegionLimit;
     return KINDS.map(([label, unit, read]) => {
       const said = (limit.RegionLimit && read(limit.RegionLimit)) || undefined;

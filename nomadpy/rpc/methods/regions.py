@@ -1,0 +1,41 @@
+"""Region.*: calls between federated regions. A server of another region may call these and no others."""
+
+from __future__ import annotations
+
+from nomadpy.models import calls, regions
+from nomadpy.pki.roles import FEDERATED
+from nomadpy.rpc.method import AGENTS, Method, StreamMethod
+
+_OTHER_REGIONS = frozenset({FEDERATED})
+
+HELLO = Method(
+    name="Region.Hello",
+    request=regions.RegionHello,
+    reply=regions.RegionHello,
+    where="any",
+    roles=_OTHER_REGIONS,
+)
+
+# The region that serves the call inside checks its token.
+FORWARD = Method(
+    name="Region.Forward",
+    request=regions.Forwarded,
+    reply=regions.ForwardedReply,
+    where="any",
+    roles=AGENTS | _OTHER_REGIONS,
+)
+FORWARD_STREAM = StreamMethod(
+    name="Region.ForwardStream",
+    request=regions.Forwarded,
+    where="any",
+    roles=AGENTS | _OTHER_REGIONS,
+)
+
+# With access control, its handler demands a management token as well.
+SHARED = Method(
+    name="Region.Shared",
+    request=calls.Read,
+    reply=regions.Shared,
+    where="read",
+    roles=_OTHER_REGIONS,
+)

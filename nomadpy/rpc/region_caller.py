@@ -1,0 +1,41 @@
+"""Call the methods of the API in a named region, through the servers of this one."""
+
+from __future__ import annotations
+
+from contextlib import AbstractAsyncContextManager
+
+import msgspec
+
+from nomadpy.models.regions import Forwarded
+from nomadpy.rpc.caller import Caller, Stream
+from nomadpy.rpc.dispatch import decode_reply
+from nomadpy.rpc.method import AnyMethod, Method, Q, R, StreamMethod
+from nomadpy.rpc.methods import regions
+
+
+class RegionCaller:
+    """The Caller of one region. It wraps each request, so no method needs to know of regions."""
+
+    def __init__(self, servers: Caller, region: str, *, authoritative: bool = False) -> None:
+        """authoritative: the region refuses unless it is the authoritative one."""
+        self._servers = servers
+        self._region = region
+        self._authoritative = authoritative
+
+    async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
+        """See Caller. Raises DefiniteError when no server of the region can be reached."""
+        wrapped = self._wrapped(method, request)
+        reply = await self._servers.call(regions.FORWARD, wrapped, timeout_s=timeout_s)
+        return decode_reply(method, reply.body)
+
+    def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
+        """See Caller."""
+        return self._servers.open(regions.FORWARD_STREAM, self._wrapped(method, request))
+
+    def _wrapped(self, method: AnyMethod[Q], request: Q) -> Forwarded:
+        return Forwarded(
+            region=self._region,
+            method=method.name,
+            body=msgspec.msgpack.encode(request),
+            authoritative=self._authoritative,
+        )

@@ -1,0 +1,105 @@
+"""Decide which rows of the authoritative region are copied into this one, and which copies are removed. Pure.
+
+A row that this region wrote itself is never replaced by a different one. That is a conflict, which an operator resolves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+from nomadpy.fsm.commands import Replicate
+from nomadpy.models.quota_limits import for_region
+from nomadpy.models.regions import RowKey, Shared, SharedRows
+from nomadpy.state import schema
+from nomadpy.state.regions import SHARED_TABLES, in_use, is_own, keyed, row_at
+from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.table import values
+
+ENTRY_BYTES = 64 * 1024
+"""A log entry takes no further row once it is this long."""
+ENTRY_KEYS = 256
+
+_BOOKKEEPING = frozenset({"create_index", "modify_index", "create_time", "modify_time", "hash"})
+
+
+class Difference(msgspec.Struct, kw_only=True):
+    """conflicts: rows that are not copied. kept: copies of deleted rows that this region still uses."""
+
+    put: list[tuple[RowKey, Any]] = []
+    drop: list[RowKey] = []
+    conflicts: list[RowKey] = []
+    kept: list[RowKey] = []
+
+
+def shared_rows(snapshot: Snapshot) -> SharedRows:
+    """The rows of the shared tables, without local tokens and built-in node pools."""
+    rows = {name: list(values(snapshot.rows(schema.TABLES[name]))) for name in SHARED_TABLES}
+    rows["acl_tokens"] = [token for token in rows["acl_tokens"] if token.is_global]
+    rows["node_pools"] = [p for p in rows["node_pools"] if p.name not in schema.BUILT_IN_POOLS]
+    return SharedRows(**rows)
+
+
+def compare(snapshot: Snapshot, shared: Shared, region: str, now_ns: int) -> Difference:
+    """Compare this region with the authoritative one."""
+    found, copies = Difference(), snapshot.rows(schema.COPIES)
+    wanted = dict(keyed(shared.rows))
+    for key in copies.keys():  # noqa: SIM118 - a table is no dict
+        if key not in wanted:
+            kept = copies.get(key) == shared.cluster_id and in_use(snapshot, key)
+            (found.kept if kept else found.drop).append(key)
+    for key, row in wanted.items():
+        if key[0] == "quotas":
+            row = for_region(row, region)
+        present = row_at(snapshot, key)
+        if present is None and key[0] == "acl_tokens" and 0 < row.expires_ns <= now_ns:
+            # This region may have collected it before the authoritative one does.
+            continue
+        if present is not None and _content(present) == _content(row):
+            if copies.get(key) != shared.cluster_id:
+                found.put.append((key, row))
+        elif is_own(snapshot, key) or _clashes(
+            snapshot, key[0], row, shared.cluster_id, found.conflicts
+        ):
+            found.conflicts.append(key)
+        else:
+            found.put.append((key, row))
+    return found
+
+
+def _content(row: msgspec.Struct) -> list[object]:
+    return [getattr(row, name) for name in row.__struct_fields__ if name not in _BOOKKEEPING]
+
+
+def _clashes(
+    snapshot: Snapshot, table: str, row: Any, source: str, conflicts: list[RowKey]
+) -> bool:
+    """Whether an own row under another key stands in the way."""
+    if table == "acl_roles":
+        role = snapshot.acl_role_by_name(row.name)
+        if role is None or role.id == row.id:
+            return False
+        return snapshot.rows(schema.COPIES).get((table, role.id)) != source
+    if table == "acl_tokens":
+        token = snapshot.acl_token_by_secret(row.secret_id)
+        return token is not None and is_own(snapshot, (table, token.accessor_id))
+    # The rule would give rights to the users of another identity provider.
+    return table == "acl_binding_rules" and ("acl_auth_methods", row.auth_method) in conflicts
+
+
+def entries(difference: Difference, source: str) -> Iterator[Replicate]:
+    """The commands that remove a difference. Removals come first: they revoke rights, and free names."""
+    for start in range(0, len(difference.drop), ENTRY_KEYS):
+        yield Replicate(source=source, dropped=difference.drop[start : start + ENTRY_KEYS])
+    rows: dict[str, list[Any]] = {}
+    size = 0
+    for (table, _), row in difference.put:
+        rows.setdefault(table, []).append(row)
+        size += len(msgspec.msgpack.encode(row))
+        if size >= ENTRY_BYTES:
+            yield Replicate(source=source, rows=SharedRows(**rows))
+            rows, size = {}, 0
+    if rows:
+        yield Replicate(source=source, rows=SharedRows(**rows))

@@ -1,0 +1,56 @@
+"""Add the parts of federation to a server. Without `federated_regions` nothing runs, and no other region has a path."""
+
+from __future__ import annotations
+
+from nomadpy.errors import NomadError, PermissionDeniedError
+from nomadpy.rpc.dispatch import Dispatcher
+from nomadpy.rpc.methods import regions
+from nomadpy.rpc.pool import Pool
+from nomadpy.server.endpoints.base import Services
+from nomadpy.server.regions.forwarding import Forwarding
+from nomadpy.server.regions.peers import Peers
+from nomadpy.server.regions.replication import Replication, SharedSource
+from nomadpy.server.regions.shared_writes import SharedWrites
+from nomadpy.server.worker import RunBlocking
+
+
+class Federation:
+    """Built before the endpoints, since it surrounds some of their handlers."""
+
+    def __init__(
+        self, services: Services, dispatcher: Dispatcher, pool: Pool, run_blocking: RunBlocking
+    ) -> None:
+        assert dispatcher.guard is not None
+        settings = self._settings = services.core.settings
+        self._members = services.members
+        self.peers = Peers(services.core, services.members, pool)
+        self._replication = Replication(services, self.peers, run_blocking)
+        dispatcher.register(regions.HELLO, self.peers.heard)
+        Forwarding(settings, dispatcher, self.peers)
+        SharedSource(services, dispatcher.guard)
+        if settings.replicates_from:
+            services.duties.add(self._replication)
+            SharedWrites(services, self._replication)
+
+    async def run(self) -> None:
+        """Stay in contact with the other regions until cancelled."""
+        if self._settings.federated_regions:
+            await self.peers.run()
+
+    async def join(self, address: str) -> None:
+        """Greet a server of this region or of another. Raises NomadError."""
+        try:
+            await self._members.greet(address)
+        except PermissionDeniedError:
+            try:
+                await self.peers.greet(address)
+            except NomadError as error:
+                raise PermissionDeniedError(
+                    f"{error.message}. To join another region, the servers of both must trust each other's "
+                    "certificates and list each other in server { federated_regions }"
+                ) from error
+
+    def stats(self) -> dict[str, str]:
+        """For `agent-info`."""
+        source = self._settings.replicates_from or self._settings.region
+        return {"authoritative_region": source, **self._replication.stats()}

@@ -1,0 +1,107 @@
+"""Region.Forward: send a call of the API to another region, and serve one that comes from there.
+
+A call from another region is served with the role of the command line. So it reaches only methods of the API, and its token
+is checked here. It is never sent on to a third region.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from nomadpy.errors import (
+    DefiniteError,
+    IndefiniteError,
+    NoLeaderError,
+    NotLeaderError,
+    PermissionDeniedError,
+    UnreachableError,
+)
+from nomadpy.models.regions import Forwarded, ForwardedReply
+from nomadpy.pki.roles import FEDERATED, Identity
+from nomadpy.rpc.caller import Stream
+from nomadpy.rpc.dispatch import CallContext, Dispatcher
+from nomadpy.rpc.methods import METHODS, joining, regions
+from nomadpy.server.forward import Splice
+from nomadpy.server.regions.peers import Peers, no_path
+from nomadpy.server.settings import ServerSettings
+
+ANSWER_S = 900.0
+"""Above the longest blocking query. A call to a server that fails ends sooner (peers.py)."""
+
+_LOCAL_ONLY = {
+    method.name for method in (joining.SET_AUTHORITY, joining.CREATE_TOKEN, joining.JOIN)
+}
+"""They lead to a certificate of this region."""
+
+
+class Forwarding:
+    """Handlers."""
+
+    def __init__(self, settings: ServerSettings, dispatcher: Dispatcher, peers: Peers) -> None:
+        self._settings = settings
+        self._dispatcher = dispatcher
+        self._peers = peers
+        dispatcher.register(regions.FORWARD, self.call)
+        dispatcher.register_stream(regions.FORWARD_STREAM, self.stream)
+
+    async def call(self, context: CallContext, request: Forwarded) -> ForwardedReply:
+        """Serve a call here, or in its region."""
+        if user := self._user_here(context, request):
+            body = await self._dispatcher.dispatch(request.method, request.body, user)
+            return ForwardedReply(body=body)
+        method = METHODS.get(request.method)
+        reads = method is not None and method.where == "read"
+        with _errors_of(request.region):
+            return await self._peers.call(
+                request.region, regions.FORWARD, request, timeout_s=ANSWER_S, repeat=reads
+            )
+
+    async def stream(self, context: CallContext, request: Forwarded, stream: Stream) -> None:
+        """The same for a stream."""
+        if user := self._user_here(context, request):
+            await self._dispatcher.dispatch_stream(request.method, request.body, user, stream)
+            return
+        connection = await anext(self._peers.connections(request.region, for_user=True), None)
+        if connection is None:
+            raise no_path(request.region)
+        with _errors_of(request.region):
+            async with connection.open(regions.FORWARD_STREAM, request) as far:
+                await Splice(stream).run(far)
+
+    def _user_here(self, context: CallContext, request: Forwarded) -> CallContext | None:
+        """The context in which this region serves the call; None when it is for another. Raises DefiniteError."""
+        settings, peer = self._settings, context.peer
+        if request.region != settings.region:
+            if peer.role == FEDERATED:
+                raise DefiniteError("No path to region")
+            return None
+        if request.method in _LOCAL_ONLY:
+            raise PermissionDeniedError(
+                f'machines join only through their own region: ask a node of "{settings.region}"'
+            )
+        if request.authoritative and settings.replicates_from:
+            raise not_authoritative(settings)
+        user = Identity(role="cli", region=peer.region, name=peer.name)
+        return CallContext(peer=user, address=context.address)
+
+
+def not_authoritative(settings: ServerSettings) -> DefiniteError:
+    """The error of a region that another takes for the authoritative one."""
+    return DefiniteError(
+        f'region "{settings.region}" is not authoritative, it replicates from "{settings.replicates_from}": '
+        "give all servers the same authoritative_region"
+    )
+
+
+@contextmanager
+def _errors_of(region: str) -> Iterator[None]:
+    """Name the region, with plain error types: for the special ones, callers would give up a server of this region."""
+    try:
+        yield
+    except (UnreachableError, NoLeaderError, NotLeaderError) as error:
+        raise DefiniteError(f'{error.message} (region "{region}")', status=error.status) from error
+    except IndefiniteError as error:
+        raise IndefiniteError(
+            f'no result from region "{region}": {error.message}', status=error.status
+        ) from error

@@ -1,0 +1,226 @@
+"""Track the servers of the other regions, and call them.
+
+Every server greets every server of the other regions. A hello lists the sender's region and names one address in each
+further region, so one join connects all. The leader stores the lists, and a server that restarts begins with those.
+
+Calls of users have connections of their own: a connection serves a limited number of calls at a time, and blocking queries
+must not hold up the hellos.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+
+import msgspec
+
+from nomadpy import logs
+from nomadpy.errors import (
+    ConnectionLostError,
+    DefiniteError,
+    NoLeaderError,
+    NomadError,
+    UnreachableError,
+)
+from nomadpy.fsm.commands import RegionServersSet
+from nomadpy.models.calls import ServerHello
+from nomadpy.models.regions import RegionHello, RegionServer
+from nomadpy.pki.roles import FEDERATED
+from nomadpy.rpc.connection import Connection
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.methods import regions
+from nomadpy.rpc.pool import Pool
+from nomadpy.rpc.tasks import OneForEach
+from nomadpy.server.core import Core
+from nomadpy.server.members import GOODBYE, Member, Members
+from nomadpy.state.schema import REGION_SERVERS
+
+log = logs.get(__name__)
+
+HELLO_INTERVAL_S = 2.0
+HELLO_TIMEOUT_S = 5.0
+FAILED_AFTER_S = 10.0
+MAX_SERVERS = 32
+"""Of one other region."""
+
+
+class Peers:
+    """This server's view of the other regions."""
+
+    def __init__(self, core: Core, members: Members, pool: Pool) -> None:
+        self._core = core
+        self._members = members
+        self._control, self._users = pool.separate(), pool.separate()
+        self._servers: dict[str, dict[str, RegionServer]] = {}  # by region and address
+        self._seen: dict[str, float] = {}  # when an address answered, or was learned
+        self._silent: set[str] = set()  # addresses whose last hello failed
+        self._hints: dict[str, str] = {}  # by region
+        self._wake = asyncio.Event()
+
+    def regions(self) -> list[str]:
+        """All regions that were joined, answering or not, and this one."""
+        return sorted({self._core.settings.region, *self._servers})
+
+    def all(self) -> list[Member]:
+        """The servers of the other regions."""
+        return [
+            Member(
+                ServerHello(region=region, http="", **msgspec.structs.asdict(server)),
+                self._seen[address],
+                "alive" if self._is_alive(address) else "failed",
+            )
+            for region, servers in sorted(self._servers.items())
+            for address, server in servers.items()
+        ]
+
+    def _is_alive(self, address: str) -> bool:
+        seen = self._seen.get(address)
+        return seen is not None and self._core.clock.monotonic() - seen <= FAILED_AFTER_S
+
+    def _alive(self, region: str) -> list[str]:
+        return [address for address in self._servers.get(region, ()) if self._is_alive(address)]
+
+    # -- calls ------------------------------------------------------------------------------------------
+
+    async def call(
+        self, region: str, method: Method[Q, R], request: Q, *, timeout_s: float, repeat: bool
+    ) -> R:
+        """Ask the region's servers in turn. repeat: also after a try whose outcome is unknown. Raises NomadError."""
+        failure: NomadError = no_path(region)
+        async for connection in self.connections(region, for_user=method is regions.FORWARD):
+            try:
+                return await connection.call(method, request, timeout_s=timeout_s)
+            except (UnreachableError, NoLeaderError) as error:
+                failure = error
+            except ConnectionLostError as error:
+                if not repeat:
+                    raise
+                failure = error
+        raise failure
+
+    async def connections(self, region: str, *, for_user: bool) -> AsyncIterator[Connection]:
+        """Connect to one live server of a region after the other. Raises DefiniteError for an unknown region."""
+        if region not in self._servers:
+            raise DefiniteError("No path to region")
+        addresses = self._alive(region)
+        self._core.entropy.shuffle(addresses)
+        for address in sorted(addresses, key=self._silent.__contains__):
+            try:
+                connection = await (self._users if for_user else self._control).get(
+                    address, FEDERATED
+                )
+            except NomadError as error:
+                log.debug("no connection to another region", address=address, error=error.message)
+                continue
+            # Requests carry tokens, and the address may belong to another region by now.
+            if connection.peer.region == region:
+                yield connection
+
+    # -- hellos -----------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Greet until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                greetings = OneForEach(group, self._greet, name="region-hello")
+                storing = OneForEach(group, self._store, name="region-store")
+                while True:
+                    self._recall()
+                    self._wake.clear()
+                    greetings.start(self._targets())
+                    storing.start(sorted(self._servers))
+                    self._end_calls_to_failed()
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(HELLO_INTERVAL_S):
+                            await self._wake.wait()
+        finally:
+            await self._control.close()
+            await self._users.close()
+
+    async def greet(self, address: str) -> None:
+        """Exchange hellos with a server of another region. Raises NomadError."""
+        connection = await self._control.get(address, FEDERATED)
+        reply = await connection.call(regions.HELLO, self._hello(), timeout_s=HELLO_TIMEOUT_S)
+        self._learn(connection.peer.region, reply)
+        self._members.foreign.add(address)
+        self._seen[address] = self._core.clock.monotonic()
+        self._silent.discard(address)
+
+    async def heard(self, context: CallContext, hello: RegionHello) -> RegionHello:
+        """Answer Region.Hello."""
+        self._learn(context.peer.region, hello)
+        return self._hello()
+
+    async def _greet(self, address: str) -> None:
+        try:
+            await self.greet(address)
+        except NomadError as error:
+            tell = log.debug if address in self._silent else log.warning
+            self._silent.add(address)
+            tell("no server of another region answers", address=address, error=error.message)
+
+    def _hello(self) -> RegionHello:
+        in_raft = {server.id for server in self._members.configuration}
+        return RegionHello(
+            servers=[
+                msgspec.convert(member.hello, RegionServer, from_attributes=True)
+                for member in self._members.all()
+                if member.status == "alive"
+                or (member.status != GOODBYE and member.hello.id in in_raft)
+            ],
+            complete=self._core.raft.is_leader,
+            others={name: alive[0] for name in self._servers if (alive := self._alive(name))},
+        )
+
+    def _learn(self, region: str, hello: RegionHello) -> None:
+        if region not in self._servers:
+            log.info("region joined", region=region)
+        servers = {} if hello.complete else dict(self._servers.get(region, {}))
+        servers.update((server.rpc, server) for server in hello.servers)
+        self._servers[region] = dict(sorted(servers.items())[:MAX_SERVERS])
+        for address in self._servers[region]:
+            if address not in self._seen:
+                self._seen[address] = self._core.clock.monotonic()
+                self._wake.set()
+        for name in self._core.settings.federated_regions:
+            if name in hello.others:
+                self._hints[name] = hello.others[name]
+
+    def _targets(self) -> list[str]:
+        settings = self._core.settings
+        targets = {address for servers in self._servers.values() for address in servers}
+        missing = [name for name in settings.federated_regions if not self._alive(name)]
+        if missing and self._core.raft.initialized:
+            own = {member.hello.rpc for member in self._members.all()}
+            targets.update(set(settings.retry_join) - own)
+            targets.update(self._hints[name] for name in missing if name in self._hints)
+        return sorted(targets)
+
+    def _end_calls_to_failed(self) -> None:
+        """A blocking query or a stream would otherwise wait for minutes on a link that is cut."""
+        # A new control connection carries the hello that may end the failure.
+        older = [connection for connection in self._control.connections if connection.heard]
+        for connection in (*self._users.connections, *older):
+            if not self._is_alive(connection.address):
+                connection.close()
+
+    def _recall(self) -> None:
+        stored = self._core.snapshot().rows(REGION_SERVERS)
+        for region in self._core.settings.federated_regions:
+            if not self._alive(region) and (servers := stored.get(region)):
+                self._learn(region, RegionHello(servers=servers))
+
+    async def _store(self, region: str) -> None:
+        core, servers = self._core, list(self._servers[region].values())
+        if core.raft.is_leader and core.snapshot().rows(REGION_SERVERS).get(region) != servers:
+            try:
+                await core.propose(RegionServersSet(region=region, servers=servers))
+            except NomadError as error:
+                log.debug("servers of a region not stored yet", region=region, error=error.message)
+
+
+def no_path(region: str) -> DefiniteError:
+    """The error for a region that was joined and does not answer."""
+    return DefiniteError(f'No path to region "{region}": none of its servers answers')

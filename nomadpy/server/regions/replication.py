@@ -1,0 +1,167 @@
+"""Replicate shared objects: the authoritative region offers them, and the leader of each other region fetches them.
+
+One blocking query returns all tables from one snapshot, so a token never arrives before its role, and nothing is lost
+when a leader changes. A query that fails changes nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from nomadpy import logs
+from nomadpy.errors import DefiniteError, NoLeaderError, NomadError, PermissionDeniedError
+from nomadpy.models.calls import Read
+from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.regions import RowKey, Shared
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.guard import Guard
+from nomadpy.rpc.methods import regions
+from nomadpy.server.endpoints.base import Services
+from nomadpy.server.leader.duty import Duty
+from nomadpy.server.leader.rounds import counted
+from nomadpy.server.query import Found
+from nomadpy.server.regions.copies import compare, entries, shared_rows
+from nomadpy.server.regions.forwarding import not_authoritative
+from nomadpy.server.regions.peers import Peers
+from nomadpy.server.worker import RunBlocking
+from nomadpy.state.regions import SHARED_TABLES
+from nomadpy.state.snapshot import Snapshot
+
+log = logs.get(__name__)
+
+WAIT_S = 30
+PAUSE_S = 0.2
+RETRY_S = 1.0
+CATCH_UP_S = 3.0
+NAMED_ROWS = 20
+
+
+class SharedSource:
+    """The handler of Region.Shared."""
+
+    def __init__(self, services: Services, guard: Guard) -> None:
+        self._settings = services.core.settings
+        self._queries = services.queries
+        self._guard = guard
+        services.router.register(regions.SHARED, self.shared)
+
+    async def shared(self, _: CallContext, request: Read) -> Shared:
+        """All shared rows, with the secrets of global tokens and auth methods."""
+        if self._settings.replicates_from:
+            raise not_authoritative(self._settings)
+        await self._guard.require(request.options.token, "management")
+        found = await self._queries.find(
+            request.options,
+            [("table", name) for name in SHARED_TABLES],
+            lambda state: Found(index=state.table_index(*SHARED_TABLES), value=state),
+        )
+        # The token may have been revoked during the wait.
+        await self._guard.require(request.options.token, "management")
+        snapshot: Snapshot = found.value
+        cluster = snapshot.cluster_metadata()
+        if cluster is None:
+            raise NoLeaderError
+        return Shared(
+            cluster_id=cluster.cluster_id,
+            index=found.index,
+            access_control=self._settings.acl_enabled,
+            rows=shared_rows(snapshot),
+        )
+
+
+class Replication(Duty):
+    """Keeps the copies of a region that is not the authoritative one."""
+
+    name = "region-replication"
+
+    def __init__(self, services: Services, peers: Peers, run_blocking: RunBlocking) -> None:
+        self._core = services.core
+        self._peers = peers
+        self._run_blocking = run_blocking
+        self._index = 0  # of the authoritative region's log
+        self._advanced = asyncio.Event()
+        self._troubles: dict[str, str] = {}
+
+    def stats(self) -> dict[str, str]:
+        """For `agent-info`; only the leader knows them."""
+        return {"replicated_index": str(self._index), **self._troubles} if self._troubles else {}
+
+    def stop(self) -> None:
+        """The next leadership begins with a query that does not block."""
+        self._index = 0
+        self._troubles.clear()
+
+    async def run(self) -> None:
+        """Replicate until cancelled."""
+        while True:
+            failure = ""
+            try:
+                await self._round()
+            except PermissionDeniedError:
+                failure = "acl.replication_token is no management token of the authoritative region"
+            except NomadError as error:
+                failure = error.message
+            self._report("replication_error", failure, "replication failed")
+            await asyncio.sleep(RETRY_S if failure else PAUSE_S)
+
+    async def catch_up(self, index: int) -> None:
+        """Wait a short time for a write of the authoritative region to arrive here."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(CATCH_UP_S):
+                while self._index < index:
+                    self._advanced.clear()
+                    await self._advanced.wait()
+
+    @counted
+    async def _round(self) -> None:
+        core = self._core
+        shared = await self._fetch()
+        if core.settings.acl_enabled and not shared.access_control:
+            raise DefiniteError(
+                "the authoritative region has no access control, and this one has: enable it there"
+            )
+        # Entries of an earlier leader, or of a round that timed out, must be part of the comparison.
+        await core.raft.wait_applied(await core.raft.read_index(), timeout_s=WAIT_S)
+        difference = await self._run_blocking(
+            compare, core.snapshot(), shared, core.settings.region, core.clock.now_ns()
+        )
+        for command in entries(difference, shared.cluster_id):
+            await core.propose(command)
+        self._index = shared.index
+        self._advanced.set()
+        self._report(
+            "conflicts",
+            _named(difference.conflicts),
+            "objects are not replicated, because this region has its own: delete these here, or make them equal",
+        )
+        self._report(
+            "deleted_but_in_use",
+            _named(difference.kept),
+            "objects that the authoritative region deleted stay while this region uses them",
+        )
+
+    async def _fetch(self) -> Shared:
+        settings = self._core.settings
+        options = QueryOptions(
+            token=settings.replication_token,
+            min_index=0 if self._troubles.get("replication_error") else self._index,
+            wait_ns=WAIT_S * 1_000_000_000,
+        )
+        return await self._peers.call(
+            settings.replicates_from,
+            regions.SHARED,
+            Read(options=options),
+            timeout_s=2 * WAIT_S,
+            repeat=True,
+        )
+
+    def _report(self, name: str, text: str, message: str) -> None:
+        if text and text != self._troubles.get(name):
+            log.warning(message, source=self._core.settings.replicates_from, detail=text)
+        self._troubles[name] = text
+
+
+def _named(keys: list[RowKey]) -> str:
+    more = f" and {len(keys) - NAMED_ROWS} more" if len(keys) > NAMED_ROWS else ""
+    return ", ".join("/".join(key) for key in keys[:NAMED_ROWS]) + more
