@@ -88,6 +88,10 @@ _FSM: dict[type[Command], str] = {
     commands.JobPolicyDelete: "apply_sentinel_policy_delete",
     commands.RegionServersSet: "apply_region_servers",
     commands.Replicate: "apply_replication",
+    commands.RecommendationUpsert: "apply_recommendation_upsert",
+    commands.RecommendationDelete: "apply_recommendation_delete",
+    commands.UsageRecord: "apply_usage_record",
+    commands.PoolScalingSet: "apply_pool_scaling_set",
 }
 TIMERS = {command: f"nomad.nomad.fsm.{name}" for command, name in _FSM.items()}
 

@@ -30,7 +30,9 @@ from nomadpy.models.namespace import Namespace
 from nomadpy.models.node import DrainStrategy, Node, NodeEvent, NodePool
 from nomadpy.models.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.plan import Plan
+from nomadpy.models.pool_scaling import PoolScaling
 from nomadpy.models.quota import QuotaSpec
+from nomadpy.models.recommendation import Recommendation, Usage
 from nomadpy.models.regions import RegionServer, RowKey, SharedRows
 from nomadpy.models.root_key import RootKey
 from nomadpy.models.scaling import ScalingEvent
@@ -634,6 +636,33 @@ class Replicate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, t
     dropped: list[RowKey] = []
 
 
+class RecommendationUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=79):
+    """Make or replace the recommendation for one resource of a task."""
+
+    recommendation: Recommendation
+
+
+class RecommendationDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=80):
+    """Dismiss recommendations."""
+
+    ids: list[str]
+
+
+class UsageRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=81):
+    """Store what the leader has measured of tasks."""
+
+    usages: list[Usage]
+
+
+class PoolScalingSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=82):
+    """One step in the scaling of a pool, with its change of a node. node_indexes: the modify indexes that it relies on."""
+
+    scaling: PoolScaling
+    node_indexes: dict[str, int] = {}
+    drain: NodeDrain | None = None
+    purge: str = ""
+
+
 Command = (
     JobRegister
     | JobDeregister
@@ -713,6 +742,10 @@ Command = (
     | JobPolicyDelete
     | RegionServersSet
     | Replicate
+    | RecommendationUpsert
+    | RecommendationDelete
+    | UsageRecord
+    | PoolScalingSet
 )
 
 

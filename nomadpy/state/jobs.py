@@ -15,7 +15,7 @@ from nomadpy.jobspec.dependencies import cycle_fault
 from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.job import Job, JobSubmission, JobVersionTag
 from nomadpy.models.scaling import ScalingEvent, ScalingPolicy
-from nomadpy.state import evals, host_volumes, periodic, proxies, schema
+from nomadpy.state import evals, host_volumes, periodic, proxies, recommendations, schema
 from nomadpy.state.derive import recount
 from nomadpy.state.transaction import Transaction
 
@@ -74,6 +74,7 @@ def register(
     if submission is not None:
         tx.put(schema.JOB_SUBMISSIONS, (*key, stored.version), submission)
     periodic.registered(tx, stored)
+    recommendations.follow_job(tx, *key)
     _forget_old_versions(tx, *key)
     _evaluate(tx, stored, evaluation)
     return stored
@@ -144,6 +145,7 @@ def remove(tx: Transaction, namespace: str, job_id: str) -> None:
     tx.delete(schema.PERIODIC_LAUNCHES, (namespace, job_id))
     host_volumes.forget_job(tx, namespace, job_id)
     tx.delete(schema.JOBS, (namespace, job_id))
+    recommendations.follow_job(tx, namespace, job_id)
 
 
 def purge_all(tx: Transaction, jobs: Iterable[tuple[str, str]], *, only_dead: bool) -> None:

@@ -22,6 +22,7 @@ from nomadpy.models.node import (
     NodeEvent,
     NodePool,
 )
+from nomadpy.models.pool_scaling import PoolScaling
 from nomadpy.state import host_volumes, schema
 from nomadpy.state.transaction import Transaction
 
@@ -261,6 +262,19 @@ def delete_pools(tx: Transaction, names: Iterable[str], *, region: str) -> None:
         if name in schema.BUILT_IN_POOLS:
             raise InvalidRequestError(f'deleting node pool "{name}" is not allowed')
         tx.delete(schema.NODE_POOLS, name)
+        tx.delete(schema.POOL_SCALING, name)
+
+
+def set_pool_scaling(tx: Transaction, scaling: PoolScaling, node_indexes: dict[str, int]) -> None:
+    """Store the progress of a pool's scaling. Raises ConflictError if it, or one of these nodes, has another modify index."""
+    stale = any(
+        _existing(tx, one).modify_index != index for one, index in sorted(node_indexes.items())
+    )
+    if stale or tx.pool_scaling(scaling.pool).modify_index != scaling.modify_index:
+        raise ConflictError(f'node pool "{scaling.pool}" changed while its scaling was decided')
+    tx.put(
+        schema.POOL_SCALING, scaling.pool, msgspec.structs.replace(scaling, modify_index=tx.index)
+    )
 
 
 def _pool_in_use(reason: str) -> ValidationError:

@@ -34,8 +34,10 @@ from nomadpy.models.operator import (
     PreemptionConfig,
     SchedulerConfiguration,
 )
+from nomadpy.models.pool_scaling import PoolScaling
 from nomadpy.models.queued_child import QueuedChild
 from nomadpy.models.quota import QuotaSpec
+from nomadpy.models.recommendation import Recommendation, Target
 from nomadpy.models.root_key import RootKey
 from nomadpy.models.scaling import ScalingEvent, ScalingPolicy
 from nomadpy.models.service import ServiceRegistration
@@ -107,6 +109,11 @@ class Reads:
     def job_policies(self, prefix: str = "") -> Span[SentinelPolicy]:
         """The policies that jobs must meet, by name."""
         return prefixed(self.rows(schema.JOB_POLICIES), prefix)
+
+    def recommendation_for(self, target: Target) -> Recommendation | None:
+        """The recommendation for one resource of a task."""
+        rows = select(self.rows(schema.RECOMMENDATIONS), "job", target[:2])
+        return next((row for row in rows if row.target == target), None)
 
     def system_jobs(self) -> list[Job]:
         """Jobs of the types system and sysbatch."""
@@ -214,6 +221,10 @@ class Reads:
     def node_pool(self, name: str) -> NodePool | None:
         """One node pool."""
         return self.rows(schema.NODE_POOLS).get(name)
+
+    def pool_scaling(self, name: str) -> PoolScaling:
+        """The progress of a pool's scaling; empty before its first request."""
+        return self.rows(schema.POOL_SCALING).get(name) or PoolScaling(pool=name)
 
     def node_pools(self) -> Span[NodePool]:
         """All node pools, the built-in ones included."""

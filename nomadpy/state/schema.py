@@ -30,8 +30,10 @@ from nomadpy.models.joining import JoinToken
 from nomadpy.models.namespace import Namespace
 from nomadpy.models.node import ALL_POOL, DEFAULT_POOL, Node, NodePool
 from nomadpy.models.operator import AutopilotConfiguration, SchedulerConfiguration
+from nomadpy.models.pool_scaling import PoolScaling
 from nomadpy.models.queued_child import QueuedChild
 from nomadpy.models.quota import QuotaSpec
+from nomadpy.models.recommendation import Recommendation, Target, Usage
 from nomadpy.models.regions import RegionServer, RowKey
 from nomadpy.models.root_key import RootKey
 from nomadpy.models.scaling import ScalingEvent
@@ -407,6 +409,19 @@ REGION_SERVERS: TableSpec[str, list[RegionServer]] = TableSpec(
 )
 COPIES: TableSpec[RowKey, str] = TableSpec("copies", key_type=RowKey, row_type=str)
 """The rows that came from the authoritative region, each with the id of that cluster."""
+RECOMMENDATIONS: TableSpec[str, Recommendation] = TableSpec(
+    "recommendations",
+    key_type=str,
+    row_type=Recommendation,
+    indexes={"job": lambda row: (row.namespace, row.job_id)},
+    first_index=1,
+)
+TASK_USAGE: TableSpec[Target, Usage] = TableSpec(
+    "task_usage", key_type=Target, row_type=Usage, indexes={"job": lambda row: row.target[:2]}
+)
+POOL_SCALING: TableSpec[str, PoolScaling] = TableSpec(
+    "pool_scaling", key_type=str, row_type=PoolScaling, first_index=1
+)
 
 TABLES: dict[str, TableSpec[Any, Any]] = {
     spec.name: spec
@@ -447,6 +462,9 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         JOB_POLICIES,
         REGION_SERVERS,
         COPIES,
+        RECOMMENDATIONS,
+        TASK_USAGE,
+        POOL_SCALING,
     )
 }
 

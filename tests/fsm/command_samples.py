@@ -31,7 +31,9 @@ from nomadpy.models.namespace import Namespace, NamespaceCapabilities, Places
 from nomadpy.models.node import DrainStrategy, NodeEvent, NodePool
 from nomadpy.models.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.plan import AllocStop, DeploymentStatusUpdate
+from nomadpy.models.pool_scaling import NodeAddition, PoolScaling
 from nomadpy.models.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
+from nomadpy.models.recommendation import Recommendation, Usage
 from nomadpy.models.regions import RegionServer, SharedRows
 from nomadpy.models.resources import RequestedDevice
 from nomadpy.models.root_key import RootKey, WrappedSecrets
@@ -420,6 +422,29 @@ COMMANDS: list[c.Command] = [
         rows=SharedRows(acl_policies=[Policy(name="copied")]),
         dropped=[("namespaces", "old")],
     ),
+    c.RecommendationUpsert(
+        recommendation=Recommendation(
+            id="r1",
+            namespace="default",
+            job_id="web",
+            group="group",
+            task="task",
+            resource="CPU",
+            value=57,
+        )
+    ),
+    c.RecommendationDelete(ids=["r1"]),
+    c.UsageRecord(
+        usages=[
+            Usage(
+                target=("default", "web", "group", "task", "CPU"),
+                lowest=80,
+                weights=(1.5, 1.0),
+                peaks=(49.0,),
+            )
+        ]
+    ),
+    c.PoolScalingSet(scaling=PoolScaling(pool="gpu", addition=NodeAddition(id="q1", count=2))),
 ]
 
 

@@ -30,12 +30,15 @@ from nomadpy.fsm.commands import (
     NodeRegister,
     OneTimeTokenUpsert,
     PlanResults,
+    PoolScalingSet,
     QuotaUpsert,
+    RecommendationUpsert,
     RegionServersSet,
     Replicate,
     RootKeyUpsert,
     SchedulerConfigSet,
     ServiceReport,
+    UsageRecord,
     VariableLock,
 )
 from nomadpy.models.acl import JobACL, OneTimeToken, Policy, Role, RolePolicy, Token
@@ -48,12 +51,15 @@ from nomadpy.models.job_policy import SentinelPolicy
 from nomadpy.models.joining import JoinToken
 from nomadpy.models.node import HostVolumeInfo
 from nomadpy.models.operator import SchedulerConfiguration
+from nomadpy.models.pool_scaling import PoolScaling
 from nomadpy.models.quota import QuotaSpec
+from nomadpy.models.recommendation import Recommendation, Usage
 from nomadpy.models.regions import RegionServer, SharedRows
-from nomadpy.models.resources import AllocatedResources, AllocatedTaskResources
+from nomadpy.models.resources import AllocatedResources, AllocatedTaskResources, Resources
 from nomadpy.models.root_key import RootKey
-from nomadpy.models.scaling import ScalingEvent
+from nomadpy.models.scaling import ScalingEvent, ScalingPolicy
 from nomadpy.models.service import ServiceRegistration
+from nomadpy.models.task import Task
 from nomadpy.models.variable import Sealed
 from nomadpy.state import persist
 from nomadpy.state.checksum import checksum
@@ -108,6 +114,7 @@ def full() -> Snapshot:
     far = RegionServer(id="s", name="s", datacenter="dc1", rpc="s:4647", version="1")
     m.run(RegionServersSet(region="west", servers=[far]))
     m.run(Replicate(source="c", rows=SharedRows(acl_policies=[Policy(name="copied")])))
+    _add_sizing(m)
     m.run(JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")))
     return m.state
 
@@ -122,6 +129,25 @@ def claimed(m: Machine) -> None:
     wanted = {"data": VolumeRequest(name="data", type="host", source="data", sticky=True)}
     m.run(JobRegister(job=job("db", task_groups=[TaskGroup(name="group", volumes=wanted)])))
     m.run(PlanResults(plans=[plan(alloc("b1", "db"), job_id="db")]))
+
+
+def _add_sizing(m: Machine) -> None:
+    policy = ScalingPolicy(type="vertical_cpu", enabled=True)
+    task = Task(name="task", resources=Resources(cpu=100), scaling_policies=[policy])
+    groups = [TaskGroup(name="group", tasks=[task])]
+    m.run(JobRegister(job=msgspec.structs.replace(job("sized"), task_groups=groups)))
+    row = Recommendation(
+        id="r1",
+        namespace="default",
+        job_id="sized",
+        group="group",
+        task="task",
+        resource="CPU",
+        value=57,
+    )
+    m.run(RecommendationUpsert(recommendation=row))
+    m.run(UsageRecord(usages=[Usage(target=row.target, lowest=80, weights=(1.5, 1.0))]))
+    m.run(PoolScalingSet(scaling=PoolScaling(pool="gpu", last_node=node())))
 
 
 def _add_framework(m: Machine) -> None:

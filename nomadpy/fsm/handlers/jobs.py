@@ -7,7 +7,7 @@ import msgspec
 from nomadpy.fsm import commands
 from nomadpy.fsm.handlers import Handlers
 from nomadpy.models.job import Job
-from nomadpy.state import jobs, periodic
+from nomadpy.state import jobs, periodic, recommendations
 from nomadpy.state.transaction import Transaction
 
 
@@ -65,6 +65,18 @@ def _periodic_skip(tx: Transaction, c: commands.PeriodicSkip) -> None:
     periodic.note(tx, (c.namespace, c.job_id), c.launch_ns)
 
 
+def _recommendation_upsert(tx: Transaction, c: commands.RecommendationUpsert) -> object:
+    return recommendations.upsert(tx, c.recommendation)
+
+
+def _recommendation_delete(tx: Transaction, c: commands.RecommendationDelete) -> None:
+    recommendations.delete(tx, c.ids)
+
+
+def _usage_record(tx: Transaction, c: commands.UsageRecord) -> None:
+    recommendations.record_usage(tx, c.usages)
+
+
 HANDLERS: Handlers = {
     commands.JobRegister: _job_register,
     commands.JobDeregister: _job_deregister,
@@ -74,4 +86,7 @@ HANDLERS: Handlers = {
     commands.JobBatchPurge: _job_batch_purge,
     commands.ReconcileSummaries: _reconcile_summaries,
     commands.PeriodicSkip: _periodic_skip,
+    commands.RecommendationUpsert: _recommendation_upsert,
+    commands.RecommendationDelete: _recommendation_delete,
+    commands.UsageRecord: _usage_record,
 }

@@ -57,6 +57,14 @@ def _service_delete(tx: Transaction, c: commands.ServiceDelete) -> None:
     services.delete(tx, c.namespace, c.id)
 
 
+def _pool_scaling_set(tx: Transaction, c: commands.PoolScalingSet) -> None:
+    nodes.set_pool_scaling(tx, c.scaling, c.node_indexes)
+    if c.drain is not None:
+        _node_drain(tx, c.drain)
+    if c.purge:
+        nodes.deregister(tx, [c.purge])
+
+
 HANDLERS: Handlers = {
     commands.NodeRegister: _node_register,
     commands.NodeStatus: _node_status,
@@ -67,4 +75,5 @@ HANDLERS: Handlers = {
     commands.NodePoolDelete: _node_pool_delete,
     commands.ServiceReport: _service_report,
     commands.ServiceDelete: _service_delete,
+    commands.PoolScalingSet: _pool_scaling_set,
 }
