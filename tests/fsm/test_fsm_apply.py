@@ -26,6 +26,7 @@ from nomadpy.fsm.commands import (
     encode_entry,
 )
 from nomadpy.fsm.dedup import Requests
+from nomadpy.state import nodes
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.store import StateStore
 
@@ -117,7 +118,7 @@ def test_a_bug_in_a_handler_is_an_error_value_and_leaves_nothing_half_done(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def broken(tx: Any, command: Any) -> None:
-        apply.nodes.register(tx, node())
+        nodes.register(tx, node())
         raise ZeroDivisionError("a bug")
 
     monkeypatch.setitem(apply._HANDLERS, Noop, broken)
@@ -136,7 +137,7 @@ def test_a_failure_of_this_server_is_no_result_of_a_command(
     failure: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fails(tx: Any, command: Any) -> None:
-        apply.nodes.register(tx, node())
+        nodes.register(tx, node())
         raise failure
 
     m = Machine()
