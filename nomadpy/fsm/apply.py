@@ -44,6 +44,8 @@ from nomadpy.state.schema import (
     REGION_SERVERS,
     RESTORED,
 )
+from nomadpy.state.packed_rows import PACKED_SINCE, PackedRows
+from nomadpy.state.schema import CLUSTER, JOIN_TOKENS, NODE_AUTHORITY, ONLY, RESTORED
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.store import StateStore
 from nomadpy.state.table import Table
@@ -74,6 +76,8 @@ class StateMachine:
         self._codec = codec or EntryCodec()
         self._requests = dedup.Requests()
         self._restoring = Restoring(store.snapshot)
+        self._packed = PackedRows()
+        store.subscribe(self._packed.note)
         self.last_command: type[Command] | None = None  # read by fsm_timing.py
 
     def apply(self, index: int, data: bytes) -> Applied | NomadError:
@@ -128,9 +132,11 @@ class StateMachine:
         state = self.store.snapshot()
         requests = self._requests.capture()
         restoring = self._restoring.capture()
+        pack = self._packed.capture(state) if state.log_format() >= PACKED_SINCE else None
 
         def chunks() -> Iterator[bytes]:
-            return persist.write(state, {REQUESTS: dedup.encode(requests), RESTORING: restoring})
+            extras = {REQUESTS: dedup.encode(requests), RESTORING: restoring}
+            return persist.write(state, extras, pack() if pack else None)
 
         return chunks
 

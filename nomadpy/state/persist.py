@@ -1,13 +1,14 @@
 """Write a whole state as a stream of chunks, and read it: the format of raft snapshots.
 
 The stream is a sequence of frames, each a length (4 bytes, big endian) and a msgpack array `[section, version, payload]`.
-A chunk is one or more whole frames; a reader may cut the stream anywhere. Sections, in this order:
+A chunk is one or more whole frames; a reader may cut the stream anywhere. Sections:
 
-    header   format, state index, index of every table
-    jobs     the distinct Job objects, in pieces; what follows refers to them by position
+    header   first: format, state index, index of every table
+    jobs     more of the distinct Job objects; what follows refers to them by position
     table    name and rows, in pieces, for each table; allocations and jobs hold positions instead of jobs
+    pack     instead of `table`, between servers only: name, positions of jobs, compressed rows (packed_rows.py)
     extra    name and bytes, for what the state machine keeps beside the state
-    end      the number of frames before it
+    end      last: the number of frames before it
 
 A section's version moves when its payload changes shape; a reader refuses what it does not know rather than guess.
 Not here: files, checksums of them, and sending (raft).
@@ -17,26 +18,23 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from nomadpy.errors import CorruptionError
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.job import Job
-from nomadpy.state.row_decoder import NO_JOB, Present, RowDecoder
-from nomadpy.state.schema import FIRST_INDEXES, JOB_VERSIONS, JOBS, TABLES
+from nomadpy.state.packed_rows import Packs, unpacked
+from nomadpy.state.row_decoder import Present, RowDecoder
+from nomadpy.state.row_encoder import JobPool, pieces, stored
+from nomadpy.state.schema import FIRST_INDEXES, TABLES
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.table import Table, table_of
 
 FORMAT = "nomadpy-state"
-VERSIONS = {"header": 1, "jobs": 1, "table": 1, "extra": 1, "end": 1}
-PIECE_ROWS = 256
+VERSIONS = {"header": 1, "jobs": 1, "table": 1, "pack": 1, "extra": 1, "end": 1}
 MAX_FRAME = 1 << 30
 UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError, IndexError, KeyError)
 """What a damaged stream makes the decoder raise."""
-
-T = TypeVar("T")
 
 
 class Restored(msgspec.Struct, frozen=True):
@@ -67,6 +65,14 @@ class _Piece(msgspec.Struct, frozen=True, array_like=True):
     rows: msgspec.Raw
 
 
+class _Pack(msgspec.Struct, frozen=True, array_like=True):
+    """Compressed rows. Their positions refer to `jobs`, which has the positions in the stream."""
+
+    table: str
+    jobs: list[int]
+    data: bytes
+
+
 class _Extra(msgspec.Struct, frozen=True, array_like=True):
     name: str
     data: bytes
@@ -76,79 +82,51 @@ class _Extra(msgspec.Struct, frozen=True, array_like=True):
 
 
 def write(
-    snapshot: Snapshot, extras: Mapping[str, Iterable[bytes]] | None = None
+    snapshot: Snapshot,
+    extras: Mapping[str, Iterable[bytes]] | None = None,
+    packs: Packs | None = None,
 ) -> Iterator[bytes]:
-    """Yield the stream. Reads only immutable values, so it may run in a thread while the state moves on."""
+    """Yield the stream. Reads only immutable values, so it may run in a thread while the state moves on.
+
+    packs: the rows of some of the snapshot's tables.
+    """
     count = 0
-    for section, payload in _payloads(snapshot, extras or {}):
+    for section, payload in _payloads(snapshot, extras or {}, packs or {}):
         count += 1
         yield _frame(section, payload)
     yield _frame("end", count)
 
 
 def _payloads(
-    snapshot: Snapshot, extras: Mapping[str, Iterable[bytes]]
+    snapshot: Snapshot, extras: Mapping[str, Iterable[bytes]], packs: Packs
 ) -> Iterator[tuple[str, Any]]:
     yield "header", Header(FORMAT, snapshot.index, dict(snapshot.table_indexes))
-    pool = _JobPool(snapshot)
-    for held in _pieces(pool.jobs):
-        yield "jobs", held
-    for name in TABLES:
-        for rows in _pieces(_rows_out(snapshot.tables[name], pool)):
-            yield "table", (name, rows)
+    pool, jobs_written = JobPool(), 0
+    for section in _row_sections(snapshot, packs, pool):
+        for jobs in pieces(pool.jobs[jobs_written:]):
+            yield "jobs", jobs
+        jobs_written = len(pool.jobs)
+        yield section
     for name, items in extras.items():
         for data in items:
             yield "extra", _Extra(name, data)
 
 
-def _rows_out(table: Table[Any, Any], pool: _JobPool) -> Iterator[tuple[Any, ...]]:
-    holds_jobs = table.spec.name in (JOBS.name, JOB_VERSIONS.name)
-    for key in table.keys():  # noqa: SIM118 - in order, by name
-        row = table.get(key)
-        if holds_jobs:
-            yield key, pool.position(row)
-        elif isinstance(row, Allocation):
-            yield key, msgspec.structs.replace(row, job=None), pool.position(row.job)
+def _row_sections(snapshot: Snapshot, packs: Packs, pool: JobPool) -> Iterator[tuple[str, Any]]:
+    """Each section's jobs are in the pool when it is yielded."""
+    for name in TABLES:
+        table = snapshot.tables[name]
+        if name in packs:
+            for pack in packs[name]:
+                yield "pack", _Pack(name, list(map(pool.position, pack.jobs)), pack.data)
         else:
-            yield key, row
-
-
-def _pieces(items: Iterable[T]) -> Iterator[list[T]]:
-    piece: list[T] = []
-    for item in items:
-        piece.append(item)
-        if len(piece) == PIECE_ROWS:
-            yield piece
-            piece = []
-    if piece:
-        yield piece
+            for keys in pieces(table.keys()):
+                yield "table", (name, [stored(key, table.get(key), pool) for key in keys])
 
 
 def _frame(section: str, payload: Any) -> bytes:
     body = msgspec.msgpack.encode((section, VERSIONS[section], payload))
     return len(body).to_bytes(4, "big") + body
-
-
-class _JobPool:
-    """The distinct Job objects of a snapshot: one that many allocations share is written once, and shared again."""
-
-    def __init__(self, snapshot: Snapshot) -> None:
-        self.jobs: list[Job] = []
-        self._positions: dict[int, int] = {}
-        for name in (JOBS.name, JOB_VERSIONS.name):
-            table = snapshot.tables[name]
-            for key in table.keys():  # noqa: SIM118 - in order, by name
-                self._add(table.get(key))
-        for alloc in snapshot.allocs():
-            self._add(alloc.job)
-
-    def position(self, job: Job | None) -> int:
-        return NO_JOB if job is None else self._positions[id(job)]
-
-    def _add(self, job: Job | None) -> None:
-        if job is not None and id(job) not in self._positions:
-            self._positions[id(job)] = len(self.jobs)
-            self.jobs.append(job)
 
 
 # -- reading --------------------------------------------------------------------------------------------
@@ -163,7 +141,7 @@ def read(chunks: Iterable[bytes], present: Present | None = None) -> Restored:
     collecting = gc.isenabled()
     gc.disable()
     try:
-        reader = Reader(present=present)
+        reader = Reader(present=present, packed=True)
         for chunk in chunks:
             reader.feed(chunk)
         return reader.finish()
@@ -178,8 +156,18 @@ class Reader:
     """Takes a stream piece by piece, so that decoding a large one can be spread over time. Raises as `read` does, and
     also what msgspec raises."""
 
-    def __init__(self, *, only_check: Collection[str] = (), present: Present | None = None) -> None:
-        """only_check: tables whose rows are decoded and counted but not kept; the state is then without them."""
+    def __init__(
+        self,
+        *,
+        only_check: Collection[str] = (),
+        present: Present | None = None,
+        packed: bool = False,
+    ) -> None:
+        """only_check: tables whose rows are decoded and counted but not kept; the state is then without them.
+
+        packed: accept packs. An upload may have none: they have no limit of size, and older servers would refuse them.
+        """
+        self._packed = packed
         self.header: Header | None = None
         self._only_check = only_check
         self._checked = dict.fromkeys(only_check, 0)
@@ -245,6 +233,8 @@ class Reader:
             else:
                 rows = self._decoder.rows(spec, piece.rows)
                 self._tables[piece.table] = _with_rows(self._tables[piece.table], rows)
+        elif frame.section == "pack":
+            self._take_pack(msgspec.msgpack.decode(frame.payload, type=_Pack))
         elif frame.section == "extra":
             extra = msgspec.msgpack.decode(frame.payload, type=_Extra)
             self._extras.setdefault(extra.name, []).append(extra.data)
@@ -253,6 +243,12 @@ class Reader:
             if msgspec.msgpack.decode(frame.payload, type=int) != self._count:
                 raise CorruptionError("snapshot lacks frames")
         self._count += 1
+
+    def _take_pack(self, pack: _Pack) -> None:
+        if not self._packed:
+            raise CorruptionError("snapshot has packed rows, which no saved snapshot has")
+        rows = self._decoder.rows(TABLES[pack.table], unpacked(pack.data), pack.jobs)
+        self._tables[pack.table] = _with_rows(self._tables[pack.table], rows)
 
 
 def _with_rows(table: Table[Any, Any], rows: Iterable[tuple[Any, Any]]) -> Table[Any, Any]:

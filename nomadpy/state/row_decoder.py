@@ -41,15 +41,18 @@ class RowDecoder:
         """Decode more of the jobs that rows refer to by position."""
         self._jobs.extend(map(self._job, _decoder(list[msgspec.Raw])(encoded)))
 
-    def rows(self, spec: TableSpec[Any, Any], encoded: msgspec.Raw) -> Iterator[tuple[Any, Any]]:
-        """Yield the keys and rows of one piece of a table."""
+    def rows(
+        self, spec: TableSpec[Any, Any], encoded: msgspec.Raw, jobs: list[int] | None = None
+    ) -> Iterator[tuple[Any, Any]]:
+        """Yield the keys and rows of one piece of a table. jobs: what the positions in a pack of allocations stand for."""
         key_type: Any = spec.key_type
         if spec in (JOBS, JOB_VERSIONS):
             for key, position in _decoder(list[tuple[key_type, int]])(encoded):
                 yield key, self._job_at(position)
         elif spec is ALLOCS:
             for key, raw, position in _decoder(list[tuple[str, msgspec.Raw, int]])(encoded):
-                alloc = self._allocation(key, raw, position)
+                in_stream = position if jobs is None or position == NO_JOB else jobs[position]
+                alloc = self._allocation(key, raw, in_stream)
                 yield alloc.id if alloc.id == key else key, alloc
         else:
             for key, raw in _decoder(list[tuple[key_type, msgspec.Raw]])(encoded):
