@@ -7,6 +7,7 @@ quarter of the bytes to write and read. Every plan is read exactly as it was wri
 
 from __future__ import annotations
 
+import array
 from collections.abc import Iterable, Iterator
 
 import msgspec
@@ -14,6 +15,7 @@ import msgspec
 from nomadpy.errors import InvalidRequestError
 from nomadpy.models.allocation import Allocation, AllocationMetric, NodeScoreMeta
 from nomadpy.models.plan import Plan
+from nomadpy.state import repeats
 
 
 class Scores(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -157,27 +159,39 @@ def _columns(scores: list[NodeScoreMeta]) -> Scores:
 
 
 def _scores(columns: Scores) -> list[NodeScoreMeta]:
-    nodes, names, values = columns.nodes, columns.names, iter(columns.parts)
-    if sum(len(names[place]) for place in columns.named if place >= 0) != len(columns.parts):
-        raise ValueError("as many parts of scores as there are names are needed")
+    nodes = list(map(repeats.text, columns.nodes))
     return [
-        NodeScoreMeta(
-            node_id=nodes[at],
-            scores=None
-            if place < 0
-            # Names first: zip then takes no value too many.
-            else dict(zip(names[place], values, strict=False)),
-            norm_score=norm_score,
-        )
-        for at, norm_score, place in zip(
-            columns.at, columns.norm_scores, columns.named, strict=True
+        NodeScoreMeta(node_id=nodes[at], scores=parts, norm_score=norm_score)
+        for at, norm_score, parts in zip(
+            columns.at, columns.norm_scores, _parts(columns), strict=True
         )
     ]
 
 
+def _parts(columns: Scores) -> Iterator[dict[str, float] | None]:
+    """The parts of each score. Nodes of one kind have the same, and share them."""
+    # Bytes are compared, since 0.0 equals -0.0 and is encoded differently.
+    exact = array.array("d", columns.parts)
+    made: dict[tuple[int, bytes], dict[str, float]] = {}
+    end = 0
+    for place in columns.named:
+        if place < 0:
+            yield None
+            continue
+        names = columns.names[place]
+        start, end = end, end + len(names)
+        key = (place, exact[start:end].tobytes())
+        if key not in made:
+            made[key] = dict(zip(names, columns.parts[start:end], strict=True))
+        yield made[key]
+    if end != len(exact):
+        raise ValueError("as many parts of scores as there are names are needed")
+
+
 def _allocations(placed: Placed) -> Iterator[Allocation]:
     replace = msgspec.structs.replace
-    like, nodes, metrics = placed.like, placed.nodes, placed.metrics
+    like, metrics = placed.like, placed.metrics
+    nodes = [(repeats.text(node_id), repeats.text(name)) for node_id, name in placed.nodes]
     scores = _scores(placed.scores)
     scored = [scores[place] for place in placed.scored]
     if sum(told for told in placed.told if told > 0) != len(scored):

@@ -18,7 +18,7 @@ from nomadpy.models.allocation import (
 )
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.statuses import CLIENT_TERMINAL
-from nomadpy.state import nodes, schema
+from nomadpy.state import nodes, repeats, schema
 from nomadpy.state.transaction import Transaction
 
 CLIENT_STATUSES = frozenset({"pending", "running", "complete", "failed", "lost", "unknown"})
@@ -49,9 +49,11 @@ def _reported(tx: Transaction, existing: Allocation, report: Allocation) -> Allo
             description = existing.client_description
     return msgspec.structs.replace(
         existing,
-        client_status=status,
-        client_description=description,
-        task_states=existing.task_states if report.task_states is None else report.task_states,
+        client_status=repeats.text(status),
+        client_description=repeats.text(description),
+        task_states=existing.task_states
+        if report.task_states is None
+        else repeats.task_states(report.task_states),
         network_status=report.network_status or existing.network_status,
         deployment_status=_reported_health(tx, existing, report.deployment_status),
         modify_index=tx.index,

@@ -15,6 +15,7 @@ import msgspec
 from nomadpy.models.allocation import Allocation, AllocationMetric, NodeScoreMeta
 from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.job import Job
+from nomadpy.state import repeats
 
 T = TypeVar("T")
 
@@ -51,6 +52,7 @@ class Sharing:
             desired_transition=part(alloc.desired_transition),
             client_status=one(alloc.client_status),
             client_description=one(alloc.client_description),
+            task_states=repeats.task_states(alloc.task_states),
             deployment_id=one(alloc.deployment_id),
             create_index=one(alloc.create_index),
             modify_index=one(alloc.modify_index),
