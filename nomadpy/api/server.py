@@ -15,6 +15,7 @@ from nomadpy import logs
 from nomadpy.api.connection import Connection, Connections
 from nomadpy.api.entry import ENTRY_KEY
 from nomadpy.errors import ConfigError
+from nomadpy.rpc.tls_network import ACCEPTED_AT_ONCE, BACKLOG
 
 log = logs.get(__name__)
 
@@ -127,10 +128,13 @@ class ApiServer:
             int(port),
             ssl=tls,
             ssl_handshake_timeout=self._config.handshake_timeout_s if tls else None,
-            backlog=1024,
+            # asyncio also takes this as the number to accept at once.
+            backlog=ACCEPTED_AT_ONCE if tls else BACKLOG,
             reuse_address=True,
         )
         self._servers.append(server)
+        if tls:
+            _queue_handshakes(server)
         bound: tuple[str, int] = server.sockets[0].getsockname()[:2]
         shown = f"[{bound[0]}]" if ":" in bound[0] else bound[0]
         self.addresses.append(f"{shown}:{bound[1]}")
@@ -143,6 +147,15 @@ class ApiServer:
         assert runner is not None
         assert runner.server is not None
         return runner.server()
+
+
+def _queue_handshakes(server: asyncio.Server) -> None:
+    """Let connections wait in the kernel until their first bytes have come and it is their turn."""
+    for bound in server.sockets:
+        with bound.dup() as listening:
+            listening.listen(BACKLOG)
+            if hasattr(socket, "TCP_DEFER_ACCEPT"):
+                listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 1)
 
 
 def _remove_dead_socket(path: str) -> None:

@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import functools
 import ipaddress
+import itertools
 import os
 import socket
 import ssl
@@ -47,6 +48,8 @@ HEAD_START_S = 0.25
 """How long an address of a host with several is tried alone before the next one is tried as well."""
 SHUTDOWN_TIMEOUT_S = 2.0
 BACKLOG = 1024
+ACCEPTED_AT_ONCE = 2
+"""In one iteration of the event loop. A handshake takes milliseconds, and a crowd of them would delay everything else."""
 
 # Handshakes under way, before anyone has proven anything: one host cannot take all places.
 MAX_HANDSHAKES = 512
@@ -360,7 +363,9 @@ class ListeningSocket:
 
     async def _accept(self) -> None:
         loop = asyncio.get_running_loop()
-        while True:
+        for number in itertools.count():
+            if number % ACCEPTED_AT_ONCE == 0:
+                await asyncio.sleep(0)
             try:
                 connection, peer = await loop.sock_accept(self._socket)
             except OSError as error:

@@ -189,3 +189,25 @@ async def test_https_can_demand_a_client_certificate(tmp_path: pathlib.Path) -> 
         assert (await api.get("/v1/status/leader", ssl=mine))[0] == 200
         with pytest.raises((aiohttp.ClientError, ConnectionError)):
             await api.session.get(f"http://{api.server.addresses[0]}/v1/status/leader")
+
+
+async def test_a_crowd_of_tls_clients_is_accepted_a_few_at_a_time(tmp_path: pathlib.Path) -> None:
+    cert_file, key_file = _certificates(tmp_path)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(cert_file, key_file)
+    mine = ssl.create_default_context(cafile=str(cert_file))
+    mine.check_hostname = False
+    hellos = [0]
+
+    def count_hello(*_: object) -> None:
+        hellos[-1] += 1
+
+    context.sni_callback = count_hello
+    async with serving(caller(), tls=context) as api:
+        crowd = asyncio.gather(*(api.get("/v1/status/leader", ssl=mine) for _ in range(40)))
+        while not crowd.done():
+            hellos.append(0)
+            await asyncio.sleep(0)
+    assert {status for status, *_ in crowd.result()} == {200}
+    assert sum(hellos) == 40
+    assert max(hellos) <= 10
