@@ -148,7 +148,7 @@ class Server:
         )
         self.formats = LogFormats(self.core, self.members)
         self.autopilot = Autopilot(self.core, self.members, self.formats)
-        self.state_check = StateCheck(self.core, self.members)
+        self.state_check = StateCheck(self.core, self.members, run_blocking)
         self.snapshots = (
             None
             if settings.snapshots is None

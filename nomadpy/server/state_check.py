@@ -28,6 +28,7 @@ from nomadpy.fsm.formats import format_of
 from nomadpy.models.calls import StateSums
 from nomadpy.server.core import Core
 from nomadpy.server.members import Members
+from nomadpy.server.worker import RunBlocking
 from nomadpy.state.checksum import Sums, shape
 
 log = logs.get(__name__)
@@ -51,7 +52,8 @@ class Verdict(msgspec.Struct, frozen=True):
 class StateCheck:
     """One server's part of it. `run` lasts as long as the server."""
 
-    def __init__(self, core: Core, members: Members) -> None:
+    def __init__(self, core: Core, members: Members, run_blocking: RunBlocking) -> None:
+        self._run_blocking = run_blocking
         self._core = core
         self._members = members
         self._own: dict[int, StateSums] = {}
@@ -103,7 +105,9 @@ class StateCheck:
             started_s = self._core.metrics.monotonic()
             sums = await _walked(walk)
             self._core.metrics.observe_since("nomad.nomad.state_check.walk", started_s)
-            self._own[index] = StateSums(index=index, shape=shape(), sums=sums)
+            # The first call inspects every type of row, which takes a tenth of a second.
+            own_shape = await self._run_blocking(shape)
+            self._own[index] = StateSums(index=index, shape=own_shape, sums=sums)
             for old in list(self._own)[:-REMEMBERED]:
                 del self._own[old]
             self._members.checked = self.newest
