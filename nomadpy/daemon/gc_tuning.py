@@ -2,7 +2,8 @@
 
 Rows of the state live long and are freed by reference counting. A full collection that scans all of them blocks the event loop
 for a third of a second at 30,000 allocations. So the objects that survive a full collection are frozen (`gc.freeze`), and the
-next collection scans only newer ones. From time to time everything is scanned, to find cycles among old objects.
+next collection scans only newer ones. Everything is scanned, to find cycles among old objects, at most once an hour and only when
+the heap has grown: a server of steady size never takes that pause.
 
 Python starts a collection when it has made more objects than it has freed. Updates of the state free as many as they make,
 so new objects would pile up without one. `collect_steadily` starts collections by time as well.
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import sys
 from collections.abc import Callable, Mapping
 
 from nomadpy.clock import Clock
@@ -22,6 +24,8 @@ YOUNGER_FIRST = (1, 0)
 """How many collections of a younger generation come before one of an older. With Python's own 10 and 10 the last one scans a
 million objects at once, for a third of a second."""
 EVERYTHING_EVERY_S = 3600.0
+GROWTH = 1.25
+"""Of the heap, from its smallest size since everything was scanned."""
 YOUNG_EVERY_S = 0.1
 FREEZE_AFTER_S = 0.005
 """When young collections have taken this long together, a full one takes at most about as long."""
@@ -32,17 +36,20 @@ def collect_what_is_new(clock: Clock) -> Callable[[], None]:
     """Begin, with all that lives now set aside; returns what ends it."""
     before = gc.get_threshold()
     gc.set_threshold(NEW_OBJECTS, *YOUNGER_FIRST)
-    looked_at_all = clock.monotonic()
+    looked_at_all, smallest = clock.monotonic(), sys.getallocatedblocks()
 
     def on_collection(phase: str, info: Mapping[str, int]) -> None:
-        nonlocal looked_at_all
+        nonlocal looked_at_all, smallest
         if info["generation"] != _OLDEST:
             return
         if phase == "stop":
             gc.freeze()
         elif clock.monotonic() - looked_at_all >= EVERYTHING_EVERY_S:
-            looked_at_all = clock.monotonic()
-            gc.unfreeze()
+            looked_at_all, blocks = clock.monotonic(), sys.getallocatedblocks()
+            if blocks >= GROWTH * smallest:
+                gc.unfreeze()
+                smallest = blocks
+            smallest = min(smallest, blocks)
 
     def end() -> None:
         gc.callbacks.remove(on_collection)

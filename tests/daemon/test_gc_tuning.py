@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import sys
 import weakref
 from collections.abc import Iterator
 
@@ -49,13 +50,17 @@ def test_what_survives_is_set_aside_and_new_cycles_are_collected(clock: Hands) -
     assert gone() is None
 
 
-def test_a_cycle_that_lived_long_goes_when_everything_is_looked_at(clock: Hands) -> None:
+def test_a_cycle_that_lived_long_goes_after_an_hour_in_which_the_heap_grew(clock: Hands) -> None:
     knot = Knot()
     gone = weakref.ref(knot)
     gc.collect()
     del knot
     gc.collect()
     assert gone() is not None
+    clock.now_s += EVERYTHING_EVERY_S
+    gc.collect()
+    assert gone() is not None
+    _more = [object() for _ in range(sys.getallocatedblocks() // 2)]
     clock.now_s += EVERYTHING_EVERY_S
     gc.collect()
     assert gone() is None
