@@ -34,15 +34,29 @@ class Entropy(Protocol):
         ...
 
 
-_UUIDS_AT_ONCE = 256
-_VARIANT = {digit: "89ab"[int(digit, 16) & 3] for digit in "0123456789abcdef"}
+_UUIDS_AT_ONCE = 1024
+_LAYOUT = b"xxxxxxxx-xxxx-4xxx-vxxx-xxxxxxxxxxxx "
+_VARIANTS = bytes.maketrans(b"0123456789abcdef", b"89ab" * 4)
 
 
 def _uuid_of(drawn: bytes) -> str:
     """Version 4 (RFC 9562) of 16 random bytes; a plan takes thousands, and `uuid.UUID` is four times as slow."""
     digits = drawn.hex()
-    variant = _VARIANT[digits[16]]
+    variant = digits[16].translate(_VARIANTS)
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:]}"
+
+
+def _uuids_of(drawn: bytes) -> list[str]:
+    """The same for each 16 bytes, with no step in Python for a single one."""
+    digits, count = drawn.hex().encode(), len(drawn) // 16
+    text = bytearray(_LAYOUT * count)
+    places = (place for place, mark in enumerate(_LAYOUT) if mark not in b"- ")
+    for digit, place in enumerate(places):
+        column = digits[digit::32]
+        if _LAYOUT[place] != ord("4"):
+            is_variant = _LAYOUT[place] == ord("v")
+            text[place :: len(_LAYOUT)] = column.translate(_VARIANTS) if is_variant else column
+    return text.decode().split()
 
 
 class SystemEntropy:
@@ -51,18 +65,17 @@ class SystemEntropy:
     def __init__(self) -> None:
         self._random = random.SystemRandom()
         # Drawn in one go: each system call lets another thread have the interpreter, and a plan takes thousands.
-        self._drawn: list[bytes] = []
+        self._drawn: list[str] = []
         os.register_at_fork(after_in_child=self._drawn.clear)
 
     def uuid(self) -> str:
         """A random UUID, 36 lower-case characters."""
         try:
-            drawn = self._drawn.pop()
+            return self._drawn.pop()
         except IndexError:
-            block = os.urandom(16 * _UUIDS_AT_ONCE)
-            drawn = block[:16]
-            self._drawn.extend(block[n : n + 16] for n in range(16, len(block), 16))
-        return _uuid_of(drawn)
+            first, *rest = _uuids_of(os.urandom(16 * _UUIDS_AT_ONCE))
+            self._drawn.extend(rest)
+            return first
 
     def token_bytes(self, count: int) -> bytes:
         """`count` random bytes."""

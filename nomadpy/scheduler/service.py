@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterable
 
 import msgspec
@@ -18,6 +19,7 @@ from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.framework import launched_by
 from nomadpy.models.host_volume import index_of
 from nomadpy.models.job import Job, TaskGroup, find_group
+from nomadpy.models.node import Node
 from nomadpy.models.plan import AllocStop
 from nomadpy.models.terminal import terminal
 from nomadpy.scheduler.conclude import conclude
@@ -197,13 +199,47 @@ class _GroupPass:
             if stop.desired_status != "run" and stop.alloc_id in by_id:
                 cluster.remove(by_id[stop.alloc_id])
         # Replacements first: each frees its own place, which a new allocation might otherwise take.
-        for place in (*self._wanted.destructive, *self._wanted.placements):
-            self._place(cluster, self._version_for(place), place)
+        places = (*self._wanted.destructive, *self._wanted.placements)
+        for new_in, neighbours in itertools.groupby(places, _new_in_group):
+            first, *rest = neighbours
+            self._place(cluster, self._version_for(first), first)
+            copied = self._place_copies(cluster, first, rest) if new_in and rest else 0
+            for place in rest[copied:]:
+                self._place(cluster, self._version_for(place), place)
         if self._outcome.evicted:
             spare_needless(cluster, self._outcome)
         for (name, *_), placer in self._placers.items():
             if name in self._outcome.no_node:
                 self._outcome.feasibilities.append(placer.feasibility)
+
+    def _place_copies(self, cluster: Cluster, first: Placement, places: list[Placement]) -> int:
+        """Fill new places like the first of their group, as `_place` would but faster; return how many."""
+        limited = self._quota is not None or self._contention is not None or first.group.volumes
+        if limited or self._draft is None or first.group.name in self._outcome.failed:
+            return 0
+        version, grant, draft = self._draft
+        if version.group is not first.group:
+            return 0
+        choices = self._placers[first.group.name, self._job.version, 0].in_turn()
+        copies: list[Allocation] = []
+        for place, (state, metrics) in zip(places, choices, strict=False):
+            copies.append(self._copy(draft, place, state.node, metrics))
+            cluster.place(state, copies[-1], grant.amount)
+        self._outcome.placements += copies
+        self._placed += copies
+        return len(copies)
+
+    def _copy(
+        self, draft: Allocation, place: Placement, node: Node, metrics: AllocationMetric
+    ) -> Allocation:
+        return msgspec.structs.replace(
+            draft,
+            id=self._entropy.uuid(),
+            name=place.name,
+            node_id=node.id,
+            node_name=node.name,
+            metrics=metrics,
+        )
 
     def _placer(self, cluster: Cluster, version: _Version, key: _PlacerKey) -> GroupPlacer:
         placer = self._placers.get(key)
@@ -400,15 +436,7 @@ class _GroupPass:
         )
         draft = self._draft
         if plain and draft is not None and draft[0] is version and draft[1] is choice.grant:
-            node = choice.state.node
-            return msgspec.structs.replace(
-                draft[2],
-                id=self._entropy.uuid(),
-                name=place.name,
-                node_id=node.id,
-                node_name=node.name,
-                metrics=choice.metrics,
-            )
+            return self._copy(draft[2], place, choice.state.node, choice.metrics)
         tracker: RescheduleTracker | None = None
         if previous is not None:
             tracker = previous.reschedule_tracker
@@ -456,6 +484,12 @@ class _GroupPass:
             for name, state in (deployment.task_groups or {}).items()
         }
         self._outcome.deployment = msgspec.structs.replace(deployment, task_groups=groups)
+
+
+def _new_in_group(place: Placement) -> str:
+    """The name of the group, for an ordinary place that follows no allocation; else ""."""
+    special = place.previous is not None or place.canary or place.downgrade or place.former
+    return "" if special else place.group.name
 
 
 def _preferred_node(place: Placement) -> str:

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 
-class Change(msgspec.Struct, frozen=True):
+class Change(msgspec.Struct, frozen=True, gc=False):
     """One row. before None: it is new; after None: it is gone. Both are whole rows, never to be changed."""
 
     table: str

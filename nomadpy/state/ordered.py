@@ -98,7 +98,7 @@ class SortedKeys(Generic[P]):
         return after
 
     def _chunk_of(self, key: Any) -> int:
-        return max(0, bisect.bisect_right(self._firsts, key) - 1)
+        return (bisect.bisect_right(self._firsts, key) or 1) - 1
 
     def _keys(self, number: int) -> list[Any]:
         # Threads that do this at the same time store equal lists.

@@ -5,6 +5,7 @@ A key or index here is part of no protocol: snapshots store rows and build index
 
 from __future__ import annotations
 
+from operator import attrgetter, itemgetter
 from typing import Any
 
 import msgspec
@@ -151,7 +152,7 @@ def _use_of_volume(volume: HostVolume) -> tuple[str, Amounts]:
     return volume.namespace, {quota_use.HOST_VOLUMES: size_of(volume)}
 
 
-_CREATED = OrderSpec(place=lambda row: (row.create_index, row.id), key=lambda place: place[1])
+_CREATED = OrderSpec(place=attrgetter("create_index", "id"), key=itemgetter(1))
 """Oldest first. Rows that one entry created are in order of their ids."""
 
 
@@ -231,9 +232,9 @@ ALLOCS: TableSpec[str, Allocation] = TableSpec(
     key_type=str,
     row_type=Allocation,
     indexes={
-        "job": lambda alloc: (alloc.namespace, alloc.job_id),
-        "node": lambda alloc: alloc.node_id,
-        "eval": lambda alloc: alloc.eval_id,
+        "job": attrgetter("namespace", "job_id"),
+        "node": attrgetter("node_id"),
+        "eval": attrgetter("eval_id"),
         "deployment": lambda alloc: alloc.deployment_id or None,
         "live_job": _live_job_of_alloc,
     },

@@ -359,21 +359,18 @@ class TableWriter(Generic[K, V]):
         """Insert rows under keys that the table does not have; as `put` for each, at half the cost."""
         self._rows.update(rows)
         for name, index_of in self.spec.indexes.items():
-            members: dict[Any, dict[K, None]] = {}
-            for key, row in rows.items():
-                index_key = index_of(row)
-                if index_key is None:
-                    continue
-                found = members.get(index_key)
-                if found is None:
-                    members[index_key] = {key: None}
-                else:
-                    found[key] = None
-            for index_key, keys in members.items():
-                self._opened(name, index_key).update(keys)
+            index_keys = list(map(index_of, rows.values()))
+            # The rows of one plan have the same job, evaluation and deployment.
+            if rows and index_keys.count(index_keys[0]) == len(rows):
+                if index_keys[0] is not None:
+                    self._opened(name, index_keys[0]).update(dict.fromkeys(rows))
+                continue
+            for key, index_key in zip(rows, index_keys, strict=True):
+                if index_key is not None:
+                    self._opened(name, index_key)[key] = None
         for name, order in self.spec.orders.items():
-            for row in rows.values():
-                _toggle(self._moved[name], order.place(row), present=True)
+            for place in map(order.place, rows.values()):
+                _toggle(self._moved[name], place, present=True)
         if self.spec.sums is not None:
             for group, amounts, count in _by_kind(self.spec.sums, rows.values()):
                 _add(self._total(group), amounts, count)

@@ -105,7 +105,7 @@ class GroupAsk:
             or self.devices
             or any(task.resources and task.resources.networks for task in self._tasks)
         )
-        self._shared_grant = None if individual else self._build(None, {}, {})
+        self.shared_grant = None if individual else self._build(None, {}, {})
 
     def amount(self, have: Capacity) -> Amount:
         """Return what the group takes from a node; a whole core counts with the node's MHz for one core."""
@@ -159,8 +159,8 @@ class GroupAsk:
 
     def grant(self, state: NodeState, entropy: Entropy) -> Grant:
         """Take ports, cores and devices of the node for one allocation. Raises GrantError, and then nothing is taken."""
-        if self._shared_grant is not None:
-            return self._shared_grant
+        if self.shared_grant is not None:
+            return self.shared_grant
         own_cores, chosen = self._cores_and_devices(state)
         shared = AllocatedSharedResources(disk_mb=self._disk_mb)
         networks: dict[str, list[NetworkResource]] = {}

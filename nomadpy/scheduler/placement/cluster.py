@@ -7,7 +7,8 @@ placers of several groups each refresh only the nodes that changed since they la
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import NamedTuple
+
+import msgspec
 
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.exclusive import holds_alone
@@ -27,7 +28,7 @@ from nomadpy.scheduler.snapshot import Snapshot
 _NO_CORES: frozenset[int] = frozenset()
 
 
-class Change(NamedTuple):
+class Change(msgspec.Struct, frozen=True, gc=False):
     """An allocation came to a node (1) or left it (-1); 0: something else changed there.
 
     place: the node's place in the view, or -1.
@@ -95,7 +96,8 @@ class NodeState:
     def come(self, alloc: Allocation, amount: Amount) -> None:
         """Add a new allocation; its ports have been assigned already."""
         self._count(amount, 1)
-        self._hold(amount.cores, amount.devices, 1)
+        if amount.cores or amount.devices:
+            self._hold(amount.cores, amount.devices, 1)
         self._came[alloc.id] = alloc
 
     def leave(self, alloc: Allocation, amount: Amount) -> None:

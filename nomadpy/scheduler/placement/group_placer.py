@@ -7,7 +7,7 @@ checked for the chosen node only; if they are taken, the next best node is tried
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 import msgspec
 
@@ -106,6 +106,7 @@ class GroupPlacer:
         # What metrics say of a node, and what its score was made of, until it is scored anew.
         self._told: dict[int, NodeScoreMeta] = {}
         self._scored: dict[int, dict[str, float]] = {}
+        self._by_use: dict[tuple[int, ...], tuple[float, dict[str, float]]] = {}
         # All that metrics say besides scores, and how often refusals had changed when they said it.
         self._metric: tuple[tuple[int, int, int], AllocationMetric] | None = None
         self._passed = 0  # how many of the ranking's keys, from the best on, have been moved
@@ -146,6 +147,20 @@ class GroupPlacer:
             if choice is not None:
                 return choice
         return None
+
+    def in_turn(self) -> Iterator[tuple[NodeState, AllocationMetric]]:
+        """Yield what `select` would choose again and again, in fewer steps; nothing for a group with rules or own grants.
+
+        The caller places one allocation on each node, and changes nothing else, before it takes the next.
+        """
+        if self._rules or self._spreads or self._sticky or self.ask.shared_grant is None:
+            return
+        self._catch_up()
+        while top := self._top():
+            index = top[0][1]
+            yield self._cluster.state(index), self._metrics(top)
+            self._log_position += 1
+            self._refresh(index)
 
     def expect_newcomer(self) -> None:
         """From now on look at nodes as for an allocation that comes after none."""
@@ -424,19 +439,23 @@ class GroupPlacer:
     def _score(self, state: NodeState) -> float:
         """The average of the parts; `_parts` names them, and they are kept for `_metrics`."""
         if self._packing_only and not self._penalised:
-            packing = self._packing(state)
-            same = state.groups.get(self._group.name)
-            if not same:
-                return packing
-            # The shape of nearly every pass; as `combine` of `_parts` would say it.
-            apart = anti_affinity(same, self._group.count)
-            self._scored[state.index] = {
-                BINPACK: packing,
-                JOB_ANTI_AFFINITY: apart,
-                NODE_AFFINITY: 0.0,
-                RESCHEDULE_PENALTY: 0.0,
-            }
-            return (packing + apart) / 2
+            have, same = state.have, state.groups.get(self._group.name, 0)
+            if not have.devices:
+                # The shape of nearly every pass. Nodes of one size and use share their score and its parts.
+                use = (
+                    have.cpu,
+                    have.memory_mb,
+                    have.mhz_per_core,
+                    state.cpu,
+                    state.memory_mb,
+                    same,
+                )
+                known = self._by_use.get(use)
+                if known is None:
+                    parts = self._parts(state)
+                    known = self._by_use[use] = (combine(parts), parts)
+                self._scored[state.index] = known[1]
+                return known[0]
         parts = self._parts(state)
         if not self._spreads:
             self._scored[state.index] = parts

@@ -12,7 +12,7 @@ from nomadpy.models.job import TaskGroup
 from nomadpy.models.plan import AllocStop, DeploymentStatusUpdate
 
 
-class Placement(msgspec.Struct, frozen=True):
+class Placement(msgspec.Struct, frozen=True, gc=False):
     """A place to fill. previous: the allocation that the new one follows.
 
     replaces: `previous` runs on until this placement is found a node, and is stopped with it (a destructive update).
