@@ -1,4 +1,7 @@
-"""Give memory back to the system after a restore.
+"""Free old states outside the event loop, and give memory back to the system after a restore.
+
+A long list, the check of the state or a snapshot that is being written holds an old state, and so every row that was replaced
+since. If its reference were the last, all those rows would be freed in one pause.
 
 For a moment a restoring server holds two states and the snapshot. The C library keeps what is freed of that, a third of the
 process in a small cluster, unless it is told not to.
@@ -8,13 +11,33 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import sys
 
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.release import release
+from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.store import StateStore
 
 PAUSES_S = (2.0, 8.0, 20.0, 60.0)
 """When to look after a restore: requests, the check of the state and a snapshot that is being written hold the old state on."""
+MANY_ROWS = 5_000
+"""A state that is fewer changes old is freed in a few milliseconds."""
+LOOK_S = 1.0
+
+
+class _Past:
+    """One version of the state. changes: how many rows had changed before it."""
+
+    __slots__ = ("changes", "snapshot")
+
+    def __init__(self, snapshot: Snapshot, changes: int) -> None:
+        self.snapshot = snapshot
+        self.changes = changes
+
+    @property
+    def in_use(self) -> bool:
+        # The attribute and the argument are two references.
+        return sys.getrefcount(self.snapshot) > 2
 
 
 class FreeMemory:
@@ -22,27 +45,46 @@ class FreeMemory:
 
     def __init__(self, store: StateStore) -> None:
         self._restored = asyncio.Event()
+        self._aged = asyncio.Event()
         self._store = store
-        self._newest = store.snapshot()
-        self._replaced: list[object] = []
+        self._changes = 0
+        self._recent = [_Past(store.snapshot(), 0)]
+        self._old: list[_Past] = []
         store.subscribe(self._changed)
 
     async def run(self) -> None:
-        """Watch for restores until cancelled."""
+        """Free memory until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._release_old(), name="release-states")
+            tasks.create_task(self._trim_after_restores(), name="trim-memory")
+
+    async def _release_old(self) -> None:
+        while True:
+            await self._aged.wait()
+            await asyncio.sleep(LOOK_S)
+            unused = [past for past in self._old if not past.in_use]
+            self._old = [past for past in self._old if past not in unused]
+            if not self._old:
+                self._aged.clear()
+            await asyncio.to_thread(release, unused)
+
+    async def _trim_after_restores(self) -> None:
         while True:
             await self._restored.wait()
             self._restored.clear()
             for pause_s in PAUSES_S:
                 await asyncio.sleep(pause_s)
-                await asyncio.to_thread(release, self._replaced)
                 await asyncio.to_thread(trim)
 
     def _changed(self, changes: ChangeSet) -> None:
+        self._changes += MANY_ROWS if changes.restored else len(changes.changes)
         if changes.restored:
-            # Otherwise the event loop would free the old tables, all at once.
-            self._replaced.append(self._newest)
             self._restored.set()
-        self._newest = self._store.snapshot()
+        while self._recent and self._changes - self._recent[0].changes >= MANY_ROWS:
+            self._old.append(self._recent.pop(0))
+            self._aged.set()
+        self._recent = [past for past in self._recent if past.in_use]
+        self._recent.append(_Past(self._store.snapshot(), self._changes))
 
 
 def trim() -> bool:

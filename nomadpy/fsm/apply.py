@@ -36,6 +36,7 @@ from nomadpy.fsm.handlers import (
 from nomadpy.fsm.restoring import Restoring
 from nomadpy.state import persist
 from nomadpy.state.checksum import Sums, table_sums
+from nomadpy.state.packed_rows import PACKED_SINCE, PackedRows
 from nomadpy.state.schema import (
     CLUSTER,
     JOIN_TOKENS,
@@ -44,8 +45,6 @@ from nomadpy.state.schema import (
     REGION_SERVERS,
     RESTORED,
 )
-from nomadpy.state.packed_rows import PACKED_SINCE, PackedRows
-from nomadpy.state.schema import CLUSTER, JOIN_TOKENS, NODE_AUTHORITY, ONLY, RESTORED
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.store import StateStore
 from nomadpy.state.table import Table

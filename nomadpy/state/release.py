@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import gc
 import sys
+from typing import Any
 
 
-def release(held: list[object]) -> None:
+def release(held: list[Any]) -> None:
     """Empty the list, and free what only it refers to, one container at a time. For a thread beside the event loop."""
     value = object()
     unshared = sys.getrefcount(value)

@@ -1,13 +1,15 @@
-"""Memory goes back to the system after a restore."""
+"""Old states are freed outside the event loop, and memory goes back to the system after a restore."""
 
 from __future__ import annotations
 
 import asyncio
+import threading
 
 import pytest
 
 from nomadpy.daemon import free_memory
 from nomadpy.daemon.free_memory import FreeMemory, trim
+from nomadpy.state.schema import CLUSTER
 from nomadpy.state.store import StateStore
 
 
@@ -39,3 +41,35 @@ async def test_a_restore_is_followed_by_a_trim(monkeypatch: pytest.MonkeyPatch) 
     async with asyncio.timeout(10):
         await trimmed.wait()
     task.cancel()
+    await asyncio.wait([task])
+
+
+@pytest.mark.real_time
+async def test_a_state_that_was_held_for_long_is_freed_in_another_thread(monkeypatch) -> None:
+    monkeypatch.setattr(free_memory, "MANY_ROWS", 5)
+    monkeypatch.setattr(free_memory, "LOOK_S", 0.01)
+    store, freed_by = StateStore(), {}
+
+    class Row(int):
+        def __del__(self) -> None:
+            freed_by[int(self)] = threading.current_thread()
+
+    def write(index: int) -> None:
+        with store.transaction(index) as tx:
+            tx.put(CLUSTER, "row", Row(index))
+
+    task = asyncio.create_task(FreeMemory(store).run())
+    write(1)
+    held = store.snapshot()
+    for index in range(2, 12):
+        write(index)
+    await asyncio.sleep(0.05)
+    assert freed_by[2] is threading.current_thread()
+    assert 1 not in freed_by
+    del held
+    async with asyncio.timeout(30):
+        while 1 not in freed_by:
+            await asyncio.sleep(0.01)
+    assert freed_by[1] is not threading.current_thread()
+    task.cancel()
+    await asyncio.wait([task])

@@ -209,7 +209,10 @@ def _outlived(snapshot: Snapshot, alloc: Allocation) -> bool:
 
 
 def _pieces(ids: list[T]) -> Iterator[list[T]]:
-    return (ids[at : at + IN_ONE_ENTRY] for at in range(0, len(ids), IN_ONE_ENTRY))
+    """Empty the list in order. It may have the last references to a million ids, which must not be freed at once."""
+    ids.reverse()
+    while ids:
+        yield [ids.pop() for _ in range(min(IN_ONE_ENTRY, len(ids)))]
 
 
 class Garbage(Duty):
@@ -294,7 +297,7 @@ class Garbage(Duty):
             await self._core.propose(EvalDelete(eval_ids=eval_ids or [], alloc_ids=alloc_ids or []))
 
     @counted
-    async def sweep(self, *, force: bool) -> Collected:
+    async def sweep(self, *, force: bool) -> None:
         """Collect once; with force, whatever is over."""
         core = self._core
         look = functools.partial(
@@ -302,6 +305,12 @@ class Garbage(Duty):
         )
         # It looks at every object. What is over stays over, so the result holds although the state goes on.
         found: Collected = await self._run_blocking(look)
+        # Its state would keep every deleted row in memory.
+        del look
+        if found == Collected():
+            return
+        kinds = ("evals", "allocs", "jobs", "deployments", "nodes", "tokens")
+        counts = {kind: len(getattr(found, kind)) for kind in kinds}
         await self._delete(found.evals, found.allocs)
         for jobs in _pieces(found.jobs):
             await core.propose(JobBatchPurge(jobs=jobs, only_dead=True))
@@ -315,14 +324,4 @@ class Garbage(Duty):
             await core.propose(OneTimeTokenDelete())
         if found.join_tokens:
             await core.propose(JoinTokenDelete())
-        if found != Collected():
-            log.info(
-                "garbage collected",
-                evals=len(found.evals),
-                allocs=len(found.allocs),
-                jobs=len(found.jobs),
-                deployments=len(found.deployments),
-                nodes=len(found.nodes),
-                tokens=len(found.tokens),
-            )
-        return found
+        log.info("garbage collected", **counts)
