@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterator
 
+from nomadpy.daemon.gc_tuning import without_cycles
 from nomadpy.fsm import commands
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.commands import Command
@@ -94,6 +96,8 @@ _FSM: dict[type[Command], str] = {
     commands.PoolScalingSet: "apply_pool_scaling_set",
 }
 TIMERS = {command: f"nomad.nomad.fsm.{name}" for command, name in _FSM.items()}
+LARGE_ENTRY_BYTES = 4_096
+"""Such an entry may change hundreds of rows."""
 
 
 class MeasuredStateMachine:
@@ -108,7 +112,8 @@ class MeasuredStateMachine:
         metrics = self._metrics
         started_s = metrics.monotonic()
         self._inner.last_command = None
-        result = self._inner.apply(index, data)
+        with without_cycles() if len(data) >= LARGE_ENTRY_BYTES else contextlib.nullcontext():
+            result = self._inner.apply(index, data)
         took_ms = (metrics.monotonic() - started_s) * 1000
         metrics.observe("nomad.raft.fsm.apply", took_ms)
         command = self._inner.last_command

@@ -12,9 +12,10 @@ so new objects would pile up without one. `collect_steadily` starts collections 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 from nomadpy.clock import Clock
 
@@ -59,6 +60,24 @@ def collect_what_is_new(clock: Clock) -> Callable[[], None]:
     gc.callbacks.append(on_collection)
     gc.collect()
     return end
+
+
+@contextlib.contextmanager
+def without_cycles() -> Iterator[None]:
+    """Freeze what the block makes without scanning it. For large changes of the state, where a scan costs as much again.
+
+    Does nothing without `collect_what_is_new`.
+    """
+    if gc.get_threshold()[0] != NEW_OBJECTS or not gc.isenabled():
+        yield
+        return
+    gc.collect()
+    gc.disable()
+    try:
+        yield
+        gc.freeze()
+    finally:
+        gc.enable()
 
 
 async def collect_steadily(clock: Clock) -> None:

@@ -190,7 +190,7 @@ class _Order(Generic[K]):
         return _Order(base, mutation.finish())
 
 
-MOST_UNMERGED = 1_024
+MOST_UNMERGED = 192
 _NO_PLACES: SortedKeys[Any] = SortedKeys([])
 _BY_KEY = ""
 """The name of the order of the keys themselves."""
@@ -280,6 +280,7 @@ class TableWriter(Generic[K, V]):
     """What a transaction does to one table; reads see its own writes."""
 
     __slots__ = (
+        "_amounts",
         "_came_and_went",
         "_indexes",
         "_members",
@@ -308,6 +309,8 @@ class TableWriter(Generic[K, V]):
         self._sums = sums
         # The sums of the groups that this transaction changed.
         self._totals: dict[Any, dict[str, int]] = {}
+        # By kind, with a row of it: a kind may name an object of that row by its identity.
+        self._amounts: dict[Hashable, tuple[V | None, Hashable, Amounts]] = {}
         # The sets that this transaction changed, by index and index key.
         self._members: dict[str, dict[Any, _Members]] = {name: {} for name in indexes}
         # Those that it changes at the moment: a plan puts thousands into one set, which is cheaper in place.
@@ -463,7 +466,9 @@ class TableWriter(Generic[K, V]):
             return
         for row, kind, by in ((before, old, -1), (after, new, 1)):
             if kind is not None:
-                group, amounts = spec.amounts(row)
+                if kind not in self._amounts:
+                    self._amounts[kind] = (row, *spec.amounts(row))
+                _, group, amounts = self._amounts[kind]
                 _add(self._total(group), amounts, by)
 
     def _total(self, group: Hashable) -> dict[str, int]:

@@ -10,7 +10,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from nomadpy.daemon.gc_tuning import EVERYTHING_EVERY_S, collect_steadily, collect_what_is_new
+from nomadpy.daemon.gc_tuning import (
+    EVERYTHING_EVERY_S,
+    collect_steadily,
+    collect_what_is_new,
+    without_cycles,
+)
 
 
 class Hands:
@@ -71,3 +76,13 @@ async def test_a_cycle_is_collected_by_time_although_nothing_else_is_made(clock:
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(collect_steadily(clock), 1)
     assert gone() is None
+
+
+def test_what_a_large_change_makes_is_not_scanned_and_older_cycles_are(clock: Hands) -> None:
+    older = weakref.ref(Knot())
+    with without_cycles():
+        made = weakref.ref(Knot())
+    gc.collect()
+    assert gc.isenabled()
+    assert older() is None
+    assert made() is not None
