@@ -132,7 +132,7 @@ class DefaultScheduler(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Server(ConfigBlock, frozen=True, kw_only=True):
-    """num_schedulers 0 is one for each processor; enabled_schedulers [] is all.
+    """num_schedulers 0 is one for each processor; enabled_schedulers [] is all. plan_on_followers is ours.
 
     autoscaler, task_certificate_ttl and node_certificate_ttl are ours. The last two: how long certificates of tasks and of nodes
     live that the cluster signs; agents renew them at two thirds. So is
@@ -151,6 +151,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     raft_multiplier: int = 1
     num_schedulers: int = 0
     enabled_schedulers: list[str] = []
+    plan_on_followers: bool = False
     node_gc_threshold: Duration = 24 * _H
     job_gc_interval: Duration = 5 * _M
     job_gc_threshold: Duration = 4 * _H

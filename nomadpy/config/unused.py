@@ -96,7 +96,7 @@ REASONS: dict[str, str] = {
     "server.log_file": _LOGS,
     "server.non_production": _ENTERPRISE,
     "server.non_voting_server": _ENTERPRISE,
-    "server.num_schedulers": "one worker schedules, on the leader, in this version",
+    "server.num_schedulers": "a server has one worker; plan_on_followers uses those of the other servers",
     "server.oidc_issuer": "OIDC discovery is not part of this version",
     "server.plan_apply_pipeline": _TUNING,
     "server.protocol_version": "there is one protocol",

@@ -210,14 +210,15 @@ class LocalNode:
             self._server.server.members.force_leave(name, prune=prune)
 
     def schedulers(self) -> SchedulerWorkers:
-        """The workers of this server: one while it leads."""
+        """The workers of this server: one while it leads, or plans for the leader."""
         server = self._serving()
         return SchedulerWorkers(
-            server_id=server.settings.member_name, schedulers=server.duties.workers.shown()
+            server_id=server.settings.member_name,
+            schedulers=server.duties.workers.shown() or server.planning.shown(),
         )
 
     def scheduler_config(self) -> SchedulerWorkerConfig:
-        """What this server does when it leads."""
+        """What this server schedules."""
         server = self._serving()
         settings = server.core.settings
         return SchedulerWorkerConfig(

@@ -77,6 +77,7 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         bootstrap_expect=server.bootstrap_expect,
         retry_join=[rpc_address(address, config.ports) for address in join],
         schedulers=1,
+        plan_on_followers=server.plan_on_followers,
         scheduler_types=tuple(server.enabled_schedulers) or SCHEDULER_TYPES,
         heartbeat_grace_s=server.heartbeat_grace / 1e9,
         heartbeat_min_ttl_s=server.min_heartbeat_ttl / 1e9,

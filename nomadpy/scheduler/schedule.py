@@ -17,6 +17,7 @@ from nomadpy.models.annotations import PlanAnnotations
 from nomadpy.models.evaluation import Evaluation
 from nomadpy.scheduler.decision import Decision
 from nomadpy.scheduler.offers.job_share import Contention
+from nomadpy.scheduler.placement.lane import Lane
 from nomadpy.scheduler.placement.node_table import NodeTable
 from nomadpy.scheduler.service import schedule_groups
 from nomadpy.scheduler.snapshot import Snapshot
@@ -53,12 +54,14 @@ def schedule(
     table: NodeTable | None = None,
     dry_run: bool = False,
     contention: Contention | None = None,
+    lane: Lane | None = None,
 ) -> Decision:
     """Return what to do about the evaluation's job.
 
     now_ns: wall clock, ns since 1970. entropy: makes ids and picks dynamic ports. table: the nodes as the caller
     keeps them between passes; it changes the speed and nothing else. dry_run: for Job.Plan, on a snapshot that has the
     proposed job. contention: the frameworks with which service and batch jobs share what is free.
+    lane: the nodes that they prefer while other planners work.
     Raises InvalidRequestError for a type that has no scheduler.
     """
     scheduler = _SCHEDULERS.get(evaluation.type)
@@ -70,8 +73,8 @@ def schedule(
     if table is None or not table.catch_up(snapshot):
         table = NodeTable()
         table.catch_up(snapshot)
-    if contention is not None and scheduler is schedule_groups:
-        scheduler = functools.partial(schedule_groups, contention=contention)
+    if scheduler is schedule_groups:
+        scheduler = functools.partial(schedule_groups, contention=contention, lane=lane)
     return scheduler(
         evaluation,
         snapshot,
@@ -116,6 +119,7 @@ def schedule_batch(
     entropy: Entropy,
     table: NodeTable,
     contention: Contention | None = None,
+    lane: Lane | None = None,
 ) -> list[Decision | Exception]:
     """Return what to do about evaluations of different jobs, each as if the plans before it had been applied.
 
@@ -135,6 +139,7 @@ def schedule_batch(
                     entropy=entropy,
                     table=table,
                     contention=contention,
+                    lane=lane,
                 )
             except UNDECIDABLE as error:
                 decisions.append(error)

@@ -33,6 +33,7 @@ from nomadpy.scheduler.placement.ask import Grant
 from nomadpy.scheduler.placement.cluster import Cluster
 from nomadpy.scheduler.placement.feasibility import Feasibility, requirements
 from nomadpy.scheduler.placement.group_placer import Choice, GroupPlacer
+from nomadpy.scheduler.placement.lane import Lane
 from nomadpy.scheduler.placement.node_table import NodeTable
 from nomadpy.scheduler.placement.preemption import Preemptor
 from nomadpy.scheduler.placement.quota_room import quota_room
@@ -55,6 +56,7 @@ def schedule_groups(
     table: NodeTable,
     dry_run: bool,
     contention: Contention | None = None,
+    lane: Lane | None = None,
 ) -> Decision:
     """Return what to do about a service or batch job."""
     job = snapshot.job(evaluation.namespace, evaluation.job_id)
@@ -86,7 +88,17 @@ def schedule_groups(
         outcome.hold(held, missing)
     if job is not None and not job.stop:
         _GroupPass(
-            evaluation, snapshot, job, allocs, wanted, outcome, now_ns, entropy, table, contention
+            evaluation,
+            snapshot,
+            job,
+            allocs,
+            wanted,
+            outcome,
+            now_ns,
+            entropy,
+            table,
+            contention,
+            lane,
         ).run()
     return conclude(
         evaluation, snapshot, job, outcome, now_ns=now_ns, entropy=entropy, dry_run=dry_run
@@ -143,6 +155,7 @@ class _GroupPass:
         entropy: Entropy,
         table: NodeTable,
         contention: Contention | None,
+        lane: Lane | None,
     ) -> None:
         self._evaluation = evaluation
         self._snapshot = snapshot
@@ -154,6 +167,7 @@ class _GroupPass:
         self._entropy = entropy
         self._table = table
         self._contention = contention
+        self._lane = lane
         # By group: how many more allocations are the job's fair part.
         self._allowed: dict[str, int] = {}
         self._config = effective_config(snapshot, job)
@@ -252,6 +266,7 @@ class _GroupPass:
                 self._entropy,
                 index=key[2],
                 claims=self._claims_of(version.group),
+                lane=self._lane,
             )
         return placer
 

@@ -61,6 +61,7 @@ from nomadpy.server.endpoints.node_agents import NodeAgents
 from nomadpy.server.endpoints.node_identities import NodeIdentities
 from nomadpy.server.endpoints.nodes import NodeReads, NodeWrites
 from nomadpy.server.endpoints.operator import Operators
+from nomadpy.server.endpoints.planning import Planning
 from nomadpy.server.endpoints.pools import Pools
 from nomadpy.server.endpoints.proxies import Proxies
 from nomadpy.server.endpoints.quorum import Quorum
@@ -144,7 +145,11 @@ class Server:
         self.authenticator = Authenticator(self.core, self.queries, keyring)
         dispatcher.guard = Guard(self.authenticator, self.core.snapshot)
         self.duties = LeaderDuties(
-            self.core, run_blocking=run_blocking, make_root_key=make_root_key, keyring=keyring
+            self.core,
+            run_blocking=run_blocking,
+            make_root_key=make_root_key,
+            keyring=keyring,
+            outgoing=pool,
         )
         self.formats = LogFormats(self.core, self.members)
         self.autopilot = Autopilot(self.core, self.members, self.formats)
@@ -226,6 +231,7 @@ class Server:
         Snapshots(services, run_blocking)
         Tokens(services, run_blocking)
         ServiceNames(services, run_blocking)
+        self.planning = Planning(services, run_blocking)
         self.logins = Logins(services, run_blocking, web)
         self._leading = asyncio.Event()
         self._following = asyncio.Event()

@@ -83,6 +83,10 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     retry_interval_s: float = 1.0
     schedulers: int = 1
     scheduler_types: tuple[str, ...] = SCHEDULER_TYPES
+    evaluations_at_once: int = 16
+    """In one batch: few enough that other work does not wait long for the decision."""
+    plan_on_followers: bool = False
+    """Whether followers plan while a full batch waits; see leader/follower_worker.py."""
     heartbeat_grace_s: float = 10.0
     heartbeat_min_ttl_s: float = 10.0
     heartbeat_failover_ttl_s: float = 300.0

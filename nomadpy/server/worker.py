@@ -6,12 +6,13 @@ change of threads and one log entry serve many small jobs. When only a part of a
 decided again on a newer snapshot, up to ATTEMPTS times; then it is blocked until capacity appears or a minute has
 passed.
 
-Only the leader schedules. So servers need no protocol for evaluations and plans, and followers have no work with it.
-The price: a cluster schedules as fast as its leader, and a long pass shares the interpreter with the event loop.
+All workers run on the leader. `LocalWorker` decides there; leader/follower_worker.py lets a follower decide. Their
+plans may conflict. After SHARED_ROUNDS rounds a worker plans alone, and only those rounds count as attempts.
 """
 
 from __future__ import annotations
 
+import abc
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
@@ -26,14 +27,16 @@ from nomadpy.models.agent import SchedulerWorker
 from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.plan import Plan, PlanOutcome
 from nomadpy.models.statuses import EVAL_TERMINAL
-from nomadpy.scheduler.decision import Decision, failed
+from nomadpy.scheduler.decision import failed
 from nomadpy.scheduler.offers.job_share import Contention
-from nomadpy.scheduler.placement.node_table import NodeTable
-from nomadpy.scheduler.schedule import UNDECIDABLE, schedule_batch
+from nomadpy.scheduler.placement.lane import Lane
+from nomadpy.scheduler.schedule import UNDECIDABLE
 from nomadpy.server.core import Core
-from nomadpy.server.leader.eval_broker import EvalBroker
+from nomadpy.server.leader.eval_queue import EvalQueue
 from nomadpy.server.leader.plan_applier import PlanApplier
+from nomadpy.server.leader.planning_gate import PlanningGate
 from nomadpy.server.leader.rounds import Rounds
+from nomadpy.server.planner import Decided, Decisions, Planner
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.snapshot import Snapshot
 
@@ -41,8 +44,7 @@ log = logs.get(__name__)
 
 ATTEMPTS = {"service": 5, "system": 5, "batch": 2, "sysbatch": 2}
 SNAPSHOT_WAIT_S = 10.0
-EVALUATIONS_AT_ONCE = 16
-"""Few enough that other work does not wait long for the decision."""
+SHARED_ROUNDS = 2
 
 CORE_TYPE = "_core"
 """Nomad's name for garbage collection. Here it is a duty of the leader, whatever the workers do."""
@@ -54,177 +56,169 @@ class Held(msgspec.Struct):
     """An evaluation taken from the broker. newest: the least index of the next snapshot; attempts: without progress."""
 
     evaluation: Evaluation
+    token: str
     newest: int
     attempts: int = 0
 
 
-class Worker:
-    """One loop of dequeue, schedule, submit, acknowledge."""
+class WorkerParts(msgspec.Struct, frozen=True, kw_only=True):
+    """What all workers share. rounds: counts each batch. contention: what frameworks want, on the newest state."""
 
-    def __init__(
-        self,
-        core: Core,
-        broker: EvalBroker,
-        applier: PlanApplier,
-        ready: asyncio.Condition,
-        *,
-        run_blocking: RunBlocking,
-        changed: Callable[[], None],
-        rounds: Rounds,
-        contention: Callable[[], Contention | None],
-    ) -> None:
-        """ready: notified when there may be work. changed: called when the broker's deadlines may have moved.
+    core: Core
+    queue: EvalQueue
+    applier: PlanApplier
+    gate: PlanningGate
+    run_blocking: RunBlocking
+    rounds: Rounds
+    contention: Callable[[], Contention | None]
 
-        rounds: counts each batch of evaluations. contention: what frameworks want, on the newest state.
-        """
-        self._core = core
-        self._broker = broker
-        self._applier = applier
-        self._ready = ready
-        self._run_blocking = run_blocking
-        self._changed = changed
-        self._rounds = rounds
-        self._contention = contention
-        self._table = NodeTable()
-        self._deciding = False
-        self._started_ns = core.clock.now_ns()
+
+class Worker(abc.ABC):
+    """The steps of dequeue, schedule, submit, acknowledge. An evaluation that fails here is given back to the broker."""
+
+    planner: str
+    """The label of its metrics."""
+
+    def __init__(self, parts: WorkerParts, server_id: str) -> None:
+        """server_id: of the server that decides."""
+        self._parts = parts
+        self._core = parts.core
+        self._broker = parts.queue.broker
+        self._server_id = server_id
         self._busy = False
 
-    def note(self, changes: ChangeSet) -> None:
-        """Take the changes of each entry as it is applied; from the worker's first moment on, none left out."""
-        self._table.note(changes)
-        if not self._deciding:
-            # A little at a time, rather than all of it when the next evaluation is there.
-            self._table.catch_up(self._core.snapshot())
+    @abc.abstractmethod
+    def _types(self) -> list[str]:
+        """The types of evaluations that it takes now."""
 
-    async def run(self) -> None:
-        """Work until cancelled. An evaluation that fails here is given back to the broker."""
-        while True:
-            types = list(self._core.settings.scheduler_types)
-            token = self._core.entropy.uuid()
-            taken = [] if self._paused() else self._take(types, token)
-            if not taken:
-                async with self._ready:
-                    if self._paused() or not self._broker.has_ready(types):
-                        await self._ready.wait()
-                continue
-            self._changed()
-            self._busy = True
-            with self._rounds.one(self._core.clock):
-                while taken:
-                    taken = await self._round(taken, token)
-            self._busy = False
-            self._changed()
-            async with self._ready:
-                # Acknowledging may have made the job's next evaluation ready.
-                self._ready.notify_all()
+    @abc.abstractmethod
+    async def _decide(self, held: list[Held], lane: Lane | None) -> Decisions | None:
+        """Schedule on a state that is at least the leader's present one; None leaves all to another worker."""
 
-    def shown(self) -> SchedulerWorker:
-        """What operators see of it."""
-        core = self._core
-        paused = self._paused()
-        waits = "Paused" if paused else "WaitingToDequeue"
-        return SchedulerWorker(
-            id=core.settings.id,
-            enabled_schedulers=shown_types(core.settings.scheduler_types),
-            started=gotime.from_ns(self._started_ns),
-            status="Paused" if paused else "Started",
-            workload_status="Scheduling" if self._busy else waits,
-        )
+    async def _wait_for_work(self) -> None:
+        ready = self._parts.queue.ready
+        async with ready:
+            await ready.wait_for(lambda: self._broker.has_ready(self._types()))
 
-    def _paused(self) -> bool:
-        core = self._core
-        return not core.settings.schedulers or core.snapshot().scheduler_config().pause_eval_broker
+    def _backlog(self) -> bool:
+        return self._broker.ready_count() >= self._core.settings.evaluations_at_once
 
-    def _take(self, types: list[str], token: str) -> list[Held]:
+    def _take(self, types: list[str]) -> list[Held]:
         """What is ready, as far as one batch goes; of different jobs, since the broker gives out one of a job."""
+        core = self._core
+        token = core.entropy.uuid()
         taken: list[Held] = []
-        while len(taken) < EVALUATIONS_AT_ONCE:
-            found = self._broker.dequeue(types, token, now=self._core.clock.monotonic())
+        while len(taken) < core.settings.evaluations_at_once:
+            found = self._broker.dequeue(types, token, now=core.clock.monotonic())
             if found is None:
                 break
-            taken.append(Held(found, found.modify_index))
+            taken.append(Held(found, token, found.modify_index))
         return taken
 
-    async def _round(self, held: list[Held], token: str) -> list[Held]:
+    async def _finish(self, held: list[Held]) -> None:
+        """Run rounds until each evaluation is acknowledged or back in the broker."""
+        queue, gate = self._parts.queue, self._parts.gate
+        queue.wake()
+        self._busy = True
+        shared_left = SHARED_ROUNDS
+        with self._parts.rounds.one(self._core.clock):
+            while held:
+                others = bool(gate.helping) or self._core.settings.schedulers > 1
+                shared = others and shared_left > 0
+                async with gate.shared() if shared else gate.alone():
+                    held = await self._round(held, shared=shared)
+                shared_left -= 1
+        self._busy = False
+        queue.wake()
+        async with queue.ready:
+            # Acknowledging may have made the job's next evaluation ready.
+            queue.ready.notify_all()
+
+    def _lane(self) -> Lane | None:
+        """The nodes to prefer in a shared round; None when no other worker plans or is about to."""
+        parts = self._parts
+        if (parts.gate.sharing == 1 and not self._backlog()) or parts.contention() is not None:
+            return None
+        planners = parts.gate.helping | {self._server_id}
+        if own_types(self._core):
+            planners.add(self._core.settings.id)
+        return Lane(sorted(planners).index(self._server_id), len(planners))
+
+    async def _round(self, held: list[Held], *, shared: bool) -> list[Held]:
         """Decide and submit once; returns the evaluations that need another round."""
         core = self._core
         try:
             await core.raft.wait_applied(max(one.newest for one in held), timeout_s=SNAPSHOT_WAIT_S)
         except NomadError as error:
             for one in held:
-                self._give_back(one.evaluation, token, error)
+                self._give_back(one, error)
             return []
-        snapshot = core.snapshot()
-        for one in [one for one in held if _over(snapshot, one.evaluation)]:
+        for one in [one for one in held if _over(core.snapshot(), one.evaluation)]:
             held.remove(one)
-            self._acknowledge(one.evaluation, token)
-        decisions = await self._decide([one.evaluation for one in held], snapshot) if held else []
+            self._acknowledge(one)
+        decisions = await self._decide(held, self._lane() if shared else None) if held else []
+        if decisions is None:
+            core.metrics.count("nomad.nomad.worker.taken_back", len(held))
+            for one in held:
+                self._broker.put_back(one.evaluation.id, one.token)
+            return []
+        return await self._carry_out(held, decisions, shared=shared)
+
+    async def _carry_out(
+        self, held: list[Held], decisions: Decisions, *, shared: bool
+    ) -> list[Held]:
         again: list[Held] = []
-        written: list[tuple[Evaluation, list[Evaluation]]] = []
+        written: list[tuple[Held, list[Evaluation]]] = []
         async with asyncio.TaskGroup() as submissions:
             for one, decision in zip(held, decisions, strict=True):
                 if isinstance(decision, Exception):
-                    self._give_back(one.evaluation, token, decision)
-                elif decision.plan is None:
-                    written.append((one.evaluation, decision.evaluations))
+                    self._give_back(one, decision)
+                elif decision.plan is not None:
+                    submissions.create_task(self._submit(one, decision.plan, again, shared=shared))
+                elif _over(self._core.snapshot(), one.evaluation):
+                    self._acknowledge(one)
                 else:
-                    submissions.create_task(self._submit(one, decision, token, again))
+                    written.append((one, decision.evaluations))
+        first_rejected = min(map(held.index, again), default=len(held))
         for one in [one for one in again if one.attempts >= _attempts(one.evaluation)]:
             again.remove(one)
-            written.append((one.evaluation, self._given_up(one.evaluation)))
-        await self._write(written, token)
+            written.append((one, self._given_up(one.evaluation)))
+        await self._write(written)
+        # Later decisions counted the room of the rejected plan as taken. No log entry frees it, so none would wake them.
+        for decision in decisions[first_rejected + 1 :]:
+            if isinstance(decision, Decided):
+                self._parts.queue.unblock(made.id for made in decision.evaluations)
         return again
 
-    async def _decide(
-        self, evaluations: list[Evaluation], snapshot: Snapshot
-    ) -> list[Decision | Exception]:
-        core, metrics = self._core, self._core.metrics
-        started_s = metrics.monotonic()
-        # Stays set when we are cancelled: the other thread may still be at it.
-        self._deciding = True
-        decisions: list[Decision | Exception] = await self._run_blocking(
-            schedule_batch,
-            evaluations,
-            snapshot,
-            now_ns=core.clock.now_ns(),
-            entropy=core.entropy,
-            table=self._table,
-            contention=self._contention(),
-        )
-        self._deciding = False
-        each_ms = (metrics.monotonic() - started_s) * 1000 / len(evaluations)
-        for evaluation in evaluations:
-            metrics.observe(f"nomad.nomad.worker.invoke_scheduler_{evaluation.type}", each_ms)
-        return decisions
-
-    async def _submit(self, one: Held, decision: Decision, token: str, again: list[Held]) -> None:
+    async def _submit(self, one: Held, plan: Plan, again: list[Held], *, shared: bool) -> None:
         """Hand in one plan; what held only in part is added to `again`."""
-        evaluation = one.evaluation
-        assert decision.plan is not None
+        metrics = self._core.metrics
         try:
-            if not self._broker.extend(evaluation.id, token, now=self._core.clock.monotonic()):
+            if not self._broker.extend(
+                one.evaluation.id, one.token, now=self._core.clock.monotonic()
+            ):
                 raise DeadlineError("the evaluation was given to another worker")
-            plan = msgspec.structs.replace(decision.plan, eval_token=token)
+            plan = msgspec.structs.replace(plan, eval_token=one.token)
             # In one process these are the same; dashboards know either name.
-            metrics = self._core.metrics
             with (
                 metrics.timed("nomad.nomad.worker.submit_plan"),
                 metrics.timed("nomad.nomad.plan.submit"),
             ):
-                outcome = await self._applier.submit(plan)
+                outcome = await self._parts.applier.submit(plan)
         except NomadError as error:
-            self._give_back(evaluation, token, error)
+            self._give_back(one, error)
             return
+        metrics.count("nomad.nomad.plan.submitted", planner=self.planner)
         if outcome.complete:
-            self._acknowledge(evaluation, token)
+            self._acknowledge(one)
             return
-        if not made_progress(plan, outcome):
+        metrics.count("nomad.nomad.plan.conflicts", planner=self.planner)
+        if not shared and not made_progress(plan, outcome):
             one.attempts += 1
         one.newest = max(outcome.refresh_index, one.newest)
         again.append(one)
 
-    async def _write(self, written: list[tuple[Evaluation, list[Evaluation]]], token: str) -> None:
+    async def _write(self, written: list[tuple[Held, list[Evaluation]]]) -> None:
         """Write evaluations that end without a plan, all in one entry."""
         if not written:
             return
@@ -233,11 +227,11 @@ class Worker:
                 EvalUpsert(evals=[made for _, evaluations in written for made in evaluations])
             )
         except NomadError as error:
-            for evaluation, _ in written:
-                self._give_back(evaluation, token, error)
+            for one, _ in written:
+                self._give_back(one, error)
         else:
-            for evaluation, _ in written:
-                self._acknowledge(evaluation, token)
+            for one, _ in written:
+                self._acknowledge(one)
 
     def _given_up(self, evaluation: Evaluation) -> list[Evaluation]:
         return failed(
@@ -248,19 +242,80 @@ class Worker:
             entropy=self._core.entropy,
         )
 
-    def _acknowledge(self, evaluation: Evaluation, token: str) -> None:
+    def _acknowledge(self, one: Held) -> None:
         clock = self._core.clock
-        self._broker.ack(evaluation.id, token, now=clock.monotonic(), now_ns=clock.now_ns())
+        self._broker.ack(one.evaluation.id, one.token, now=clock.monotonic(), now_ns=clock.now_ns())
 
-    def _give_back(self, evaluation: Evaluation, token: str, error: Exception) -> None:
+    def _give_back(self, one: Held, error: Exception) -> None:
         """The broker delivers it again, up to a limit."""
+        evaluation = one.evaluation
         try:
             raise error
         except NomadError as known:
             log.warning("evaluation not finished", eval_id=evaluation.id, error=known.message)
         except UNDECIDABLE:
             log.exception("scheduling failed", eval_id=evaluation.id, job_id=evaluation.job_id)
-        self._broker.nack(evaluation.id, token, now=self._core.clock.monotonic())
+        self._broker.nack(evaluation.id, one.token, now=self._core.clock.monotonic())
+
+
+class LocalWorker(Worker):
+    """The worker that decides on the leader."""
+
+    planner = "leader"
+
+    def __init__(self, parts: WorkerParts) -> None:
+        super().__init__(parts, parts.core.settings.id)
+        self._planner = Planner(parts.core, parts.run_blocking)
+        self._started_ns = parts.core.clock.now_ns()
+
+    def note(self, changes: ChangeSet) -> None:
+        """Take the changes of each entry as it is applied."""
+        self._planner.note(changes)
+
+    def shown(self) -> SchedulerWorker:
+        """What operators see of it."""
+        return shown_worker(self._core, self._started_ns, busy=self._busy)
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        while True:
+            if taken := self._take(self._types()):
+                await self._finish(taken)
+            else:
+                await self._wait_for_work()
+
+    def _types(self) -> list[str]:
+        return own_types(self._core)
+
+    async def _decide(self, held: list[Held], lane: Lane | None) -> Decisions:
+        return await self._planner.decide(
+            [one.evaluation for one in held],
+            now_ns=self._core.clock.now_ns(),
+            lane=lane,
+            contention=self._parts.contention(),
+        )
+
+
+def _paused(core: Core) -> bool:
+    return not core.settings.schedulers or core.snapshot().scheduler_config().pause_eval_broker
+
+
+def own_types(core: Core) -> list[str]:
+    """The types of jobs that this server schedules now."""
+    return [] if _paused(core) else list(core.settings.scheduler_types)
+
+
+def shown_worker(core: Core, started_ns: int, *, busy: bool) -> SchedulerWorker:
+    """This server's scheduler as operators see it."""
+    paused = _paused(core)
+    waits = "Paused" if paused else "WaitingToDequeue"
+    return SchedulerWorker(
+        id=core.settings.id,
+        enabled_schedulers=shown_types(core.settings.scheduler_types),
+        started=gotime.from_ns(started_ns),
+        status="Paused" if paused else "Started",
+        workload_status="Scheduling" if busy else waits,
+    )
 
 
 def shown_types(types: Iterable[str]) -> list[str]:

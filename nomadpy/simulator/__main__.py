@@ -36,6 +36,7 @@ def main() -> int:
     parser.add_argument(
         "--frameworks", action="store_true", help="also frameworks that launch tasks on offers"
     )
+    parser.add_argument("--planners", action="store_true", help="followers plan too")
     parser.add_argument(
         "--graphs",
         action="store_true",
@@ -93,6 +94,7 @@ def main() -> int:
             real,
             options.graphs,
             options.frameworks,
+            options.planners,
         )
         for seed in seeds
     ]
@@ -136,7 +138,7 @@ def _world(options: argparse.Namespace) -> str:
     found += "" if options.clients is None else f" --clients {options.clients}"
     found += "" if options.seconds is None else f" --seconds {options.seconds:g}"
     found += " --agents real" if options.agents == "real" else ""
-    for name in ("crowded", "frameworks", "graphs", "updates"):
+    for name in ("crowded", "frameworks", "graphs", "planners", "updates"):
         found += f" --{name}" if getattr(options, name) else ""
     return found
 
@@ -161,9 +163,11 @@ def _seeds(text: str) -> range:
 
 
 def _one(
-    arguments: tuple[int, int, int | None, float | None, bool, bool, bool, bool, bool],
+    arguments: tuple[int, int, int | None, float | None, bool, bool, bool, bool, bool, bool],
 ) -> Verdict:
-    seed, servers, clients, seconds, crowded, updates, real, graphs, frameworks = arguments
+    seed, servers, clients, seconds, crowded, updates, real, graphs, frameworks, planners = (
+        arguments
+    )
     return run_seed(
         seed,
         servers=servers,
@@ -174,6 +178,7 @@ def _one(
         real_agents=real,
         graphs=graphs,
         frameworks=frameworks,
+        planners=planners,
     )
 
 

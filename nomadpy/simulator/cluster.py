@@ -32,6 +32,7 @@ from nomadpy.models.root_key import RootKey
 from nomadpy.raft.config import RaftConfig
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.tasks import Tasks
+from nomadpy.scheduler.schedule import schedule_batch
 from nomadpy.server.settings import ServerSettings
 from nomadpy.simulator.agents import SimAgent
 from nomadpy.simulator.disk import MemoryFiles
@@ -105,6 +106,10 @@ class SimServer:
             build=f"{__version__}-format-{self.formats[1]}",
         )
         settings = msgspec.structs.replace(settings, **cluster.settings)
+        if cluster.planners:
+            settings = msgspec.structs.replace(
+                settings, plan_on_followers=True, evaluations_at_once=1 + cluster.seed % 2
+            )
         raft = RaftConfig(
             region=cluster.region,
             server_id=settings.id,
@@ -120,7 +125,8 @@ class SimServer:
             work()
 
         async def run_scheduler(work: Callable[..., Any], *args: Any, **named: Any) -> Any:
-            await asyncio.sleep(entropy.uniform(0.0005, 0.003))
+            slow = cluster.planners and work is schedule_batch
+            await asyncio.sleep(entropy.uniform(0.0005, 0.8 if slow else 0.003))
             return work(*args, **named)
 
         async def make_root_key() -> RootKey:
@@ -279,6 +285,7 @@ class SimCluster:
         clients: int = 5,
         snapshot_entries: int = 60,
         lying_disks: bool = False,
+        planners: bool = False,
         formats: Formats = OWN,
         wire: Callable[[SimServer], None] | None = None,
         make_client: Callable[[SimCluster, int], SimClient] | None = None,
@@ -298,6 +305,7 @@ class SimCluster:
         self.server_count = servers
         self.snapshot_entries = snapshot_entries
         self.lying_disks = lying_disks
+        self.planners = planners
         self.first_formats = formats
         self.wire: Callable[[SimServer], None] = wire or (lambda _server: None)
         self.network = network or SimNetwork(SeededEntropy(f"{seed}-network"))

@@ -73,6 +73,7 @@ def run_seed(
     real_agents: bool = False,
     graphs: bool = False,
     frameworks: bool = False,
+    planners: bool = False,
     wire: Callable[[SimServer], None] | None = None,
 ) -> Verdict:
     """Run one seed to its verdict. The same arguments give the same verdict, always.
@@ -81,7 +82,8 @@ def run_seed(
     updates: versions that fail, canaries and rollbacks, see updates.py. Every third seed begins with servers of an
     earlier version, which are upgraded one after another while all else goes on. real_agents: nodes run the real agent, and tasks
     that fail and hang, see real_agents/; not with crowded. graphs: also jobs that wait for others, and queued dispatches, see
-    graphs.py. frameworks: also frameworks that launch tasks on offers, see frameworks.py.
+    graphs.py. frameworks: also frameworks that launch tasks on offers, see frameworks.py. planners: followers plan too;
+    passes are slow and batches small, so that evaluations queue up and faults strike during passes.
     """
 
     async def main() -> Verdict:
@@ -96,6 +98,7 @@ def run_seed(
             real_agents=real_agents,
             graphs=graphs,
             frameworks=frameworks,
+            planners=planners,
             wire=wire,
         )
 
@@ -114,6 +117,7 @@ async def _run(
     real_agents: bool,
     graphs: bool,
     frameworks: bool,
+    planners: bool,
     wire: Callable[[SimServer], None] | None,
 ) -> Verdict:
     watches: list[Watch] = []
@@ -128,6 +132,7 @@ async def _run(
         servers=servers,
         clients=clients,
         lying_disks=lying_disks,
+        planners=planners,
         formats=OLD if seed % 3 == 0 else OWN,
         wire=attach,
         make_client=RealClient if real_agents else None,

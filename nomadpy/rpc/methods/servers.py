@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.models import calls
+from nomadpy.models import calls, planning
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.method import SERVERS, Method
 
@@ -31,6 +31,20 @@ READ_INDEX = Method(
     name="Raft.ReadIndex",
     request=calls.IndexRequest,
     reply=calls.IndexReply,
+    where="any",
+    roles=SERVERS,
+)
+CHECK_PLANNER = Method(
+    name="Server.CheckPlanner",
+    request=planning.PlannerCheck,
+    reply=planning.PlannerTypes,
+    where="any",
+    roles=SERVERS,
+)
+PLAN_BATCH = Method(
+    name="Server.PlanBatch",
+    request=planning.PlanBatch,
+    reply=planning.PlannedBatch,
     where="any",
     roles=SERVERS,
 )

@@ -8,6 +8,7 @@ import msgspec
 
 from nomadpy.entropy import Entropy
 from nomadpy.models.job import TaskGroup
+from nomadpy.models.node import Node
 from nomadpy.models.resources import (
     AllocatedCpuResources,
     AllocatedMemoryResources,
@@ -37,6 +38,11 @@ class Grant(msgspec.Struct, frozen=True):
 
 class NodeUse(Protocol):
     """A node with what is taken of it: a row of the node table, or its state in a pass."""
+
+    @property
+    def node(self) -> Node:
+        """The node itself."""
+        ...
 
     @property
     def have(self) -> Capacity:

@@ -23,6 +23,7 @@ from nomadpy.scheduler.placement.ask import Grant, GroupAsk
 from nomadpy.scheduler.placement.cluster import Cluster, NodeState
 from nomadpy.scheduler.placement.distinct import DistinctRules, SpreadScore
 from nomadpy.scheduler.placement.feasibility import requirements
+from nomadpy.scheduler.placement.lane import Lane
 from nomadpy.scheduler.placement.node_ranking import Wanted, node_ranking
 from nomadpy.scheduler.placement.order import Order
 from nomadpy.scheduler.placement.ranking import (
@@ -63,6 +64,7 @@ class GroupPlacer:
         *,
         index: int = 0,
         claims: GroupClaims | None = None,
+        lane: Lane | None = None,
     ) -> None:
         """index: of the allocations that are placed, which counts with per_alloc. claims: of the group, in this pass."""
         self._cluster = cluster
@@ -91,9 +93,12 @@ class GroupPlacer:
             config.scheduler_algorithm,
             self.ask,
             cluster.view.per_device() if config.scheduler_algorithm == GPU_AWARE else None,
+            # A lane must not outweigh the job's own preferences, nor fragment devices.
+            None if affinities or self.ask.devices else lane,
         )
         known = node_ranking(cluster.view, wanted)
-        self._packing = wanted.score
+        self._packing = wanted.score_in_lane
+        self._wanted = wanted
         self.feasibility = known.feasibility.copy()
         self._filtered = known.filtered
         self._affinity = known.affinity
@@ -289,7 +294,11 @@ class GroupPlacer:
         except GrantError:
             return None
         state.forget_ports()
-        return self._parts(state)
+        parts = self._parts(state)
+        if self._wanted.lane is not None:
+            # Who is evicted does not depend on which server plans.
+            parts[BINPACK] = self._wanted.score(state)
+        return parts
 
     def take(self, state: NodeState, scores: list[NodeScoreMeta]) -> Choice | None:
         """Return the choice of a node as its state is now, with these scores told; None when it does not hold."""

@@ -20,6 +20,7 @@ from nomadpy.scheduler.placement import gpu_aware
 from nomadpy.scheduler.placement.ask import GroupAsk, NodeUse
 from nomadpy.scheduler.placement.feasibility import Feasibility, Requirements, affinity_score
 from nomadpy.scheduler.placement.gpu_aware import PerDevice
+from nomadpy.scheduler.placement.lane import Lane
 from nomadpy.scheduler.placement.node_table import NodeRow, NodeView
 from nomadpy.scheduler.placement.order import Order
 from nomadpy.scheduler.placement.ranking import PACK_SCORES, pack_score, with_devices
@@ -38,6 +39,15 @@ class Wanted(msgspec.Struct, frozen=True):
     ask: GroupAsk
     per_device: PerDevice | None = None
     """What is usual beside a device, where the algorithm looks at it."""
+    lane: Lane | None = None
+
+    @property
+    def score_in_lane(self) -> NodeScore:
+        """The same as `score`, but almost 0 for nodes outside the lane."""
+        score, lane = self.score, self.lane
+        if lane is None:
+            return score
+        return lambda use: score(use) * lane.weight(use.node.id)
 
     @property
     def score(self) -> NodeScore:
@@ -67,6 +77,7 @@ class Wanted(msgspec.Struct, frozen=True):
                 self.algorithm,
                 self.ask.signature,
                 self.per_device,
+                self.lane,
             )
         )
 
@@ -116,7 +127,7 @@ class NodeRanking:
 
     def __init__(self, view: NodeView, wanted: Wanted, able: Able) -> None:
         self._view = view
-        self._packing = wanted.score
+        self._packing = wanted.score_in_lane
         self._ask = wanted.ask
         self.feasibility, self.filtered = able.feasibility, able.filtered
         self.affinity, self.feasible = able.affinity, able.feasible

@@ -29,6 +29,7 @@ from nomadpy.server.leader.template_deployments import TemplateDeployments
 from nomadpy.server.leader.traffic import Traffic
 from nomadpy.server.leader.variable_locks import VariableLocks
 from nomadpy.server.leader.worker_pool import WorkerPool
+from nomadpy.server.members import Outgoing
 from nomadpy.server.worker import RunBlocking
 from nomadpy.state.changes import ChangeSet
 
@@ -43,6 +44,7 @@ class LeaderDuties:
         run_blocking: RunBlocking,
         make_root_key: MakeKey,
         keyring: Keyring,
+        outgoing: Outgoing,
     ) -> None:
         self._core = core
         queue = EvalQueue(core)
@@ -53,7 +55,7 @@ class LeaderDuties:
         self.sessions = Sessions(core)
         self.allocator = Allocator(core, self.sessions, self.applier, queue)
         self.workers = WorkerPool(
-            core, queue, self.applier, run_blocking, self.allocator.contention
+            core, queue, self.applier, run_blocking, self.allocator.contention, outgoing
         )
         self.garbage = Garbage(core, run_blocking)
         self.keys = KeyRotation(core, keyring, make_root_key)

@@ -194,6 +194,13 @@ class EvalBroker:
         self._give_back(self._unacked.pop(eval_id).evaluation, now=now)
         return True
 
+    def put_back(self, eval_id: str, token: str) -> None:
+        """The worker did not decide it. It is ready again at once, and this delivery does not count."""
+        if self.is_outstanding(eval_id, token):
+            self._known[eval_id] -= 1
+            self._requeue.pop(eval_id, None)
+            self._make_ready(self._unacked.pop(eval_id).evaluation)
+
     # -- time -------------------------------------------------------------------------------------
 
     def tick(self, *, now: float) -> None:
@@ -222,6 +229,10 @@ class EvalBroker:
     def has_ready(self, types: list[str]) -> bool:
         """True when `dequeue` would return something."""
         return self._ready.has(types)
+
+    def ready_count(self) -> int:
+        """How many evaluations wait for a worker."""
+        return len(self._ready)
 
     def busy(self) -> bool:
         """True while an evaluation is ready or with a worker."""

@@ -8,6 +8,7 @@ Not here: the order of evaluations (eval_broker.py); which blocked one a change 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 
 from nomadpy import logs
 from nomadpy.errors import NomadError
@@ -75,6 +76,13 @@ class EvalQueue(Duty):
     def wake(self) -> None:
         """Look at the broker's deadlines again: they may have moved."""
         self._broker_changed.set()
+
+    def unblock(self, eval_ids: Iterable[str]) -> None:
+        """Queue those of these evaluations again that are blocked for lack of room."""
+        for evaluation in map(self._core.snapshot().eval, eval_ids):
+            if evaluation and evaluation.status == "blocked" and evaluation.failed_tg_allocs:
+                self.blocked.ended(evaluation)
+                self._enqueue(evaluation)
 
     async def run(self) -> None:
         """Drive the broker's clock and retry blocked evaluations, until cancelled."""
@@ -204,7 +212,7 @@ class EvalQueue(Duty):
             self.broker.tick(now=core.clock.monotonic())
             for evaluation in self.broker.take_failed():
                 await self._give_up(evaluation)
-            if self.broker.has_ready(list(core.settings.scheduler_types)):
+            if self.broker.ready_count():
                 async with self.ready:
                     self.ready.notify_all()
             deadline = self.broker.next_deadline()

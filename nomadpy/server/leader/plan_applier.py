@@ -38,6 +38,7 @@ from nomadpy.scheduler.placement.volumes import PlanVolumes
 from nomadpy.server import new_evaluations
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
+from nomadpy.server.leader.planning_gate import PlanningGate
 from nomadpy.server.leader.rejections import REASON, SUBSYSTEM, Rejections
 from nomadpy.server.leader.rounds import counted
 from nomadpy.state.changes import ChangeSet
@@ -69,6 +70,7 @@ class PlanApplier(Duty):
             threshold=core.settings.plan_rejection_threshold,
             window_s=core.settings.plan_rejection_window_s,
         )
+        self.gate = PlanningGate()
         self._bad: list[str] = []
         self._queue: collections.deque[_Queued] = collections.deque()
         self._wake = asyncio.Event()
@@ -188,7 +190,8 @@ class PlanApplier(Duty):
                         self.table.assume(committed)
                 if rejected:
                     metrics.count("nomad.nomad.plan.node_rejected", len(rejected))
-                    if not plan.tasks and not _is_outdated(snapshot, plan):
+                    # A conflict between workers is not the fault of the node.
+                    if not (plan.tasks or self.gate.sharing or _is_outdated(snapshot, plan)):
                         self._count_rejections(snapshot, rejected)
                 parts = [self._with_evaluations(snapshot, one) for one in split_plan(committed)]
                 batch.append((queued, parts, rejected))

@@ -12,14 +12,18 @@ from nomadpy.scheduler.offers.job_share import Contention
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.eval_queue import EvalQueue
+from nomadpy.server.leader.follower_worker import FollowerWorker
 from nomadpy.server.leader.plan_applier import PlanApplier
-from nomadpy.server.worker import RunBlocking, Worker
+from nomadpy.server.members import Outgoing
+from nomadpy.server.worker import LocalWorker, RunBlocking, WorkerParts
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.snapshot import Snapshot
 
+LOOK_AT_SERVERS_S = 1.0
+
 
 class WorkerPool(Duty):
-    """As many workers as the settings say; with none of them, one that is paused."""
+    """As many local workers as the settings say, or one that is paused; with `plan_on_followers`, one for each follower."""
 
     name = "workers"
 
@@ -30,32 +34,29 @@ class WorkerPool(Duty):
         applier: PlanApplier,
         run_blocking: RunBlocking,
         contention: Callable[[], Contention | None],
+        outgoing: Outgoing,
     ) -> None:
         self._core = core
         self._queue = queue
-        self._contention = contention
-        self._applier = applier
-        self._run_blocking = run_blocking
-        self._workers: list[Worker] = []
+        self._outgoing = outgoing
+        self._parts = WorkerParts(
+            core=core,
+            queue=queue,
+            applier=applier,
+            gate=applier.gate,
+            run_blocking=run_blocking,
+            rounds=self.rounds,
+            contention=contention,
+        )
+        self._workers: list[LocalWorker] = []
 
     def restore(self, _: Snapshot) -> None:
         """Make new workers: the node tables of the former ones lack what changed while another server led."""
-        self._workers = [
-            Worker(
-                self._core,
-                self._queue.broker,
-                self._applier,
-                self._queue.ready,
-                run_blocking=self._run_blocking,
-                changed=self._queue.wake,
-                rounds=self.rounds,
-                contention=self._contention,
-            )
-            for _ in range(max(1, self._core.settings.schedulers))
-        ]
+        count = max(1, self._core.settings.schedulers)
+        self._workers = [LocalWorker(self._parts) for _ in range(count)]
 
     def configure(self, *, on: bool, types: Iterable[str]) -> None:
-        """Whether this server schedules while it leads, and jobs of which types. It holds until the process ends."""
+        """Whether this server schedules, and jobs of which types. It holds until the process ends."""
         core = self._core
         core.settings = msgspec.structs.replace(
             core.settings, schedulers=int(on), scheduler_types=tuple(types)
@@ -80,3 +81,17 @@ class WorkerPool(Duty):
         async with asyncio.TaskGroup() as tasks:
             for number, worker in enumerate(self._workers):
                 tasks.create_task(worker.run(), name=f"worker-{number}")
+            if self._core.settings.plan_on_followers:
+                await self._add_followers(tasks)
+
+    async def _add_followers(self, tasks: asyncio.TaskGroup) -> None:
+        running: dict[str, asyncio.Task[None]] = {}
+        while True:
+            running = {key: task for key, task in running.items() if not task.done()}
+            for peer, _ in self._core.raft.peers():
+                if peer.id != self._core.settings.id and peer.id not in running:
+                    worker = FollowerWorker(self._parts, self._outgoing, peer.id)
+                    running[peer.id] = tasks.create_task(worker.run(), name=f"worker-{peer.name}")
+            await asyncio.sleep(LOOK_AT_SERVERS_S)
+            # The demand of frameworks, which keeps followers out, ends without a log entry.
+            self._queue.wake()

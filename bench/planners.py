@@ -1,0 +1,158 @@
+"""Planners: a queue of evaluations on three real servers, planned by the leader alone and with its followers.
+
+    python -m bench.planners [--nodes 300] [--jobs 192] [--count 10] [--runs 1]
+
+Jobs are registered while the broker is paused; the time runs from its start until no evaluation is pending. Jobs with a
+`spread` block cost the scheduler more than plain ones. Both sides use the same cluster in turn, emptied each time: the
+followers' schedulers are turned off and on over the API. A conflict is a plan that was not applied in full.
+"""
+
+from __future__ import annotations
+
+import argparse
+import concurrent.futures
+import os
+import tempfile
+import time
+from pathlib import Path
+from typing import Any
+
+from bench import interrupt
+from bench.placement import PLACE_S, Figures, Target, job, simulated_nodes, table
+from nomadpy.demo.client import until
+from nomadpy.demo.cluster import HOST, LocalCluster
+from nomadpy.server.leader.follower_worker import PAUSE_S
+
+SETTINGS = """\
+server {
+  plan_on_followers = true
+  heartbeat_grace   = "10m"
+}
+telemetry {
+  prometheus_metrics = true
+}
+"""
+SCHEDULER = "/v1/operator/scheduler/configuration"
+WORKERS = "/v1/agent/schedulers/config"
+
+
+def registration(name: str, number: int, count: int, *, spread: bool) -> dict[str, Any]:
+    """A batch job of one of four sizes; a node holds 8 to 32 of its allocations."""
+    made = job(name, count, "batch", "raw_exec")
+    size = 1 + number % 4
+    task = made["Job"]["TaskGroups"][0]["Tasks"][0]
+    task["Resources"] = {"CPU": 250 * size, "MemoryMB": 256 * size}
+    if spread:
+        made["Job"]["Spreads"] = [{"Attribute": "${node.datacenter}", "Weight": 50}]
+    return made
+
+
+class Bench:
+    """The measurements on one running cluster."""
+
+    def __init__(self, cluster: LocalCluster, options: argparse.Namespace) -> None:
+        self.leader = cluster.wait_leader(seconds=60)
+        self._api = cluster.api(self.leader)
+        self._followers = [cluster.api(one) for one in cluster.servers if one is not self.leader]
+        self._options = options
+        self._declined_s = 0.0
+
+    def measure(self, *, followers: bool, spread: bool) -> Figures:
+        """Queue the jobs, let them be placed, and remove them."""
+        api, count = self._api, self._options.count
+        for follower in self._followers:
+            follower.put(WORKERS, {**follower.get(WORKERS), "num_schedulers": int(followers)})
+        names = [f"job-{number}" for number in range(self._options.jobs)]
+        wanted = [registration(name, n, count, spread=spread) for n, name in enumerate(names)]
+        with concurrent.futures.ThreadPoolExecutor(8) as clients:
+            self._pause(paused=True)
+            list(clients.map(lambda one: api.put("/v1/jobs", one), wanted))
+            if followers:
+                time.sleep(max(0.0, self._declined_s + PAUSE_S - time.monotonic()))
+            figures = self._place(len(names) * count)
+            if not followers:
+                self._declined_s = time.monotonic()
+            list(clients.map(lambda name: api.delete(f"/v1/job/{name}", purge="true"), names))
+        self._wait_evaluated()
+        return figures
+
+    def _place(self, wanted: int) -> Figures:
+        leader = Target("leader", "", [self.leader.pid], None)
+        before = self._counters()
+        cpu_s, began_s = leader.cpu_s(), time.perf_counter()
+        self._pause(paused=False)
+        self._wait_evaluated()
+        took_s, used_s = time.perf_counter() - began_s, leader.cpu_since(cpu_s) or 0.0
+        plans, helped, conflicts = (b - a for a, b in zip(before, self._counters(), strict=True))
+        allocs = self._api.get("/v1/allocations", filter='DesiredStatus == "run"')
+        if len(allocs) != wanted:
+            raise RuntimeError(f"{len(allocs)} allocations instead of {wanted}: too few nodes?")
+        return {
+            "placements/s": wanted / took_s,
+            "leader CPU µs a placement": used_s / wanted * 1e6,
+            "plans by followers %": 100 * helped / plans,
+            "conflicts %": 100 * conflicts / plans,
+            "nodes used": len({alloc["NodeID"] for alloc in allocs}),
+        }
+
+    def _counters(self) -> list[float]:
+        """All plans, those of followers, and conflicts."""
+        lines = self._api.get("/v1/metrics", format="prometheus").splitlines()
+        return [
+            sum(
+                float(line.split()[-1])
+                for line in lines
+                if line.startswith(f"nomad_nomad_plan_{name}") and label in line
+            )
+            for name, label in (("submitted", ""), ("submitted", '"follower"'), ("conflicts", ""))
+        ]
+
+    def _pause(self, *, paused: bool) -> None:
+        config = self._api.get(SCHEDULER)["SchedulerConfig"]
+        self._api.put(SCHEDULER, {**config, "PauseEvalBroker": paused})
+
+    def _wait_evaluated(self) -> None:
+        until(
+            lambda: not self._api.get("/v1/evaluations", status="pending", per_page="1"),
+            seconds=PLACE_S,
+            what="all evaluations",
+            every_s=0.1,
+        )
+
+
+def main() -> None:
+    interrupt.orderly()
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--nodes", type=int, default=300)
+    parser.add_argument("--jobs", type=int, default=192)
+    parser.add_argument("--count", type=int, default=10)
+    parser.add_argument("--runs", type=int, default=1)
+    parser.set_defaults(shape="uniform", mode="static")
+    options = parser.parse_args()
+    columns: dict[str, dict[str, list[Figures]]] = {"leader alone": {}, "with followers": {}}
+    with (
+        tempfile.TemporaryDirectory(prefix="nomadpy-planners-") as folder,
+        LocalCluster(Path(folder), servers=3, clients=0, server_extra=SETTINGS) as cluster,
+    ):
+        cluster.prepare()
+        cluster.start()
+        bench, files = Bench(cluster, options), cluster.certificates
+        flags = [
+            f"-ca={files / 'nomad-agent-ca.pem'}",
+            f"-cert={files / 'global-client-nomad.pem'}",
+            f"-key={files / 'global-client-nomad-key.pem'}",
+        ]
+        with simulated_nodes(options, [f"{HOST}:{bench.leader.rpc_port}"], flags):
+            cluster.wait_nodes(options.nodes)
+            for kind in ("plain", "spread") * options.runs:
+                for side, results in columns.items():
+                    found = bench.measure(followers=side != "leader alone", spread=kind == "spread")
+                    results.setdefault(f"{options.jobs} {kind} jobs x {options.count}", []).append(
+                        found
+                    )
+    print(f"{options.nodes:,} nodes, load average at the end {os.getloadavg()[0]:.1f}\n")
+    print(table(columns))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,35 @@
+"""Followers plan for a crowded cluster under faults. Replay a seed with `./run sim --seeds SEED --crowded --planners`."""
+
+from __future__ import annotations
+
+import pytest
+from metric_totals import total
+
+from nomadpy.metrics import Registry
+from nomadpy.simulator.cluster import SimServer
+from nomadpy.simulator.scenario import run_seed
+
+
+def held(seed: int, trouble_s: float) -> list[Registry]:
+    """Run a seed whose invariants must hold; returns the metrics of every server process."""
+    registries: list[Registry] = []
+
+    def wire(server: SimServer) -> None:
+        assert server.process is not None
+        registries.append(server.process.server.core.metrics)
+
+    verdict = run_seed(seed, trouble_s=trouble_s, crowded=True, planners=True, wire=wire)
+    assert verdict.violation == "", f"seed {seed}"
+    assert verdict.faults
+    return registries
+
+
+def test_followers_plan_under_faults_and_all_invariants_hold() -> None:
+    assert sum(total(one, "plan_submitted", "follower") for one in held(2, 15.0)) > 5
+
+
+@pytest.mark.long
+def test_invariants_hold_through_conflicts_and_followers_lost_during_a_pass() -> None:
+    registries = [one for seed in range(1, 9) for one in held(seed, 45.0)]
+    assert sum(total(one, "plan_conflicts", "follower") for one in registries) > 0
+    assert sum(total(one, "worker_taken_back") for one in registries) > 0
