@@ -47,6 +47,16 @@ def registration(name: str, number: int, count: int, *, spread: bool) -> dict[st
     return made
 
 
+def node_flags(cluster: LocalCluster) -> list[str]:
+    """The certificates with which simulated nodes reach the cluster."""
+    files = cluster.certificates
+    return [
+        f"-ca={files / 'nomad-agent-ca.pem'}",
+        f"-cert={files / 'global-client-nomad.pem'}",
+        f"-key={files / 'global-client-nomad-key.pem'}",
+    ]
+
+
 class Bench:
     """The measurements on one running cluster."""
 
@@ -136,12 +146,7 @@ def main() -> None:
     ):
         cluster.prepare()
         cluster.start()
-        bench, files = Bench(cluster, options), cluster.certificates
-        flags = [
-            f"-ca={files / 'nomad-agent-ca.pem'}",
-            f"-cert={files / 'global-client-nomad.pem'}",
-            f"-key={files / 'global-client-nomad-key.pem'}",
-        ]
+        bench, flags = Bench(cluster, options), node_flags(cluster)
         with simulated_nodes(options, [f"{HOST}:{bench.leader.rpc_port}"], flags):
             cluster.wait_nodes(options.nodes)
             for kind in ("plain", "spread") * options.runs:

@@ -18,6 +18,7 @@ from nomadpy.models.plan import Plan, PlanOutcome
 from nomadpy.rpc.methods import operator, servers
 from nomadpy.scheduler.offers.job_share import Contention
 from nomadpy.scheduler.placement.lane import Lane
+from nomadpy.scheduler.placement.node_ranking import NodeRanking
 from nomadpy.server.frameworks.allocator import Allocator
 from nomadpy.server.planner import Decisions, Planner
 
@@ -238,3 +239,18 @@ async def test_room_that_was_assumed_for_a_rejected_plan_wakes_the_rest_of_its_b
         monkeypatch.setattr(applier, "submit", reject_large)
         await queue_up(world, [job("large", cpu=1500), job("small", cpu=600)])
         await world.until(node.wanted, "the small job", seconds=5)
+
+
+@pytest.mark.parametrize("checked", [True, False])
+async def test_a_small_lane_does_not_put_the_instances_of_a_service_on_one_node(
+    checked: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not checked:
+        monkeypatch.setattr(NodeRanking, "lane_has", lambda *_: True)
+    async with planning(10) as world:
+        await world.register(job("base", cpu=1400, memory=1400, Type="system"))
+        await world.settled()
+        await burst(world, count=10, cpu=20, memory=16)
+        await world.settled()
+        apart = {(alloc.job_id, alloc.node_id) for alloc in world.state.allocs()}
+        assert (len(apart) == 9 * 10) == checked

@@ -97,6 +97,10 @@ class GroupPlacer:
             None if affinities or self.ask.devices else lane,
         )
         known = node_ranking(cluster.view, wanted)
+        if wanted.lane and job.type == "service" and not known.lane_has(group.count):
+            # In so small a lane, the instances of the service would share nodes.
+            wanted = msgspec.structs.replace(wanted, lane=None)
+            known = node_ranking(cluster.view, wanted)
         self._packing = wanted.score_in_lane
         self._wanted = wanted
         self.feasibility = known.feasibility.copy()

@@ -20,7 +20,7 @@ from nomadpy.scheduler.placement import gpu_aware
 from nomadpy.scheduler.placement.ask import GroupAsk, NodeUse
 from nomadpy.scheduler.placement.feasibility import Feasibility, Requirements, affinity_score
 from nomadpy.scheduler.placement.gpu_aware import PerDevice
-from nomadpy.scheduler.placement.lane import Lane
+from nomadpy.scheduler.placement.lane import OUTSIDE, Lane
 from nomadpy.scheduler.placement.node_table import NodeRow, NodeView
 from nomadpy.scheduler.placement.order import Order
 from nomadpy.scheduler.placement.ranking import PACK_SCORES, pack_score, with_devices
@@ -159,6 +159,11 @@ class NodeRanking:
             else:
                 self.order.put(place, self._score(place, row))
         self._read = len(log)
+
+    def lane_has(self, count: int) -> bool:
+        """Whether so many nodes of the lane have room; they come first in the order."""
+        keys = self.order.keys
+        return 0 < count <= len(keys) and -keys[count - 1][0] > OUTSIDE
 
     def _exhausted(self, place: int, row: NodeRow) -> bool:
         shortage = self._ask.shortage(row)
