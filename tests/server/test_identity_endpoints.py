@@ -286,7 +286,7 @@ class Loaded(msgspec.Struct):
 async def test_old_and_new_tasks_accept_each_other_at_every_moment_of_a_rotation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    life_s = 3600.0
+    life_s = 800.0
     virtual = SimClock(asyncio.get_running_loop())
 
     def with_authority(key: RootKey, entropy: SeededEntropy) -> RootKey:
