@@ -31,6 +31,7 @@ import aiohttp
 from bench import interrupt, watchers
 from bench.heartbeats import heartbeats
 from bench.placement import Api, Figures, Target, job, servers, simulated_nodes
+from nomadpy.daemon.tls_buffers import use_growing_buffers
 
 PATIENCE_S = 1800.0
 CLIENTS = 8
@@ -221,13 +222,16 @@ async def _wake_watches(bench: Bench, number: int) -> None:
     await bench.wait_calm()
     url, waiting = urlsplit(bench.target.base), []
     with contextlib.ExitStack() as connections:
-        for _ in range(number):
+
+        async def connect(_name: str) -> None:
             transport, watcher = await asyncio.get_running_loop().create_connection(
                 lambda: watchers.Watcher("watched"), url.hostname, url.port, ssl=bench.target.tls
             )
             connections.callback(transport.abort)
             await watcher.has(0)
             waiting.append(watcher)
+
+        await _each(_ids("watcher", number), connect, CLIENTS)
         async with bench.phase(f"one write wakes {number:,} blocking queries"):
             await bench.api.ask("PUT", "/v1/jobs", watchers.job("watched", 1))
             for watcher in waiting:
@@ -256,6 +260,7 @@ def _options() -> argparse.Namespace:
 
 def main() -> None:
     interrupt.orderly()
+    use_growing_buffers()
     options = _options()
     most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))

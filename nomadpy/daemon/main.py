@@ -14,6 +14,7 @@ from nomadpy.config.model import Config
 from nomadpy.daemon.gc_tuning import collect_what_is_new
 from nomadpy.daemon.log_file import open_log_file
 from nomadpy.daemon.process import Node, describe, discard_temporary, serve
+from nomadpy.daemon.tls_buffers import use_growing_buffers
 from nomadpy.errors import DefiniteError
 
 log = logs.get(__name__)
@@ -38,6 +39,7 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
         open_log_file(config, SystemClock())
         for setting in unused_settings(config):
             log.warning("this setting has no effect", setting=setting)
+        use_growing_buffers()
         with asyncio.Runner() as runner:
             return runner.run(_run(config, build))
     finally:

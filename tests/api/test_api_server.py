@@ -8,6 +8,7 @@ import pathlib
 import ssl
 import stat
 import time
+from asyncio import sslproto
 
 import aiohttp
 import pytest
@@ -18,6 +19,7 @@ from cryptography.x509.oid import NameOID
 from serving import FakeCaller, FakeLocal, answer, serving
 
 from nomadpy.api import ApiConfig, ApiServer, create_app
+from nomadpy.daemon import tls_buffers
 from nomadpy.errors import ConfigError
 
 pytestmark = pytest.mark.real_time
@@ -191,12 +193,17 @@ async def test_https_can_demand_a_client_certificate(tmp_path: pathlib.Path) -> 
             await api.session.get(f"http://{api.server.addresses[0]}/v1/status/leader")
 
 
-async def test_a_crowd_of_tls_clients_is_accepted_a_few_at_a_time(tmp_path: pathlib.Path) -> None:
+def _contexts(tmp_path: pathlib.Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     cert_file, key_file = _certificates(tmp_path)
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(cert_file, key_file)
     mine = ssl.create_default_context(cafile=str(cert_file))
     mine.check_hostname = False
+    return context, mine
+
+
+async def test_a_crowd_of_tls_clients_is_accepted_a_few_at_a_time(tmp_path: pathlib.Path) -> None:
+    context, mine = _contexts(tmp_path)
     hellos = [0]
 
     def count_hello(*_: object) -> None:
@@ -211,3 +218,22 @@ async def test_a_crowd_of_tls_clients_is_accepted_a_few_at_a_time(tmp_path: path
     assert {status for status, *_ in crowd.result()} == {200}
     assert sum(hellos) == 40
     assert max(hellos) <= 10
+
+
+async def test_a_tls_connection_has_a_large_buffer_only_after_large_reads(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sslproto, "SSLProtocol", sslproto.SSLProtocol)
+    tls_buffers.use_growing_buffers()
+    context, mine = _contexts(tmp_path)
+    large = "x" * (4 << 20)
+    async with serving(FakeCaller(Status__Leader=answer(large)), tls=context) as api:
+        reader, writer = await asyncio.open_connection(*api.host_port, ssl=mine)
+        protocol = writer.transport._ssl_protocol
+        assert len(protocol.get_buffer(-1)) == tls_buffers.SMALLEST
+        writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        await reader.readuntil(b'\r\n\r\n"')
+        assert await reader.readexactly(len(large)) == large.encode()
+        assert tls_buffers.SMALLEST < len(protocol.get_buffer(-1)) <= tls_buffers.LARGEST
+        writer.close()
+        await writer.wait_closed()
