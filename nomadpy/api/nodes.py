@@ -91,6 +91,11 @@ async def pool_jobs(api: Api, request: Request) -> Reply:
     return await read(api, request, node_pools.JOBS, request.match_info["name"], switches=("meta",))
 
 
+async def pool_scaling(api: Api, request: Request) -> Reply:
+    """GET /v1/node/pool/:name/scaling."""
+    return await read(api, request, node_pools.SCALING, request.match_info["name"])
+
+
 async def write_pool(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/node/pools and /v1/node/pool/:name."""
     pool = await body_of(api, request, NodePool)
@@ -120,6 +125,7 @@ ROUTES = [
     Route("DELETE", "/v1/node/pool/{name}", delete_pool),
     Route("GET", "/v1/node/pool/{name}/nodes", pool_nodes),
     Route("GET", "/v1/node/pool/{name}/jobs", pool_jobs),
+    Route("GET", "/v1/node/pool/{name}/scaling", pool_scaling),
     Route("GET", "/v1/node/{id}", read_node),
     Route("GET", "/v1/node/{id}/allocations", node_allocations),
     Route("GET", "/v1/node/{id}/drain", drain_progress),

@@ -236,13 +236,4 @@ ROUTES = [
     Route("GET", "/v1/operator/license", license_get),
     Route("PUT POST", "/v1/operator/license", enterprise_only),
     Route("POST", "/v1/operator/utilization", enterprise_only),
-    *(
-        Route("*", path, enterprise_only)
-        for path in (
-            "/v1/recommendation",
-            "/v1/recommendations",
-            "/v1/recommendations/apply",
-            "/v1/recommendation/{id}",
-        )
-    ),
 ]

@@ -30,6 +30,9 @@ _SOURCES = {
     "/v1/nodes": _Source("Nodes", "node status", "Name", by_time=False),
     "/v1/evaluations": _Source("The newest", "eval list", "JobID"),
     "/v1/deployments": _Source("The newest", "deployment list", "JobID"),
+    "/v1/recommendations": _Source(
+        "Recommendations", "recommendation list", "JobID", by_time=False
+    ),
     "/v1/acl/tokens": _Source("Tokens", "acl token list", "Name", by_time=False),
 }
 

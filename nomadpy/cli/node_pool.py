@@ -11,7 +11,7 @@ from nomadpy.cli.errors import CliError, UsageError
 from nomadpy.cli.flags import Flag, number, text
 from nomadpy.cli.job_rows import jobs_table
 from nomadpy.cli.node_status import nodes_table
-from nomadpy.cli.output import duration, pairs, say, section, table
+from nomadpy.cli.output import duration, pairs, say, section, stamp, table
 from nomadpy.cli.spec_file import Field, Part, Schema, read_spec, truth
 from nomadpy.cli.spec_file import pairs as map_of_texts
 from nomadpy.cli.spec_file import text as a_text
@@ -169,6 +169,29 @@ def jobs(call: Call) -> int:
     if not call.formatted(rows):
         everywhere = call.client.settings.namespace == "*"
         say(jobs_table(rows, namespaces=everywhere) if rows else "No jobs")
+    return 0
+
+
+@command(
+    "node pool scaling [options] <node-pool>",
+    "Show which nodes the servers add to a pool and remove from it, and why.",
+    flags=(JSON,),
+    operands=(1, 1),
+)
+def scaling(call: Call) -> int:
+    """Show the requests under way and the last events."""
+    found = call.client.get(
+        f"/v1/node/pool/{escaped(call.operand())}/scaling", doing="querying node pool scaling"
+    )
+    if call.formatted(found):
+        return 0
+    rows = [(name, found[name]) for name in ("Pool", "Nodes", "Min", "Max")]
+    for kind, what in (("Addition", "Count"), ("Removal", "NodeName")):
+        if request := found[kind]:
+            rows.append((kind, f"{request[what]} ({request['Phase']}), request {request['ID']}"))
+    say(pairs(rows))
+    if events := [[stamp(one["Time"]), one["Error"], one["Message"]] for one in found["Events"]]:
+        section("Events", table("Time|Error|Message", events))
     return 0
 
 

@@ -21,7 +21,6 @@ REASONS = {
     "operator raft state": "See the state with: nomadpy operator snapshot save, then nomadpy operator snapshot state",
     "operator utilization": _ENTERPRISE,
     "plugin": _CSI,
-    "recommendation": _ENTERPRISE,
     "setup consul": _CONSUL,
     "volume deregister": _CSI,
     "volume detach": _CSI,

@@ -134,6 +134,7 @@ COMMANDS: dict[str, Entry] = {
     "node pool jobs": Entry("node_pool", "jobs", "List the jobs of a node pool"),
     "node pool list": Entry("node_pool", "list_", "List node pools"),
     "node pool nodes": Entry("node_pool", "nodes", "List the nodes of a node pool"),
+    "node pool scaling": Entry("node_pool", "scaling", "Show how nodes are added and removed"),
     "node status": Entry("node_status", "status", "Show nodes, or one node"),
     "operator api": Entry("operator", "api", "Send any request to the API"),
     "operator autopilot get-config": Entry("operator", "autopilot", "Show autopilot's settings"),
@@ -192,6 +193,12 @@ COMMANDS: dict[str, Entry] = {
     "quota status": Entry(
         "quota", "status", "Show the limits of a quota, and what is used of them"
     ),
+    "recommendation apply": Entry(
+        "recommendation", "apply", "Give tasks the recommended resources"
+    ),
+    "recommendation dismiss": Entry("recommendation", "dismiss", "Dismiss recommendations"),
+    "recommendation info": Entry("recommendation", "info", "Show a recommendation"),
+    "recommendation list": Entry("recommendation", "list_", "List recommended resources of tasks"),
     "scaling policy info": Entry("scaling", "info", "Show a scaling policy"),
     "scaling policy list": Entry("scaling", "list_", "List scaling policies"),
     "sentinel apply": Entry("sentinel", "apply", "Write a policy that jobs must meet"),

@@ -6,6 +6,7 @@ The blocks `apm` are those of Nomad's autoscaler. Only what is named here is eve
 from __future__ import annotations
 
 import base64
+import re
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -20,6 +21,14 @@ RESERVED = ("nomad-apm", "proxy", "dispatch")
 """Sources that are always there."""
 _CONFIG = ("address", "basic_auth_password", "basic_auth_user", "ca_cert")
 _HEADER = "header_"
+_POOL_TIMES = (
+    "evaluation_interval",
+    "cooldown",
+    "unneeded_time",
+    "timeout",
+    "node_timeout",
+    "drain_timeout",
+)
 
 
 class Apm(msgspec.Struct, frozen=True, kw_only=True):
@@ -29,6 +38,34 @@ class Apm(msgspec.Struct, frozen=True, kw_only=True):
     config: dict[str, Any] = {}
 
 
+class ApplicationSizing(msgspec.Struct, frozen=True, kw_only=True):
+    """evaluate_after: how long a task is observed before its first recommendation."""
+
+    evaluate_after: Duration = 86_400 * _S
+    sample_interval: Duration = 60 * _S
+
+
+class ScaledPool(msgspec.Struct, frozen=True, kw_only=True):
+    """A node pool that a script scales. max_step: most nodes in one request.
+
+    A node is not needed when at most unneeded_percent of it has been allocated for unneeded_time.
+    timeout: of one call. node_timeout: until nodes have joined, or are down, after a call.
+    """
+
+    command: str = ""
+    args: list[str] = []
+    min: int = 0
+    max: int = 0
+    max_step: int = 10
+    evaluation_interval: Duration = 10 * _S
+    cooldown: Duration = 60 * _S
+    unneeded_percent: int = 50
+    unneeded_time: Duration = 600 * _S
+    timeout: Duration = 300 * _S
+    node_timeout: Duration = 900 * _S
+    drain_timeout: Duration = 1800 * _S
+
+
 class AutoscalerBlock(msgspec.Struct, frozen=True, kw_only=True):
     """The defaults are for policies that do not say their own."""
 
@@ -36,6 +73,8 @@ class AutoscalerBlock(msgspec.Struct, frozen=True, kw_only=True):
     default_cooldown: Duration = 300 * _S
     default_evaluation_interval: Duration = 10 * _S
     apm: dict[str, Apm] = {}
+    dynamic_application_sizing: ApplicationSizing = ApplicationSizing()
+    node_pool: dict[str, ScaledPool] = {}
 
 
 def driver_of(name: str, apm: Apm) -> str:
@@ -65,6 +104,38 @@ def autoscaler_faults(block: AutoscalerBlock) -> list[tuple[str, str]]:
         faults.append(("default_evaluation_interval", "must be at least 1s"))
     for name, apm in block.apm.items():
         faults += [(f"apm.{name}", fault) for fault in _apm_faults(name, apm)]
+    sizing = block.dynamic_application_sizing
+    if sizing.evaluate_after < 0:
+        faults.append(("dynamic_application_sizing.evaluate_after", "must not be negative"))
+    if not _S <= sizing.sample_interval <= 3600 * _S:
+        faults.append(("dynamic_application_sizing.sample_interval", "must be 1s to 1h"))
+    for name, pool in block.node_pool.items():
+        if name == "all" or not re.fullmatch(r"[a-zA-Z0-9_-]{1,128}", name):
+            faults.append((f"node_pool.{name}", "must be named as a pool that nodes can join"))
+        faults += [(f"node_pool.{name}.{key}", fault) for key, fault in _pool_faults(pool)]
+    return faults
+
+
+def _pool_faults(pool: ScaledPool) -> list[tuple[str, str]]:
+    faults: list[tuple[str, str]] = []
+    if not pool.command.startswith("/"):
+        faults.append(
+            ("command", "must be the absolute path of the script that adds and removes nodes")
+        )
+    if pool.max < max(1, pool.min):
+        faults.append(("max", "must be set, to at least 1 and at least min"))
+    for key, least, most in (
+        ("min", 0, 100_000),
+        ("max_step", 1, 100),
+        ("unneeded_percent", 0, 100),
+    ):
+        if not least <= getattr(pool, key) <= most:
+            faults.append((key, f"must be {least} to {most}"))
+    faults += [
+        (key, "must be 1s to 8760h")
+        for key in _POOL_TIMES
+        if not _S <= getattr(pool, key) <= 8760 * 3600 * _S
+    ]
     return faults
 
 

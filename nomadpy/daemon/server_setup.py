@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
+from nomadpy import logs
 from nomadpy.clock import Clock
 from nomadpy.config.keyring import keyring_settings
 from nomadpy.config.model import Config
@@ -30,6 +31,8 @@ from nomadpy.pki.keys import create_root_key
 from nomadpy.raft.files import RealFiles
 from nomadpy.rpc.tls_network import TLSNetwork
 
+log = logs.get(__name__)
+
 SERVER_ID_FILE = "server-id"
 _SERVER_ID = re.compile(rb"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
@@ -46,6 +49,7 @@ def build_server(
     entropy: Entropy,
 ) -> ServerProcess:
     """rpc, http: the advertised addresses. Nothing is started. Raises ConfigError and CorruptionError."""
+    _check_node_scripts(config)
     # The id lies beside the log: who loses the log loses the id, and cannot vote a second time as the same server.
     home = Path(config.server.data_dir) / "raft"
     RealFiles().make_directory(str(home))
@@ -66,6 +70,13 @@ def build_server(
     )
     keep_authority(process, home)
     return process
+
+
+def _check_node_scripts(config: Config) -> None:
+    """Warn now, not when this server first leads; a missing script must not cost the cluster a server."""
+    for name, pool in config.server.autoscaler.node_pool.items():
+        if not os.access(pool.command, os.X_OK):
+            log.warning("node script is missing or not executable", pool=name, script=pool.command)
 
 
 def _keyring(config: Config) -> Keyring:

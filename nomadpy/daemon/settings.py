@@ -15,7 +15,7 @@ from nomadpy.agent.pressure import PressureLimits
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.agent.template.settings import Wait as TemplateWait
 from nomadpy.config.addresses import join_host_port, split_host_port
-from nomadpy.config.autoscaler import driver_of, headers_of
+from nomadpy.config.autoscaler import ScaledPool, driver_of, headers_of
 from nomadpy.config.blocks import ClientTemplate, Ports
 from nomadpy.config.byte_sizes import parse_size
 from nomadpy.config.model import Config
@@ -31,6 +31,7 @@ from nomadpy.models.node import (
 )
 from nomadpy.models.operator import PreemptionConfig
 from nomadpy.raft.config import RaftConfig
+from nomadpy.scheduler.pools.pool_requests import PoolRules
 from nomadpy.server.leader.eviction_pace import EvictionPace
 from nomadpy.server.settings import (
     SCHEDULER_TYPES,
@@ -155,6 +156,9 @@ def _autoscaler(config: Config) -> AutoscalerSettings | None:
     return AutoscalerSettings(
         interval_s=said.default_evaluation_interval / 1e9,
         cooldown_s=said.default_cooldown / 1e9,
+        sample_interval_s=said.dynamic_application_sizing.sample_interval / 1e9,
+        evaluate_after_s=said.dynamic_application_sizing.evaluate_after / 1e9,
+        pools=tuple(pool_rules(name, pool) for name, pool in said.node_pool.items()),
         apm={
             name: ApmSettings(
                 driver=driver_of(name, apm),
@@ -164,6 +168,24 @@ def _autoscaler(config: Config) -> AutoscalerSettings | None:
             )
             for name, apm in said.apm.items()
         },
+    )
+
+
+def pool_rules(name: str, said: ScaledPool) -> PoolRules:
+    """What a node pool is scaled by."""
+    return PoolRules(
+        name=name,
+        command=(said.command, *said.args),
+        min=said.min,
+        max=said.max,
+        max_step=said.max_step,
+        unneeded_below=said.unneeded_percent / 100,
+        interval_ns=said.evaluation_interval,
+        cooldown_ns=said.cooldown,
+        unneeded_ns=said.unneeded_time,
+        timeout_ns=said.timeout,
+        node_timeout_ns=said.node_timeout,
+        drain_timeout_ns=said.drain_timeout,
     )
 
 

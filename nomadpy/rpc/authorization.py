@@ -71,6 +71,7 @@ Capability = Literal[
     "namespace:set-alloc-health-deployment",
     "namespace:stable-job",
     "namespace:submit-job",
+    "namespace:submit-recommendation",
     "namespace:tag-job-version",
     "namespace:unblock-deployment",
     "node:read",

@@ -9,6 +9,7 @@ import msgspec
 from nomadpy.models.job import Job, TaskGroup
 from nomadpy.scheduler.scaling.policy import Defaults, Read, read_policy
 from nomadpy.scheduler.scaling.queries import BUILT_IN, read_query
+from nomadpy.scheduler.scaling.sizing import read_sizings
 from nomadpy.server.settings import AutoscalerSettings
 
 _NS = 1_000_000_000
@@ -63,7 +64,7 @@ def policy_notes(job: Job, settings: AutoscalerSettings | None) -> list[str]:
     if settings is None:
         return []
     known = drivers(settings)
-    notes: list[str] = []
+    _, notes = read_sizings(job)
     for name, group in evaluated(job).items():
         found = policy_of(group, settings, known)
         notes += [f'group "{name}": its scaling policy is not evaluated: {f}' for f in found.faults]

@@ -66,6 +66,7 @@ from nomadpy.server.endpoints.pools import Pools
 from nomadpy.server.endpoints.proxies import Proxies
 from nomadpy.server.endpoints.quorum import Quorum
 from nomadpy.server.endpoints.quotas import Quotas
+from nomadpy.server.endpoints.recommendations import Recommendations
 from nomadpy.server.endpoints.scaling import Scaling
 from nomadpy.server.endpoints.search import Search
 from nomadpy.server.endpoints.service_names import ServiceNames
@@ -81,6 +82,8 @@ from nomadpy.server.job_policies.enforcement import Enforcement
 from nomadpy.server.leader.autopilot import Autopilot
 from nomadpy.server.leader.autoscaler import Autoscaler
 from nomadpy.server.leader.duties import LeaderDuties
+from nomadpy.server.leader.node_scaler import NodeScaler
+from nomadpy.server.leader.recommender import Recommender
 from nomadpy.server.leader.snapshot_agent import SnapshotAgent
 from nomadpy.server.log_format import LogFormats
 from nomadpy.server.login.providers import Web, no_web
@@ -162,11 +165,14 @@ class Server:
         self.duties.add(self.autopilot)
         if self.snapshots is not None:
             self.duties.add(self.snapshots)
+        self.long_work = LongWork(run_blocking)
         if settings.autoscaler is not None:
             traffic = ProxyTraffic(self.duties.traffic, clock)
             sources = all_sources(settings.autoscaler, self.router, traffic, web, clock)
             self.duties.scale_by(Autoscaler(self.core, settings.autoscaler, traffic, sources))
-        self.long_work = LongWork(run_blocking)
+            self.duties.add(Recommender(self.core, settings.autoscaler, self.router))
+            if settings.autoscaler.pools:
+                self.duties.add(NodeScaler(self.core, settings.autoscaler.pools, self.long_work))
         self.enforcement = Enforcement()
         services = Services(
             self.core,
@@ -201,6 +207,7 @@ class Server:
             TaskSchedules,
             UpgradeChecks,
             Scaling,
+            Recommendations,
             ServiceRegistrations,
             Proxies,
             Absent,

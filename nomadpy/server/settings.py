@@ -8,6 +8,7 @@ from nomadpy import __version__
 from nomadpy.fsm.formats import OWN, Formats
 from nomadpy.jobspec.limits import MAX_COUNT
 from nomadpy.models.operator import PreemptionConfig
+from nomadpy.scheduler.pools.pool_requests import PoolRules
 from nomadpy.server.leader.eviction_pace import EvictionPace
 
 SCHEDULER_TYPES = ("service", "batch", "system", "sysbatch")
@@ -40,11 +41,17 @@ class ApmSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AutoscalerSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """apm: by the name that checks call them. The times are for policies that say none."""
+    """apm: by the name that checks call them. interval_s, cooldown_s: for policies that say none.
+
+    sample_interval_s, evaluate_after_s: for recommendations. pools: those whose nodes are added and removed.
+    """
 
     apm: dict[str, ApmSettings] = {}
     interval_s: float = 10.0
     cooldown_s: float = 300.0
+    sample_interval_s: float = 60.0
+    evaluate_after_s: float = 86_400.0
+    pools: tuple[PoolRules, ...] = ()
 
 
 class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):

@@ -83,7 +83,4 @@ def _group(group: TaskGroup) -> list[str]:
 
 
 def _task(task: Task) -> list[str]:
-    notes = ["vault is not supported: the task will fail to start"] if task.vault else []
-    if any(policy.enabled for policy in task.scaling_policies or []):
-        notes.append("scaling of a task has no effect: only the count of a group is scaled")
-    return notes
+    return ["vault is not supported: the task will fail to start"] if task.vault else []

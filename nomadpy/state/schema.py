@@ -34,7 +34,7 @@ from nomadpy.models.operator import AutopilotConfiguration, SchedulerConfigurati
 from nomadpy.models.pool_scaling import PoolScaling
 from nomadpy.models.queued_child import QueuedChild
 from nomadpy.models.quota import QuotaSpec
-from nomadpy.models.recommendation import Recommendation, Target, Usage
+from nomadpy.models.recommendation import Recommendation, Target, Usage, sizing_policies
 from nomadpy.models.regions import RegionServer, RowKey
 from nomadpy.models.root_key import RootKey
 from nomadpy.models.scaling import ScalingEvent
@@ -174,6 +174,9 @@ JOBS: TableSpec[JobKey, Job] = TableSpec(
         "parent": lambda job: (job.namespace, job.parent_id) if job.parent_id else None,
         "every_node": lambda job: True if job.type in ("system", "sysbatch") else None,
         "scaled": lambda job: True if scaling_policies_of(job) else None,
+        "sized": lambda job: (
+            True if not (job.stop or job.parent_id) and sizing_policies(job) else None
+        ),
         "proxied": lambda job: True if proxied_services_of(job) else None,
         "depends": lambda job: True if next(all_dependencies(job), None) else None,
     },

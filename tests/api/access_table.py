@@ -48,6 +48,7 @@ class Row(NamedTuple):
 
 _JOB = {"ID": "made", "Name": "made", "TaskGroups": []}
 _SUBMIT = "namespace:submit-job"
+_RECOMMEND = f"namespace:submit-recommendation|{_SUBMIT}"
 _CSI_LIST = "namespace:csi-list-volume|namespace:csi-read-volume|namespace:csi-mount-volume|namespace:list-jobs"
 _CSI_WRITE = "namespace:csi-write-volume&plugin:read"
 
@@ -160,6 +161,7 @@ ROWS = [
     Row("PUT POST", "/v1/node/pool/default", "node_pool:write", 400, body={"Name": "default"}),
     Row("DELETE", "/v1/node/pool/{pool}", "node_pool:delete", missing=404, writes=True),
     Row("GET", "/v1/node/pool/{pool}/nodes", "node_pool:read&node:read", missing=200),
+    Row("GET", "/v1/node/pool/{pool}/scaling", "node_pool:read&node:read", 404),
     Row("GET", "/v1/node/pool/{pool}/jobs", "node_pool:read&namespace:list-jobs", missing=200),
     # -- allocations
     Row("GET", "/v1/allocations", "namespace:read-job"),
@@ -378,15 +380,6 @@ ROWS = [
     Row("GET", "/v1/operator/license", OPEN, 204),
     Row("PUT POST", "/v1/operator/license", OPEN, 501),
     Row("POST", "/v1/operator/utilization", OPEN, 501),
-    *(
-        Row("GET", f"/v1/{path}", OPEN, 501)
-        for path in (
-            "recommendation",
-            "recommendations",
-            "recommendations/apply",
-            "recommendation/x",
-        )
-    ),
     # What-if and rebalancing look at all namespaces: Nomad has neither.
     Row("PUT POST", "/v1/simulate", "operator:read", body={}),
     Row("PUT POST", "/v1/rebalance", "operator:write", 400, body={"Goal": "none"}),
@@ -462,6 +455,12 @@ ROWS = [
     Row("GET", "/v1/executor/stream", ANY, 404),
     Row("PUT POST", "/v1/executor/update", ANY, 404, body={}),
     Row("PUT POST", "/v1/executor/message", ANY, 404, body={}),
+    # -- recommendations
+    Row("GET", "/v1/recommendations", f"namespace:read-job|{_RECOMMEND}"),
+    # Nomad asks for read-job alone, although its list shows the same rows.
+    Row("GET", "/v1/recommendation/none", f"namespace:read-job|{_RECOMMEND}", 404),
+    Row("PUT POST", "/v1/recommendation", _RECOMMEND, 400, body={}),
+    Row("PUT POST", "/v1/recommendations/apply", _SUBMIT, 404, body={"Apply": ["none"]}),
     # -- policies for jobs
     Row("GET", "/v1/sentinel/policies", "management"),
     Row("GET", "/v1/sentinel/policy/none", "management", 404),

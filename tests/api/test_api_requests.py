@@ -326,7 +326,7 @@ async def test_statuses_with_a_body_asks_in_all_namespaces() -> None:
         ("GET", "/v1/operator/utilization", 405, b"Invalid method"),
         ("GET", "/v1/nothing-here", 404, b""),
         ("GET", "/favicon.ico", 404, b""),
-        ("GET", "/v1/recommendations", 501, b"Nomad Enterprise only endpoint"),
+        ("POST", "/v1/operator/utilization", 501, b"Nomad Enterprise only endpoint"),
         ("PUT", "/v1/operator/license", 501, b"Nomad Enterprise only endpoint"),
         ("GET", "/v1/operator/license", 204, b""),
         ("GET", "/v1/client/fs/ls/", 400, b"must provide a valid alloc id"),

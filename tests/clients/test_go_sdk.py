@@ -50,6 +50,7 @@ RESULTS = {
     "versions": "the first one is green, then Edited",
     "periodic": "launched and done",
     "allocations": "heard, stopped and replaced; 0 services",
+    "sizing": "1 listed, 1 job from 32 to 48 MiB",
     # Last, because it reads what the others have caused.
     "history": "every event is decoded",
 }

@@ -89,3 +89,18 @@ def test_what_cannot_work_is_refused_with_its_place(inner: str, fault: str) -> N
     with pytest.raises(ConfigError, match=r"server\.autoscaler") as caught:
         load_text(text(inner), name="a.hcl")
     assert fault in caught.value.message
+
+
+@pytest.mark.parametrize(
+    ("name", "inner", "fault"),
+    [
+        ("a", 'command = "scale.sh"\nmax = 1', "absolute path"),
+        ("a", 'command = "/s"', "max must be set"),
+        ("a", 'command = "/s"\nmin = 3\nmax = 2', "at least min"),
+        ("a", 'command = "/s"\nmax = 1\ntimeout = "0s"', "timeout must be 1s"),
+        ("all", 'command = "/s"\nmax = 1', "nodes can join"),
+    ],
+)
+def test_a_faulty_node_pool_is_refused(name: str, inner: str, fault: str) -> None:
+    with pytest.raises(ConfigError, match=fault):
+        load_text(text(f'node_pool "{name}" {{\n{inner}\n}}'))

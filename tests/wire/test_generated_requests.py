@@ -72,6 +72,8 @@ NEVER_WELL = (
     "/v1/framework/",
     "/v1/executor/",
     "/v1/sentinel/policy/",
+    "/v1/recommendation/",
+    "/v1/node/pool/{pool}/scaling",
 )
 """Reads of what this agent has none of, or that need a name which no document can tell."""
 

@@ -60,7 +60,7 @@ def what_if(
 
     Raises NotFoundError for a node or job that there is not, InvalidRequestError for sizes without sense.
     """
-    world = _World(snapshot, now_ns, entropy)
+    world = World(snapshot, now_ns, entropy)
     world.change(request, list(changed))
     settled = world.settle()
     outcome = world.outcome(settled=settled)
@@ -70,7 +70,7 @@ def what_if(
     return outcome
 
 
-class _World:
+class World:
     """A copy of the state, and the jobs that have to be looked at in it."""
 
     def __init__(self, snapshot: Snapshot, now_ns: int, entropy: Entropy) -> None:
@@ -90,7 +90,7 @@ class _World:
     def change(self, request: WhatIfRequest, changed: list[Job]) -> None:
         """Make the changes, and note who is affected."""
         self._all_exit(sorted(alloc.id for alloc in _all_of(self._before) if stopping(alloc)))
-        with self._entry() as tx:
+        with self.entry() as tx:
             for name in request.nodes_down or ():
                 node = self._node(name)
                 nodes.set_status(tx, node.id, "down", None)
@@ -140,7 +140,7 @@ class _World:
             if rounds[key] > _ROUNDS:
                 calm = False
                 continue
-            decision = self._look(key)
+            decision = self.look(key)
             if decision is None:
                 continue
             if decision.failed_tg_allocs:
@@ -204,7 +204,12 @@ class _World:
             index=self._before.index,
         )
 
-    def _entry(self) -> Transaction:
+    def snapshot(self) -> Snapshot:
+        """The copy as it is now."""
+        return self._store.snapshot()
+
+    def entry(self) -> Transaction:
+        """A transaction on the copy."""
         return self._store.transaction(self._store.index + 1, self._now_ns)
 
     def _node(self, name: str) -> Node:
@@ -264,7 +269,8 @@ class _World:
         job = self._store.snapshot().job(*key)
         return (-job.priority if job else 0, key)
 
-    def _look(self, key: _Key) -> Decision | None:
+    def look(self, key: _Key) -> Decision | None:
+        """Schedule a job once and apply the plan; None when there is no such job."""
         snapshot = self._store.snapshot()
         job = snapshot.job(*key)
         if job is None:
@@ -285,7 +291,7 @@ class _World:
             entropy=self._entropy,
             table=self._table,
         )
-        with self._entry() as tx:
+        with self.entry() as tx:
             if decision.plan is not None:
                 plan_results.upsert(tx, [decision.plan])
             else:
@@ -294,7 +300,7 @@ class _World:
 
     def _all_exit(self, alloc_ids: list[str]) -> None:
         """Let those of the allocations that are to stop exit: what they hold is free then."""
-        with self._entry() as tx:
+        with self.entry() as tx:
             found = [alloc for one in alloc_ids if (alloc := tx.alloc(one)) is not None]
             alloc_writes.update_from_clients(
                 tx,
@@ -307,7 +313,7 @@ class _World:
 
     def _all_healthy(self, key: _Key) -> None:
         health = AllocDeploymentStatus(healthy=True, timestamp=gotime.from_ns(self._now_ns))
-        with self._entry() as tx:
+        with self.entry() as tx:
             reports = [
                 msgspec.structs.replace(
                     alloc,

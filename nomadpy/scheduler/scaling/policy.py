@@ -91,14 +91,14 @@ def read_policy(
     """Return the policy with its faults. sources: those that there are; () accepts any name."""
     faults: list[str] = []
     block = block or {}
-    ignored = _unknown(block, _POLICY, "")
+    ignored = unknown_settings(block, _POLICY, "")
     if "schedule" in block:
         faults.append("has a schedule, which is not supported")
-    interval_ns = _duration(
+    interval_ns = read_duration(
         block, "evaluation_interval", defaults.interval_ns, faults, low=MIN_INTERVAL_NS
     )
-    cooldown_ns = _duration(block, "cooldown", defaults.cooldown_ns, faults)
-    cooldown_up_ns = _duration(block, "cooldown_on_scale_up", cooldown_ns, faults)
+    cooldown_ns = read_duration(block, "cooldown", defaults.cooldown_ns, faults)
+    cooldown_up_ns = read_duration(block, "cooldown_on_scale_up", cooldown_ns, faults)
     on_error = _on_error(block, "on_check_error", faults)
     checks: list[Check] = []
     found = list(labelled(block.get("check")))
@@ -109,9 +109,11 @@ def read_policy(
     for name, body in found:
         check, wrong = _check(name, body, on_error, known)
         faults += [f'check "{name}": {fault}' for fault in wrong]
-        ignored += _unknown(body, _CHECK, f'check "{name}"')
+        ignored += unknown_settings(body, _CHECK, f'check "{name}"')
         for strategy, settings in labelled(body.get("strategy")):
-            ignored += _unknown(settings, SETTINGS.get(strategy, settings), f'check "{name}"')
+            ignored += unknown_settings(
+                settings, SETTINGS.get(strategy, settings), f'check "{name}"'
+            )
         if check is not None:
             checks.append(check)
     names = [check.name for check in checks]
@@ -160,9 +162,9 @@ def _check(
     window_ns = (
         0
         if body.get("query_window") == "instant"
-        else _duration(body, "query_window", WINDOW_NS, faults)
+        else read_duration(body, "query_window", WINDOW_NS, faults)
     )
-    offset_ns = _duration(body, "query_window_offset", 0, faults)
+    offset_ns = read_duration(body, "query_window_offset", 0, faults)
     own = _on_error(body, "on_error", faults)
     if strategy is None:
         return None, faults
@@ -181,7 +183,8 @@ def _check(
     )
 
 
-def _unknown(body: Mapping[str, Any], known: Collection[str], where: str) -> list[str]:
+def unknown_settings(body: Mapping[str, Any], known: Collection[str], where: str) -> list[str]:
+    """A sentence for each setting of a block that is not known."""
     place = f"{where}: " if where else ""
     return [
         f'{place}there is no setting "{name}". {did_you_mean(name, sorted(known))}'.rstrip()
@@ -205,9 +208,10 @@ def _on_error(body: Mapping[str, Any], name: str, faults: list[str]) -> str:
     return value
 
 
-def _duration(
+def read_duration(
     body: Mapping[str, Any], name: str, default: int, faults: list[str], *, low: int = 0
 ) -> int:
+    """A setting in nanoseconds; `default` when it is missing, or when a fault is added."""
     value = body.get(name)
     if value is None:
         return default

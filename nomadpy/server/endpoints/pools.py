@@ -16,8 +16,10 @@ from nomadpy.models.envelope import Answer
 from nomadpy.models.job import Job
 from nomadpy.models.node import Node, NodePool
 from nomadpy.models.operator import SCHEDULER_ALGORITHMS
+from nomadpy.models.pool_scaling import PoolScalingStatus
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import node_pools
+from nomadpy.scheduler.pools.pool_requests import Pool
 from nomadpy.server.encoded import encode
 from nomadpy.server.endpoints.base import Services, done
 from nomadpy.server.endpoints.job_reads import jobs_of, truth
@@ -42,6 +44,7 @@ class Pools:
         register(node_pools.GET, self.get)
         register(node_pools.NODES, self.nodes)
         register(node_pools.JOBS, self.jobs)
+        register(node_pools.SCALING, self.scaling)
         register(node_pools.UPSERT, self.upsert)
         register(node_pools.DELETE, self.delete)
 
@@ -69,6 +72,35 @@ class Pools:
             return Found(index=pool.modify_index, value=pool)
 
         return await self._queries.answer(request.options, [("table", "node_pools")], read)
+
+    async def scaling(self, _: CallContext, request: calls.Read) -> Answer:
+        """The bounds of a pool that a script scales, the requests under way and the last events."""
+        autoscaler, tables = self._core.settings.autoscaler, ("pool_scaling", "nodes")
+        rules = next(
+            (one for one in (autoscaler.pools if autoscaler else ()) if one.name == request.id),
+            None,
+        )
+        if rules is None:
+            raise NotFoundError(
+                f'node pool "{request.id}" is not scaled: the servers have no node_pool block for it in server {{ autoscaler }}'
+            )
+
+        def read(snapshot: Snapshot) -> Found:
+            pool = Pool(snapshot, rules, self._core.clock.now_ns())
+            status = PoolScalingStatus(
+                pool=rules.name,
+                min=rules.min,
+                max=rules.max,
+                nodes=len(pool.present),
+                addition=pool.scaling.addition,
+                removal=pool.scaling.removal,
+                events=list(pool.scaling.events),
+            )
+            return Found(index=snapshot.table_index(*tables), value=status)
+
+        return await self._queries.answer(
+            request.options, [("table", name) for name in tables], read
+        )
 
     async def nodes(self, context: CallContext, request: calls.Read) -> Answer:
         """Rows of the pool's nodes; the pool `all` has every node."""

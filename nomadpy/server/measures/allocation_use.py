@@ -63,16 +63,17 @@ class AllocationUse:
 
     async def _value(self, alloc: Allocation, metric: str) -> float | str:
         """What one allocation uses, or why that is not known."""
-        request = NodeRead(alloc_id=alloc.id, namespace=alloc.namespace)
         try:
-            answer = await self._nodes.call_node(
-                alloc.node_id, client.ALLOC_STATS, request, timeout_s=ANSWER_S
-            )
-            return value_of(
-                msgspec.json.decode(answer.body, type=AllocResourceUsage), alloc, metric
-            )
+            return value_of(await usage_of(self._nodes, alloc), alloc, metric)
         except (NomadError, msgspec.MsgspecError) as error:
             return str(error) or type(error).__name__
+
+
+async def usage_of(nodes: NodeCaller, alloc: Allocation) -> AllocResourceUsage:
+    """Ask an allocation's agent. Raises NomadError and msgspec.MsgspecError."""
+    request = NodeRead(alloc_id=alloc.id, namespace=alloc.namespace)
+    answer = await nodes.call_node(alloc.node_id, client.ALLOC_STATS, request, timeout_s=ANSWER_S)
+    return msgspec.json.decode(answer.body, type=AllocResourceUsage)
 
 
 def value_of(usage: AllocResourceUsage, alloc: Allocation, metric: str) -> float:

@@ -52,6 +52,7 @@ var parts = map[string]part{
 	"versions":    versions,
 	"periodic":    periodic,
 	"allocations": allocations,
+	"sizing":      recommendations,
 }
 
 func main() {

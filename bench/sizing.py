@@ -1,0 +1,127 @@
+"""What node scaling and recommendations cost the leader of a large cluster, in processor time.
+
+    python -m bench.sizing [NODES]
+
+Each node has 20 allocations, in jobs of 100 whose tasks all ask for recommendations. There is no network: an agent's
+answer is a constant, so the figure for the recommender lacks the rpc of its calls.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+import time
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from nomadpy.clock import SystemClock
+from nomadpy.config.autoscaler import ScaledPool
+from nomadpy.daemon.settings import pool_rules
+from nomadpy.entropy import SeededEntropy
+from nomadpy.jobspec.canonicalize import canonicalize
+from nomadpy.models.envelope import Answer
+from nomadpy.scheduler.explain.what_if import World
+from nomadpy.scheduler.pools.pool_decision import decide
+from nomadpy.scheduler.pools.pool_requests import Pool
+from nomadpy.server.core import Core, Replication
+from nomadpy.server.leader.recommender import Recommender
+from nomadpy.server.settings import AutoscalerSettings, ServerSettings
+from nomadpy.simulator.cluster import make_node
+from nomadpy.state import allocs, jobs, nodes
+from nomadpy.state.store import StateStore
+
+NOW_NS = 1_800_000_000_000_000_000
+SAMPLED_S = 15
+chance = SeededEntropy("sizing")
+
+
+def add_nodes(world: World, count: int) -> int:
+    """Register equal nodes; return the MHz of one."""
+    model = replace(make_node("n0", "", "", SeededEntropy("node")), status="ready")
+    with world.entry() as tx:
+        for _ in range(count):
+            nodes.register(tx, replace(model, id=chance.uuid()))
+    assert model.node_resources is not None
+    return model.node_resources.cpu.cpu_shares
+
+
+def run_job(world: World, name: str, count: int, cpu: int) -> None:
+    """Register a job, and let what fits of it run."""
+    task = {
+        "Name": "task",
+        "Driver": "mock_driver",
+        "Resources": {"CPU": cpu, "MemoryMB": 10},
+        "ScalingPolicies": [{"Type": "vertical_cpu"}, {"Type": "vertical_mem"}],
+    }
+    group = {"Name": "group", "Count": count, "EphemeralDisk": {"SizeMB": 10}, "Tasks": [task]}
+    raw = {"ID": name, "Update": {"MaxParallel": 0}, "TaskGroups": [group]}
+    with world.entry() as tx:
+        jobs.register(tx, canonicalize(raw, region="global"))
+    world.look(("default", name))
+    with world.entry() as tx:
+        placed = tx.allocs_by_job("default", name)
+        allocs.update_from_clients(tx, [replace(one, client_status="running") for one in placed])
+
+
+def decision(label: str, world: World) -> None:
+    """Print what one decision takes, when every little used node is due."""
+    snapshot, rules = world.snapshot(), pool_rules("default", ScaledPool(max=100_000))
+    unneeded = {node.id: 0 for node in snapshot.nodes()}
+    began_s = time.process_time()
+    step, _ = decide(Pool(snapshot, rules, NOW_NS), unneeded, servers=(), entropy=chance)
+    told = step.scaling.events[0].message if step else "no step"
+    print(f"{label:<28} {time.process_time() - began_s:6.2f} s  {told}")
+
+
+class Agents:
+    """Answers for all nodes, and counts the calls."""
+
+    calls = 0
+
+    async def call_node(self, *_: Any, **_named: Any) -> Any:
+        """The usage of any allocation."""
+        self.calls += 1
+        return Answer(
+            body=b'{"Tasks":{"task":{"ResourceUsage":{"MemoryStats":{"RSS":9000000},"CpuStats":{}}}}}'
+        )
+
+
+async def sampling(world: World) -> None:
+    """Print the recommender's share of a core. It proposes nothing in this time, so it needs no raft."""
+    store, agents = StateStore(), Agents()
+    store.replace(world.snapshot())
+    core = Core(
+        ServerSettings(id="s", name="s", rpc_address=""),
+        store,
+        cast("Replication", None),
+        clock=SystemClock(),
+        entropy=chance,
+    )
+    began_s = time.process_time()
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(SAMPLED_S):
+            await Recommender(core, AutoscalerSettings(sample_interval_s=0), agents).run()
+    share = (time.process_time() - began_s) / SAMPLED_S
+    print(f"recommender: {share:.1%} of a core, {agents.calls / SAMPLED_S:.0f} calls a second")
+
+
+def main(count: int) -> None:
+    """Fill a cluster and measure."""
+    world = World(StateStore().snapshot(), NOW_NS, chance)
+    cpu = add_nodes(world, count) // 20
+    for number in range(count // 5):
+        run_job(world, f"job-{number}", 100, cpu)
+    print(f"{count} nodes, {sum(1 for _ in world.snapshot().allocs())} allocations")
+    asyncio.run(sampling(world))
+    decision("nothing to do", world)
+    add_nodes(world, 2)
+    run_job(world, "small", 2, cpu)
+    decision("a node can be drained", world)
+    run_job(world, "blocked", 500, cpu)
+    decision("a job is blocked", world)
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]) if sys.argv[1:] else 10_000)

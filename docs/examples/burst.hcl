@@ -1,0 +1,16 @@
+# A short batch job for a pool whose nodes are made on demand.
+job "burst" {
+  type      = "batch"
+  node_pool = "burst"
+
+  group "work" {
+    task "work" {
+      driver = "raw_exec"
+
+      config {
+        command = "/bin/sleep"
+        args    = ["1"]
+      }
+    }
+  }
+}

@@ -1,0 +1,1 @@
+"""Decide when the nodes of a pool are added and removed."""

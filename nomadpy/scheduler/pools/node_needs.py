@@ -1,0 +1,150 @@
+"""How many nodes a pool lacks, and which ones it can spare. Pure.
+
+The real scheduler answers both on a copy of the state, so constraints, ports, devices, quotas and system jobs count
+exactly as they will when the nodes come or go.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from nomadpy.entropy import Entropy
+from nomadpy.models.allocation import Allocation
+from nomadpy.models.job import Job, find_group
+from nomadpy.models.node import ALL_POOL, PRESSURE_ATTRIBUTE, Node
+from nomadpy.models.terminal import client_terminal, terminal
+from nomadpy.models.what_if import WhatIfRequest
+from nomadpy.scheduler.capacity.readiness import ready_for_placements
+from nomadpy.scheduler.explain.what_if import World, what_if
+from nomadpy.scheduler.placement.node_table import NodeRow
+from nomadpy.state import nodes
+from nomadpy.state.schema import EVALS, POOL_SCALING, JobKey
+from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.table import values
+
+MOST_JOBS = 100
+"""Blocked jobs in one trial; of more, each trial takes others."""
+KEEP = "autoscaler.keep"
+"""A node with this key in its meta is never removed."""
+_EVERY_NODE = ("system", "sysbatch")
+
+
+def blocked_jobs(snapshot: Snapshot, pool: str) -> list[Job]:
+    """The blocked jobs that may use the pool. Those of the pool `all` make one pool grow at a time."""
+    growing = any(
+        row.addition and row.addition.phase != "failed"
+        for row in values(snapshot.rows(POOL_SCALING))
+    )
+    pools = (pool,) if growing else (pool, ALL_POOL)
+    jobs = (
+        snapshot.job(*key) for key in sorted(snapshot.tables[EVALS.name].index_keys("blocked_job"))
+    )
+    return [
+        job
+        for job in jobs
+        if job and not job.stop and job.node_pool in pools and job.type not in _EVERY_NODE
+    ]
+
+
+def nodes_lacking(
+    snapshot: Snapshot, blocked: list[Job], model: Node, most: int, *, now_ns: int, entropy: Entropy
+) -> int:
+    """How many nodes like `model` the blocked jobs would use, up to `most`.
+
+    They are added one by one, since the scheduler would spread a job over all that it is given.
+    """
+    jobs = list(blocked)
+    entropy.shuffle(jobs)
+    jobs = sorted(jobs[:MOST_JOBS], key=lambda job: (-job.priority, job.create_index))
+    world = World(snapshot, now_ns, entropy)
+    # Some may fit already, on a node that has just joined.
+    waiting = _still_blocked(world, [(job.namespace, job.id) for job in jobs])
+    for count in range(most):
+        if not waiting:
+            return count
+        node = _new_node(model, entropy.uuid())
+        with world.entry() as tx:
+            nodes.register(tx, node)
+        for job in snapshot.system_jobs():
+            if (
+                job.type == "system"
+                and not job.stop
+                and job.node_pool in (node.node_pool, ALL_POOL)
+            ):
+                world.look((job.namespace, job.id))
+        waiting = _still_blocked(world, waiting)
+        if not _work_on(world.snapshot(), node):
+            return count
+    return most
+
+
+def _still_blocked(world: World, keys: list[JobKey]) -> list[JobKey]:
+    return [key for key in keys if (decision := world.look(key)) and decision.failed_tg_allocs]
+
+
+def _new_node(model: Node, node_id: str) -> Node:
+    """A copy without what belongs to one machine."""
+
+    def own(facts: dict[str, str] | None) -> dict[str, str]:
+        return {
+            key: node_id if key.startswith("unique.") else value
+            for key, value in (facts or {}).items()
+            if key != PRESSURE_ATTRIBUTE
+        }
+
+    return replace(
+        model,
+        id=node_id,
+        name=node_id,
+        secret_id="",
+        status="ready",
+        scheduling_eligibility="eligible",
+        attributes=own(model.attributes),
+        meta=own(model.meta),
+        host_volumes={name: one for name, one in (model.host_volumes or {}).items() if not one.id},
+    )
+
+
+def removable_load(snapshot: Snapshot, node: Node) -> float | None:
+    """The larger of the shares of CPU and memory that are allocated, without system jobs; None if the node must stay."""
+    if (
+        not ready_for_placements(node)
+        or KEEP in (node.meta or {})
+        or snapshot.host_volumes_by_node(node.id)
+    ):
+        return None
+    work = _work_on(snapshot, node)
+    if not all(map(_can_move, work)):
+        return None
+    row = NodeRow(node, work)
+    return max(row.cpu / max(1, row.have.cpu), row.memory_mb / max(1, row.have.memory_mb))
+
+
+def fits_elsewhere(snapshot: Snapshot, node: Node, *, now_ns: int, entropy: Entropy) -> bool:
+    """Whether a drain would find another node for each allocation, without evicting any."""
+    work = {alloc.id for alloc in _work_on(snapshot, node) if not terminal(alloc)}
+    if not work:
+        return True
+    outcome = what_if(
+        snapshot, WhatIfRequest(nodes_drained=[node.id]), (), now_ns=now_ns, entropy=entropy
+    )
+    return not outcome.evicted and work <= {move.alloc_id for move in outcome.moved or ()}
+
+
+def _work_on(snapshot: Snapshot, node: Node) -> list[Allocation]:
+    return [
+        alloc
+        for alloc in snapshot.allocs_by_node(node.id)
+        if not client_terminal(alloc) and (alloc.job is None or alloc.job.type != "system")
+    ]
+
+
+def _can_move(alloc: Allocation) -> bool:
+    """Batch work would start again, and data on the node would be lost with it."""
+    group = find_group(alloc.job, alloc.task_group)
+    if alloc.job is None or alloc.job.type != "service" or group is None:
+        return False
+    disk = group.ephemeral_disk
+    if disk is not None and (disk.sticky or disk.migrate):
+        return False
+    return not group.volumes or all(volume.read_only for volume in group.volumes.values())

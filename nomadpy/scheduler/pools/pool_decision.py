@@ -1,0 +1,151 @@
+"""Decide the next step in the scaling of a node pool. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping
+
+from msgspec.structs import replace
+
+from nomadpy.entropy import Entropy
+from nomadpy.models.node import Node
+from nomadpy.models.pool_scaling import NodeAddition, NodeRemoval
+from nomadpy.scheduler.capacity.readiness import ready_for_placements
+from nomadpy.scheduler.pools.node_needs import (
+    blocked_jobs,
+    fits_elsewhere,
+    nodes_lacking,
+    removable_load,
+)
+from nomadpy.scheduler.pools.pool_requests import (
+    Pool,
+    Step,
+    cancel_drain,
+    continue_addition,
+    continue_removal,
+    taken_over,
+)
+
+MODEL_KEPT_S = 86_400
+"""For so long a removed node stands for new ones; after that the script may make other machines."""
+
+Unneeded = Mapping[str, int]
+"""Since when each node has been little used, by id."""
+
+
+def decide(
+    pool: Pool, unneeded: Unneeded, *, servers: Container[str], entropy: Entropy
+) -> tuple[Step | None, Unneeded]:
+    """Return the step, if any, and `unneeded` for the next call. servers: names of nodes that are servers too."""
+    step = (
+        _keep_needed_node(pool, entropy)
+        or continue_addition(pool)
+        or continue_removal(pool)
+        or _grow(pool, entropy)
+    )
+    addition = pool.scaling.addition
+    if addition is not None and addition.phase != "failed":
+        return step, {}
+    if step is not None:
+        return step, unneeded
+    return _shrink(pool, unneeded, servers, entropy)
+
+
+def _keep_needed_node(pool: Pool, entropy: Entropy) -> Step | None:
+    """Cancel a drain when its node is needed again."""
+    removal = pool.scaling.removal
+    if removal is None or removal.phase != "draining":
+        return None
+    node = pool.snapshot.node(removal.node_id)
+    if node is None or node.status != "ready" or taken_over(node, removal):
+        return None
+    if len(pool.present) <= pool.rules.min:
+        return cancel_drain(pool, node, "the pool would be below its minimum")
+    if _wanted_by_blocked_work(pool, node, entropy):
+        return cancel_drain(pool, node, "blocked work needs it")
+    return None
+
+
+def _grow(pool: Pool, entropy: Entropy) -> Step | None:
+    rules, last = pool.rules, pool.scaling.addition
+    most = min(rules.max - len(pool.present), rules.max_step)
+    if most <= 0 or pool.now_ns < pool.scaling.add_after or (last and last.phase != "failed"):
+        return None
+    count, why = max(
+        (min(most, rules.min - len(pool.present)), "the pool is below its minimum"),
+        (_lacking(pool, most, entropy), "work is blocked"),
+    )
+    if not count:
+        return None
+    if last is None:
+        addition = NodeAddition(
+            id=entropy.uuid(), count=count, index=pool.snapshot.index, ready=len(pool.ready)
+        )
+    else:
+        # The id stays, so that a broken image does not lead to ever more machines.
+        addition = replace(last, phase="asking", count=pool.joined(last) + count)
+    return pool.step(f"asking to add {count}: {why}", "add", addition=addition)
+
+
+def _lacking(pool: Pool, most: int, entropy: Entropy) -> int:
+    blocked = blocked_jobs(pool.snapshot, pool.rules.name)
+    if not blocked:
+        return 0
+    model = _model(pool)
+    if model is None:
+        # Only a first node can show what the script makes.
+        return 0 if pool.present else 1
+    return nodes_lacking(pool.snapshot, blocked, model, most, now_ns=pool.now_ns, entropy=entropy)
+
+
+def _model(pool: Pool) -> Node | None:
+    """The node that new ones are assumed to be like: the newest."""
+    if pool.ready:
+        return max(pool.ready, key=lambda node: node.create_index)
+    last = pool.scaling.last_node
+    return last if last and pool.now_ns / 1e9 - last.status_updated_at < MODEL_KEPT_S else None
+
+
+def _shrink(
+    pool: Pool, before: Unneeded, servers: Container[str], entropy: Entropy
+) -> tuple[Step | None, Unneeded]:
+    rules, now_ns = pool.rules, pool.now_ns
+    if sum(map(ready_for_placements, pool.ready)) <= rules.min:
+        return None, {}
+    loads = {
+        node.id: load
+        for node in pool.ready
+        if node.name not in servers
+        and (load := removable_load(pool.snapshot, node)) is not None
+        and load <= rules.unneeded_below
+    }
+    since = {node_id: before.get(node_id, now_ns) for node_id in loads}
+    due = [
+        node
+        for node in pool.ready
+        if node.id in since and now_ns - since[node.id] >= rules.unneeded_ns
+    ]
+    if not due or pool.scaling.removal is not None or now_ns < pool.scaling.remove_after:
+        return None, since
+    # Empty nodes first, then in turn: one whose work fits nowhere else goes to the end of the line.
+    node = min(due, key=lambda one: (loads[one.id] > 0, since[one.id], loads[one.id], one.id))
+    del since[node.id]
+    if _wanted_by_blocked_work(pool, node, entropy) or not fits_elsewhere(
+        pool.snapshot, node, now_ns=now_ns, entropy=entropy
+    ):
+        return None, since
+    removal = NodeRemoval(
+        id=entropy.uuid(),
+        node_id=node.id,
+        node_name=node.name,
+        until=now_ns + rules.drain_timeout_ns,
+    )
+    message = f"draining {node.name}: {loads[node.id]:.0%} of it is allocated"
+    return pool.step(message, "drain", node, removal=removal), since
+
+
+def _wanted_by_blocked_work(pool: Pool, node: Node, entropy: Entropy) -> bool:
+    blocked = blocked_jobs(pool.snapshot, pool.rules.name)
+    return bool(
+        blocked
+        and nodes_lacking(pool.snapshot, blocked, node, 1, now_ns=pool.now_ns, entropy=entropy)
+    )

@@ -1,0 +1,235 @@
+"""Take a request to add or remove nodes through its phases. Pure; pool_decision.py says when one begins.
+
+    addition: asking -> joining -> done, or failed
+    removal:  draining -> asking -> leaving -> done; a failure goes back to asking
+
+Each phase is in the log before it is acted on. So the script is called at least once for a request, always with its id.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from nomadpy.models.node import Node
+from nomadpy.models.pool_scaling import NodeAddition, NodeRemoval, PoolScaling, PoolScalingEvent
+from nomadpy.models.terminal import client_terminal
+from nomadpy.state.snapshot import Snapshot
+
+DRAIN_MARK = "autoscaler_request"
+"""The key in a drain's meta that has the id of the removal."""
+EVENTS_KEPT = 30
+_S = 1_000_000_000
+LONGEST_BACKOFF_NS = 1800 * _S
+
+
+class PoolRules(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings of one pool; config/autoscaler.py explains them."""
+
+    name: str
+    command: tuple[str, ...]
+    min: int
+    max: int
+    max_step: int
+    unneeded_below: float
+    interval_ns: int
+    cooldown_ns: int
+    unneeded_ns: int
+    timeout_ns: int
+    node_timeout_ns: int
+    drain_timeout_ns: int
+
+
+Action = Literal["", "add", "remove", "drain", "undrain", "purge"]
+
+
+class Step(msgspec.Struct, frozen=True):
+    """The next state, whose newest event describes the step.
+
+    action: add and remove call the script once the state is written; the others change `node` in the same entry.
+    """
+
+    scaling: PoolScaling
+    action: Action = ""
+    node: Node | None = None
+
+
+class Pool:
+    """One pool at one moment. present: its nodes that are not down."""
+
+    def __init__(self, snapshot: Snapshot, rules: PoolRules, now_ns: int) -> None:
+        self.snapshot = snapshot
+        self.rules = rules
+        self.now_ns = now_ns
+        self.scaling = snapshot.pool_scaling(rules.name)
+        self.present = [
+            node for node in snapshot.nodes_by_pool(rules.name) if node.status != "down"
+        ]
+        self.ready = [node for node in self.present if node.status == "ready"]
+
+    def step(
+        self,
+        message: str,
+        action: Action = "",
+        node: Node | None = None,
+        *,
+        error: bool = False,
+        **changes: Any,
+    ) -> Step:
+        """A step that changes these fields of the state."""
+        event = PoolScalingEvent(time=self.now_ns, message=message, error=error)
+        events = (event, *self.scaling.events)[:EVENTS_KEPT]
+        return Step(replace(self.scaling, events=events, **changes), action, node)
+
+    def joined(self, addition: NodeAddition) -> int:
+        """How many nodes have become ready since a request: new ones, or known ones that were down."""
+        new = sum(node.create_index > addition.index for node in self.ready)
+        return max(new, len(self.ready) - addition.ready)
+
+    def after_cooldown(self) -> int:
+        """When a cooldown that begins now ends."""
+        return self.now_ns + self.rules.cooldown_ns
+
+    def after_backoff(self, failures: int) -> int:
+        """When to try again after one more failure: the cooldown, doubled for each earlier one."""
+        first_ns = max(self.rules.cooldown_ns, self.rules.interval_ns)
+        return self.now_ns + max(first_ns, min(first_ns << min(failures, 16), LONGEST_BACKOFF_NS))
+
+
+def continue_addition(pool: Pool) -> Step | None:
+    """The next step of the addition under way; None while there is none, or it waits."""
+    addition = pool.scaling.addition
+    if addition is None:
+        return None
+    joined = pool.joined(addition)
+    told = f"{min(joined, addition.count)} of {addition.count} nodes joined"
+    given_up = addition.phase == "failed" and pool.now_ns >= addition.until
+    if joined >= addition.count or (joined and given_up):
+        after = pool.after_cooldown()
+        return pool.step(told, addition=None, add_after=after, remove_after=after)
+    if addition.phase == "asking":
+        return pool.step("asking again: the outcome of the last call is unknown", "add")
+    if addition.phase == "joining" and pool.now_ns >= addition.until:
+        return _addition_failed(pool, addition, f"only {told} within node_timeout")
+    return None
+
+
+def _addition_failed(pool: Pool, addition: NodeAddition, why: str) -> Step:
+    failed = replace(addition, phase="failed", failures=addition.failures + 1)
+    return pool.step(
+        why, error=True, addition=failed, add_after=pool.after_backoff(addition.failures)
+    )
+
+
+def continue_removal(pool: Pool) -> Step | None:
+    """The next step of the removal under way; None while there is none, or it waits."""
+    removal = pool.scaling.removal
+    if removal is None:
+        return None
+    node, name = pool.snapshot.node(removal.node_id), removal.node_name
+    if node is None:
+        return pool.step(f"{name} was purged", removal=None, remove_after=pool.after_cooldown())
+    if taken_over(node, removal) or node.node_pool != pool.rules.name:
+        return pool.step(
+            f"{name} stays: an operator changed it",
+            removal=None,
+            remove_after=pool.after_cooldown(),
+        )
+    due = pool.now_ns >= removal.until
+    empty = node.drain_strategy is None and all(
+        map(client_terminal, pool.snapshot.allocs_by_node(node.id))
+    )
+    if not empty:
+        overdue = due and removal.phase == "draining"
+        return (
+            cancel_drain(pool, node, "it was not empty within drain_timeout", error=True)
+            if overdue
+            else None
+        )
+    if removal.phase == "leaving":
+        return _leaving(pool, removal, node)
+    if removal.phase == "draining" or due:
+        asking = replace(removal, phase="asking", until=0)
+        return pool.step(f"{name} is drained: asking to remove it", "remove", node, removal=asking)
+    return None
+
+
+def taken_over(node: Node, removal: NodeRemoval) -> bool:
+    """Whether an operator has ended the removal, by making the node eligible or by changing its drain."""
+    if node.scheduling_eligibility == "eligible":
+        return True
+    # Later drains may be the agent's own, as it shuts down.
+    if removal.phase != "draining":
+        return False
+    drain = node.last_drain
+    return (
+        drain is None
+        or drain.status == "canceled"
+        or (drain.meta or {}).get(DRAIN_MARK) != removal.id
+    )
+
+
+def _leaving(pool: Pool, removal: NodeRemoval, node: Node) -> Step | None:
+    # An agent that is purged while it runs registers again, as an eligible node.
+    if node.status == "down":
+        model = replace(node, secret_id="", events=None)
+        return pool.step(
+            f"{node.name} is removed",
+            "purge",
+            node,
+            removal=None,
+            last_node=model,
+            remove_after=pool.after_cooldown(),
+        )
+    if pool.now_ns >= removal.until:
+        return _removal_failed(pool, removal, f"{node.name} is not down within node_timeout")
+    return None
+
+
+def _removal_failed(pool: Pool, removal: NodeRemoval, why: str) -> Step:
+    """The node stays ineligible: the machine may still be switched off by the call that failed."""
+    again = replace(
+        removal,
+        phase="asking",
+        until=pool.after_backoff(removal.failures),
+        failures=removal.failures + 1,
+    )
+    return pool.step(why, error=True, removal=again)
+
+
+def cancel_drain(pool: Pool, node: Node, why: str, *, error: bool = False) -> Step:
+    """Give up a removal for which the script was not yet called."""
+    return pool.step(
+        f"{node.name} stays: {why}",
+        "undrain",
+        node,
+        error=error,
+        removal=None,
+        remove_after=pool.after_cooldown(),
+    )
+
+
+def after_script(pool: Pool, action: Action, failure: str) -> Step | None:
+    """Record the outcome of a call. failure: "" when it succeeded. None if the pool was deleted meanwhile."""
+    addition, removal = pool.scaling.addition, pool.scaling.removal
+    until = pool.now_ns + pool.rules.node_timeout_ns
+    if action == "add" and addition is not None:
+        if failure:
+            # It may have made some machines, which get the usual time to join.
+            return _addition_failed(
+                pool, replace(addition, until=until), f"adding failed: {failure}"
+            )
+        return pool.step(
+            "waiting for the nodes to join",
+            addition=replace(addition, phase="joining", until=until),
+        )
+    if action == "remove" and removal is not None:
+        if failure:
+            return _removal_failed(pool, removal, f"removing {removal.node_name} failed: {failure}")
+        return pool.step(
+            f"waiting for {removal.node_name} to be down",
+            removal=replace(removal, phase="leaving", until=until),
+        )
+    return None

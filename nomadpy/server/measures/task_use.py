@@ -1,0 +1,54 @@
+"""CPU and memory of single tasks, for recommendations."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+
+from nomadpy.errors import NomadError
+from nomadpy.models.allocation import Allocation
+from nomadpy.models.recommendation import CPU, MEMORY, Target
+from nomadpy.server.measures.allocation_use import NodeCaller, usage_of
+
+_MIB = 1 << 20
+
+
+async def task_samples(nodes: NodeCaller, alloc: Allocation) -> dict[Target, float]:
+    """MHz and MiB of each task that runs; nothing when the node does not answer."""
+    try:
+        answer = await usage_of(nodes, alloc)
+    except (NomadError, msgspec.MsgspecError):
+        return {}
+    samples: dict[Target, float] = {}
+    for name, task in (answer.tasks or {}).items():
+        used = task.resource_usage
+        if used is None or (memory := used.memory_stats) is None:
+            continue
+        # The page cache grows to any limit, so counting it would ask for more after each change.
+        held = max(memory.rss, memory.usage - memory.cache) + memory.swap
+        if held > 0:
+            samples[_target(alloc, name, MEMORY)] = held / _MIB
+            if used.cpu_stats is not None:
+                samples[_target(alloc, name, CPU)] = used.cpu_stats.total_ticks
+    return samples
+
+
+def oom_kills(alloc: Allocation) -> Iterator[tuple[Target, int, int]]:
+    """When tasks ran out of memory, and their limit in MiB. No sample shows a task that dies at its start."""
+    for name, state in (alloc.task_states or {}).items():
+        if not state.restarts and state.state == "running":
+            continue
+        tasks = (alloc.allocated_resources.tasks if alloc.allocated_resources else None) or {}
+        for event in state.events or ():
+            if (event.details or {}).get("oom_killed") == "true" and name in tasks:
+                memory = tasks[name].memory
+                yield (
+                    _target(alloc, name, MEMORY),
+                    event.time,
+                    max(memory.memory_mb, memory.memory_max_mb),
+                )
+
+
+def _target(alloc: Allocation, task: str, resource: str) -> Target:
+    return (alloc.namespace, alloc.job_id, alloc.task_group, task, resource)

@@ -1,0 +1,57 @@
+"""Run the operator's script that adds and removes the nodes of a pool."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import tempfile
+from collections.abc import Mapping, Sequence
+
+from nomadpy import logs
+
+log = logs.get(__name__)
+
+LOGGED_BYTES = 1024
+
+
+async def run_script(command: Sequence[str], variables: Mapping[str, str], timeout_s: float) -> str:
+    """Return why the script failed, or "". At the time limit, and when cancelled, its process group is killed."""
+    try:
+        # Not a pipe: a process that the script leaves running would hold it open.
+        with tempfile.TemporaryFile() as errors:
+            process = await asyncio.create_subprocess_exec(
+                *command,
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=asyncio.subprocess.DEVNULL,
+                stderr=errors,
+                env={**os.environ, **variables},
+                start_new_session=True,
+            )
+            failure = await _outcome(process, timeout_s)
+            if failure:
+                errors.seek(max(0, errors.seek(0, os.SEEK_END) - LOGGED_BYTES))
+                said = errors.read(LOGGED_BYTES).decode(errors="replace").strip()
+                log.warning("node script failed", script=command[0], error=failure, stderr=said)
+            return failure
+    except FileNotFoundError:
+        return f"{command[0]} or the interpreter in its first line does not exist (Windows line ends cause this too)"
+    except (OSError, ValueError) as error:
+        return f"the script cannot be run: {error}"
+
+
+async def _outcome(process: asyncio.subprocess.Process, timeout_s: float) -> str:
+    try:
+        async with asyncio.timeout(timeout_s):
+            code = await process.wait()
+    except TimeoutError:
+        return f"the script did not end within {timeout_s:g} s"
+    finally:
+        if process.returncode is None:
+            # A process of another user cannot be killed, and one that hangs in the kernel does not end.
+            with contextlib.suppress(ProcessLookupError, PermissionError, TimeoutError):
+                os.killpg(process.pid, signal.SIGKILL)
+                async with asyncio.timeout(1):
+                    await process.wait()
+    return f"the script ended with code {code}; the leader's log has its errors" if code else ""
