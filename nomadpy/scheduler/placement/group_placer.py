@@ -25,7 +25,7 @@ from nomadpy.scheduler.placement.distinct import DistinctRules, SpreadScore
 from nomadpy.scheduler.placement.feasibility import requirements
 from nomadpy.scheduler.placement.lane import Lane
 from nomadpy.scheduler.placement.node_ranking import Wanted, node_ranking
-from nomadpy.scheduler.placement.order import Order
+from nomadpy.scheduler.placement.order import Order, SpreadOrder
 from nomadpy.scheduler.placement.ranking import (
     ALLOCATION_SPREAD,
     BINPACK,
@@ -119,9 +119,7 @@ class GroupPlacer:
         # All that metrics say besides scores, and how often refusals had changed when they said it.
         self._metric: tuple[tuple[int, int, int], AllocationMetric] | None = None
         self._passed = 0  # how many of the ranking's keys, from the best on, have been moved
-        # With spread blocks every placement moves the score of all nodes that share a property. Then the order is made
-        # anew for each choice, from the parts that stay: their sum, how many they are, the node's properties.
-        self._ranked: dict[int, tuple[float, int, tuple[str | None, ...]]] = {}
+        self._ranked = SpreadOrder()
         self._log_position = len(cluster.log)
         if self._spread or self._distinct.limits:
             # What stands in the way of one node may depend on any other.
@@ -328,7 +326,7 @@ class GroupPlacer:
     def _select_best(self) -> Choice | None:
         while True:
             if self._spreads:
-                self._own = self._spread_order()
+                self._own = self._ranked.best(_TOP_SCORES, self._spread.score)
             top = self._top()
             if not top:
                 return None
@@ -350,16 +348,6 @@ class GroupPlacer:
             self._exhausted.add(state.index, state.node, str(shortage))
             self._retire(state.index)
             return None
-
-    def _spread_order(self) -> Order:
-        boosts: dict[tuple[str | None, ...], float] = {}
-        scores: list[tuple[int, float]] = []
-        for index, (total, parts, values) in self._ranked.items():
-            boost = boosts.get(values)
-            if boost is None:
-                boost = boosts[values] = self._spread.score(values)
-            scores.append((index, (total + boost) / (parts + 1) if boost else total / parts))
-        return Order(scores)
 
     def _top(self) -> list[tuple[float, int]]:
         """The best few nodes as keys in order: of the ranking's that have not moved, and of those that have."""
@@ -440,20 +428,20 @@ class GroupPlacer:
             parts = self._parts(state)
             del parts[ALLOCATION_SPREAD]
             counted = 1 + sum(1 for name, value in parts.items() if value and name != BINPACK)
-            self._ranked[index] = (sum(parts.values()), counted, self._spread.values(state.node))
+            self._ranked.put(index, sum(parts.values()), counted, self._spread.values(state.node))
         else:
             self._own.put(index, self._score(state))
 
     def _retire(self, index: int) -> None:
         self._moved.add(index)
         self._own.discard(index)
-        self._ranked.pop(index, None)
+        self._ranked.discard(index)
 
     def _score(self, state: NodeState) -> float:
         """The average of the parts; `_parts` names them, and they are kept for `_metrics`."""
         if self._packing_only and not self._penalised:
             have, same = state.have, state.groups.get(self._group.name, 0)
-            if not have.devices:
+            if not have.devices and self._wanted.lane is None:
                 # The shape of nearly every pass. Nodes of one size and use share their score and its parts.
                 use = (
                     have.cpu,

@@ -7,7 +7,10 @@ reader can iterate while another has a reference to the list.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+
+Values = tuple[str | None, ...]
+"""What a node has of each property that a group spreads over."""
 
 
 class Order:
@@ -36,3 +39,36 @@ class Order:
         known = self._key_of.pop(place, None)
         if known is not None:
             del self.keys[bisect_left(self.keys, known)]
+
+
+class SpreadOrder:
+    """Nodes for a group with spread blocks, where each placement moves the score of all nodes with the same values.
+
+    Those keep their order among each other, so a choice looks only at the best few of each kind.
+    """
+
+    def __init__(self) -> None:
+        self._kinds: dict[tuple[int, Values], Order] = {}
+        self._order_of: dict[int, Order] = {}
+
+    def put(self, place: int, total: float, parts: int, values: Values) -> None:
+        """Enter or move a place. total, parts: the sum and the number of the other parts of its score."""
+        self.discard(place)
+        if (parts, values) not in self._kinds:
+            self._kinds[parts, values] = Order()
+        order = self._order_of[place] = self._kinds[parts, values]
+        order.put(place, total)
+
+    def discard(self, place: int) -> None:
+        """Take a place out, if it is in."""
+        if place in self._order_of:
+            self._order_of.pop(place).discard(place)
+
+    def best(self, count: int, boost_of: Callable[[Values], float]) -> Order:
+        """Return an order that begins with the best `count` of all."""
+        scores: list[tuple[int, float]] = []
+        for (parts, values), order in self._kinds.items():
+            boost = boost_of(values) if order.keys else 0.0
+            for negative, place in order.keys[:count]:
+                scores.append((place, (boost - negative) / (parts + bool(boost))))
+        return Order(scores)

@@ -185,7 +185,8 @@ class PlanApplier(Duty):
                 self._queue.popleft()
                 with metrics.timed("nomad.nomad.plan.evaluate"):
                     committed, rejected = check_plan(snapshot, plan, self.table)
-                    if self._queue:
+                    # No other plan joins one that is over the limit.
+                    if self._queue and changes <= CHANGES_IN_ONE_ENTRY:
                         freed.update(_frees(self.table, committed))
                         self.table.assume(committed)
                 if rejected:
