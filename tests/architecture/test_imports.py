@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
+import sys
+
 import grimp
+import pytest
+
+from nomadpy.agent.drivers.former_package import _FormerName
 
 
-def test_no_module_imports_itself_through_others() -> None:
+def test_no_module_imports_itself_through_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    # An agent of an earlier test leaves `agent` as an alias, which has no folder.
+    finders = [one for one in sys.meta_path if not isinstance(one, _FormerName)]
+    monkeypatch.setattr(sys, "meta_path", finders)
+    monkeypatch.delitem(sys.modules, "agent", raising=False)
     graph = grimp.build_graph("nomadpy", "agent", cache_dir=None)
     circles = [
         (module, *chain)
