@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 from typing import Any
 
 from nomadpy.cli.client import escaped
 from nomadpy.cli.command import DETACH, JSON, VERBOSE, Call, command
 from nomadpy.cli.deployment_rows import deployed_table, waiting_lines
-from nomadpy.cli.errors import CliError
+from nomadpy.cli.errors import ApiError, CliError
 from nomadpy.cli.flags import Flag, many, text
 from nomadpy.cli.follow import Follower
+from nomadpy.cli.job_regions import show_regions
 from nomadpy.cli.job_status import allocs_table
 from nomadpy.cli.lookup import find_deployment, find_job, in_namespace, say_none
 from nomadpy.cli.output import each_line, pairs, say, section, short, table
@@ -77,6 +79,12 @@ def status(call: Call) -> int:
             ]
         )
     )
+    if found.get("IsMultiregion"):
+        with contextlib.suppress(ApiError):  # the job may have been purged
+            path, query = f"/v1/job/{escaped(found['JobID'])}", {"namespace": found["Namespace"]}
+            show_regions(
+                call.client, call.client.get(path, query, doing="querying job"), call.id_length
+            )
     section("Deployed", deployed_table(found))
     if waiting := waiting_lines(found):
         section("Waiting For", each_line(waiting))

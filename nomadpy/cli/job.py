@@ -15,6 +15,7 @@ from nomadpy.cli.follow import INTERRUPTED, Follower
 from nomadpy.cli.hcl_job import VARIABLES, as_given, variables
 from nomadpy.cli.hints import proposed
 from nomadpy.cli.job_parent import next_launch
+from nomadpy.cli.job_regions import is_spread
 from nomadpy.cli.lookup import find_job, in_namespace
 from nomadpy.cli.output import say, warn
 from nomadpy.cli.preserved import PRESERVE, preserved, repeated
@@ -141,6 +142,8 @@ def _stop_one(call: Call, name: str) -> int:
         "eval_priority": call.options.number("eval-priority"),
     }
     answer = call.client.delete(f"/v1/job/{escaped(stub['ID'])}", query, doing="deregistering job")
+    if is_spread(stub) and not call.options.on("global"):
+        warn("The job is stopped in this region only; -global stops it in all of its regions.")
     return _follow(call, answer.get("EvalID", ""), "Job stopped")
 
 

@@ -11,6 +11,7 @@ from nomadpy.cli.errors import CliError
 from nomadpy.cli.flags import Flag
 from nomadpy.cli.hcl_job import VARIABLES, as_given, variables
 from nomadpy.cli.hints import proposed
+from nomadpy.cli.job_regions import regions_of
 from nomadpy.cli.output import each_line, say, say_json, short, warn
 from nomadpy.cli.placement import advice, failures, waits
 from nomadpy.cli.preserved import PRESERVE, preserved, repeated
@@ -59,30 +60,17 @@ def plan(call: Call) -> int:
     if call.options.on("json-output"):
         say_json(plan)
         return _status(plan)
-    if show_diff and plan.get("Diff"):
-        say(each_line(diff_lines(plan["Diff"], whole=call.options.on("verbose"))) + "\n")
-    say("Scheduler dry-run:")
-    failed = failures(call.client, plan.get("FailedTGAllocs"), "  ")
-    if failed:
-        say("- WARNING: Failed to place all allocations.")
-        say(each_line(failed))
-        ways = advice(call.client, file.job["ID"], query, file.job)
-        if ways:
-            say(each_line(f"  What to do: {text}" for text in ways))
-    elif not (plan.get("WaitsFor") or plan.get("WillFail")):
-        say("- All tasks successfully allocated.")
-    if plan.get("WillFail"):
-        say(one_line(f"- WARNING: The job would fail at once: {plan['WillFail']}"))
-    if plan.get("WaitsFor"):
-        say("- The job would wait, and be placed as soon as it may, for:")
-        say(each_line(waits(plan["WaitsFor"], "  ")))
-    if preempted := (plan.get("Annotations") or {}).get("PreemptedAllocs"):
-        say(f"\nPreemptions: {len(preempted)} allocations would be evicted:")
-        for alloc in preempted:
-            shown = short(alloc["ID"], call.id_length)
-            say(one_line(f"  {shown}  job {alloc['JobID']}, group {alloc['TaskGroup']}"))
-    if plan.get("Warnings"):
-        warn(f"\nJob Warnings:\n{plan['Warnings']}")
+    status = _status(plan)
+    if "Region" not in plan:
+        _show(call, plan, file.job, query)
+    for region in regions_of(file.job) if "Region" in plan else ():
+        there, found = {**query, "region": region}, plan
+        if region != plan["Region"]:
+            found = call.client.put(path, body, there, doing="during plan")
+        say(one_line(f'Region: "{region}"'))
+        _show(call, found, file.job, there)
+        say("")
+        status = max(status, _status(found))
     index = plan["JobModifyIndex"]
     again = proposed(
         mine,
@@ -102,7 +90,34 @@ def plan(call: Call) -> int:
         f"{again}\n\n"
         "The job is then run only if nobody has changed it since this plan."
     )
-    return _status(plan)
+    return status
+
+
+def _show(call: Call, plan: dict[str, Any], job: dict[str, Any], query: dict[str, str]) -> None:
+    if call.options.given.get("diff", True) and plan.get("Diff"):
+        say(each_line(diff_lines(plan["Diff"], whole=call.options.on("verbose"))) + "\n")
+    say("Scheduler dry-run:")
+    failed = failures(call.client, plan.get("FailedTGAllocs"), "  ")
+    if failed:
+        say("- WARNING: Failed to place all allocations.")
+        say(each_line(failed))
+        ways = advice(call.client, job["ID"], query, job)
+        if ways:
+            say(each_line(f"  What to do: {text}" for text in ways))
+    elif not (plan.get("WaitsFor") or plan.get("WillFail")):
+        say("- All tasks successfully allocated.")
+    if plan.get("WillFail"):
+        say(one_line(f"- WARNING: The job would fail at once: {plan['WillFail']}"))
+    if plan.get("WaitsFor"):
+        say("- The job would wait, and be placed as soon as it may, for:")
+        say(each_line(waits(plan["WaitsFor"], "  ")))
+    if preempted := (plan.get("Annotations") or {}).get("PreemptedAllocs"):
+        say(f"\nPreemptions: {len(preempted)} allocations would be evicted:")
+        for alloc in preempted:
+            shown = short(alloc["ID"], call.id_length)
+            say(one_line(f"  {shown}  job {alloc['JobID']}, group {alloc['TaskGroup']}"))
+    if plan.get("Warnings"):
+        warn(f"\nJob Warnings:\n{plan['Warnings']}")
 
 
 @command(

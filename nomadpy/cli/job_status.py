@@ -17,6 +17,7 @@ from nomadpy.cli.job_parent import (
     queue_places,
     show_children,
 )
+from nomadpy.cli.job_regions import show_regions
 from nomadpy.cli.job_rows import jobs_table, status_of
 from nomadpy.cli.lookup import find_job, in_namespace, say_none
 from nomadpy.cli.output import (
@@ -116,6 +117,7 @@ def show_job(call: Call, stub: Row) -> None:
     deployment = client.get(f"{path}/deployment", query, doing="querying job deployment")
     if deployment:
         _show_deployment(deployment, call.id_length)
+    show_regions(client, job, call.id_length)
     allocs = client.get(
         f"{path}/allocations",
         {**query, "all": call.options.on("all-allocs") or None},

@@ -141,9 +141,42 @@ class MultiregionRegion(Wire, frozen=True, kw_only=True):
     meta: dict[str, str] | None = None
 
 
-class Multiregion(Wire, frozen=True, kw_only=True):
-    strategy: MultiregionStrategy | None = None
-    regions: list[MultiregionRegion] | None = None
+class MultiregionFailover(Wire, frozen=True, kw_only=True):
+    """after: how long a region may be silent before the others run its count."""
+
+    after: Duration = 60_000_000_000
+
+
+class RegionRollout(Wire, frozen=True, kw_only=True):
+    """One registration in all regions. version: the one that it made here. counts: as submitted, by group."""
+
+    id: str = ""
+    version: int = 0
+    counts: dict[str, int] = msgspec.field(default_factory=dict)
+
+
+class TakenOver(Wire, frozen=True, kw_only=True):
+    """A failover. regions: the lost ones. takers: those that divide their counts. own, added: counts here, by group."""
+
+    regions: list[str] = msgspec.field(default_factory=list)
+    takers: list[str] = msgspec.field(default_factory=list)
+    own: dict[str, int] = msgspec.field(default_factory=dict)
+    added: dict[str, int] = msgspec.field(default_factory=dict)
+
+
+class Multiregion(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """failover, rollout and taken_over are not in Nomad; servers write the last two."""
+
+    strategy: MultiregionStrategy | None = always(lambda: None)
+    regions: list[MultiregionRegion] | None = always(lambda: None)
+    failover: MultiregionFailover | None = None
+    rollout: RegionRollout | None = None
+    taken_over: TakenOver | None = None
+
+    @property
+    def names(self) -> list[str]:
+        """The regions, in the order of their deployments."""
+        return [region.name for region in self.regions or ()]
 
 
 class PeriodicConfig(Wire, frozen=True, kw_only=True, omit_defaults=True):

@@ -6,6 +6,7 @@ import msgspec
 
 from nomadpy.models.acl import Policy, Role, Token
 from nomadpy.models.auth_method import AuthMethod, BindingRule
+from nomadpy.models.job import RegionRollout
 from nomadpy.models.job_policy import SentinelPolicy
 from nomadpy.models.namespace import Namespace
 from nomadpy.models.node import NodePool
@@ -81,3 +82,40 @@ class Shared(msgspec.Struct, frozen=True, kw_only=True):
     index: int
     access_control: bool
     rows: SharedRows
+
+
+class CheckedCopy(msgspec.Struct, frozen=True, kw_only=True):
+    """A region would register its copy of a job.
+
+    index, regions: JobModifyIndex and regions of the present version. unchanged: its rollout, when the copy equals it.
+    """
+
+    index: int = 0
+    next_version: int = 0
+    unchanged: RegionRollout | None = None
+    regions: list[str] = []
+
+
+CopyKey = tuple[str, str, str]
+"""The namespace and id of a job, and the id of a rollout."""
+
+
+class CopyState(msgspec.Struct, frozen=True, kw_only=True):
+    """A region's copy of a job. rollout: its status. active: it is not stopped. complete: all runs that is to run."""
+
+    rollout: str
+    active: bool = False
+    complete: bool = False
+
+
+class CopiesRead(msgspec.Struct, frozen=True, kw_only=True):
+    """Request of Region.Copies."""
+
+    keys: list[CopyKey]
+
+
+class CopiesReply(msgspec.Struct, frozen=True, kw_only=True):
+    """states: one for each key. heard_ago_s: the age of the last answer of each further region that answers."""
+
+    states: list[CopyState]
+    heard_ago_s: dict[str, float]

@@ -13,3 +13,5 @@ DEPLOYMENT_TERMINAL = frozenset({"successful", "failed", "cancelled"})
 DEPLOYMENT_ACTIVE = frozenset(
     {"initializing", "pending", "blocked", "unblocking", "running", "paused"}
 )
+DEPLOYMENT_WAITING = frozenset({"pending", "blocked"})
+"""Deployments that wait for other regions: before their turn, and after it."""

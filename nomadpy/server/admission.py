@@ -15,12 +15,15 @@ from nomadpy.jobspec.dependencies import (
     cycle_fault,
     uses_queue_or_dependencies,
 )
+from nomadpy.jobspec.durations import go_quote
 from nomadpy.jobspec.faults import format_errors, format_warnings
 from nomadpy.jobspec.limits import size_errors
+from nomadpy.jobspec.multiregion import multiregion_faults
 from nomadpy.jobspec.periodic import REPEATS_FORMAT, uses_repeats
 from nomadpy.jobspec.validate import validate, warnings
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
-from nomadpy.models.job import Job, proxied_services_of
+from nomadpy.models.job import Job, Multiregion, proxied_services_of
+from nomadpy.models.regions import REGIONS_FORMAT
 from nomadpy.models.template_inputs import SINCE_FORMAT, deploys_inputs
 from nomadpy.server.namespace_rules import rule_errors, with_default_pool
 from nomadpy.server.scaling_policies import policy_notes
@@ -64,7 +67,14 @@ def admit(
     )
     faults = validate(job, max_priority=settings.job_max_priority, max_count=settings.job_max_count)
     faults += refused(job)
-    faults += _too_new(job, snapshot)
+    federated = bool(settings.federated_regions)
+    if job.multiregion is not None and federated:
+        faults += region_faults(job.multiregion, job.type, settings)
+    elif job.multiregion is not None:
+        # A copy out of a federation would wait for regions that this cluster does not have.
+        block = Multiregion(strategy=job.multiregion.strategy, regions=job.multiregion.regions)
+        job = msgspec.structs.replace(job, multiregion=block)
+    faults += _too_new(job, snapshot, federated=federated)
     if faults:
         raise ValidationError(format_errors(faults))
     own = snapshot.namespace(job.namespace)
@@ -87,15 +97,32 @@ def admit(
     clashes = proxies.faults(snapshot, job)
     if clashes:
         raise ValidationError(format_errors(clashes))
-    notes = (*warnings(job), *without_effect(job), *policy_notes(job, settings.autoscaler))
+    notes = (
+        *warnings(job),
+        *without_effect(job, federated=federated),
+        *policy_notes(job, settings.autoscaler),
+    )
     return Admitted(job, notes)
 
 
-def _too_new(job: Job, snapshot: Snapshot) -> list[str]:
+def region_faults(block: Multiregion, job_type: str, settings: ServerSettings) -> list[str]:
+    """What is wrong with a multiregion block in this federation."""
+    known = (settings.region, *settings.federated_regions)
+    if block.rollout is not None and settings.region not in block.names:
+        return ["this is another region's copy of a multi-region job: submit the job file instead"]
+    return multiregion_faults(block, job_type) or [
+        f"multiregion names region {go_quote(name)}, and the federated regions are {', '.join(known)}"
+        for name in block.names
+        if name not in known
+    ]
+
+
+def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
     """What has to wait until every server is upgraded."""
     if snapshot.cluster_metadata() is None:
         return []
     wanted = {
+        "the multiregion block": REGIONS_FORMAT if job.multiregion and federated else 0,
         'change_mode "deploy" of templates': SINCE_FORMAT if deploys_inputs(job) else 0,
         "the availability block of groups": AVAILABILITY_FORMAT if uses_availability(job) else 0,
         "an ISO 8601 repeat as a schedule": REPEATS_FORMAT if uses_repeats(job) else 0,

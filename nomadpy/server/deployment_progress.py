@@ -10,6 +10,7 @@ from nomadpy.models.allocation import Allocation
 from nomadpy.models.deployment import Deployment, DeploymentState
 from nomadpy.models.deployment_deadline import deadline_of
 from nomadpy.models.job import find_group
+from nomadpy.models.statuses import DEPLOYMENT_WAITING
 from nomadpy.models.terminal import terminal
 from nomadpy.scheduler.reconcile.reschedule import next_reschedule, policy_of
 
@@ -40,7 +41,7 @@ def review(
 ) -> Review:
     """Decide about an active deployment. allocs: its own. seen: healthy and unhealthy counts when it was last evaluated."""
     states = deployment.task_groups or {}
-    if deployment.status == "paused":
+    if deployment.status == "paused" or deployment.status in DEPLOYMENT_WAITING:
         return Review()
     broken = [s for s in states.values() if s.unhealthy_allocs and not s.progress_deadline]
     if broken:

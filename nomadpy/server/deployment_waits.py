@@ -14,7 +14,7 @@ from nomadpy.models.allocation import Allocation, AllocationMetric
 from nomadpy.models.deployment import Deployment, DeploymentState
 from nomadpy.models.fetching import IMAGE, fetch_of
 from nomadpy.models.job import Job, find_group
-from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
+from nomadpy.models.statuses import DEPLOYMENT_ACTIVE, DEPLOYMENT_WAITING
 from nomadpy.models.terminal import server_terminal, stopping, terminal
 from nomadpy.server.deployment_progress import (
     grouped,
@@ -64,6 +64,8 @@ def _sentence(
         healthy = sum(is_healthy(alloc) and not terminal(alloc) for alloc in allocs)
         count = f"{healthy} of {state.desired_total} healthy"
         done = healthy >= state.desired_total
+    if deployment.status in DEPLOYMENT_WAITING:
+        return f"{count}; {deployment.status_description.removeprefix('Deployment ')}"
     if deployment.status == "paused":
         return f"{count}; the deployment is paused, and goes on when somebody resumes it"
     if done and not waits_for_canaries(state):

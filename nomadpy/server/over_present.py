@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.jobspec.multiregion import given_back
 from nomadpy.models.calls import JobWrite
 from nomadpy.models.job import Job
 from nomadpy.scheduler.scaling.registered_counts import Counted, Wishes, settle
@@ -18,6 +19,8 @@ SCALED_COUNTS = 7
 def over_present(job: Job, request: JobWrite, snapshot: Snapshot, *, remember: bool) -> Counted:
     """Return the job as it is registered, with sentences on its counts."""
     present = snapshot.job(job.namespace, job.id)
+    # The counts of a failover are not preserved.
+    present = present and given_back(present)
     if present is not None and request.preserve_resources:
         job = _with_resources(job, present)
     wishes = Wishes(

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.jobspec.multiregion import given_back
 from nomadpy.models.deployment import Deployment
 from nomadpy.models.job import Job
 from nomadpy.state.jobs import same_spec
@@ -46,7 +47,9 @@ def rollback(
     stable = last_stable(snapshot, deployment)
     if stable is None:
         return Rollback(f"{reason} - no stable job version to auto revert to")
-    if same_spec(current, _scaled_as(stable, current)):
+    # A failover that finds too little room keeps what it could place.
+    own = given_back(current)
+    if same_spec(own, _scaled_as(given_back(stable), own)):
         return Rollback(
             f"{reason} - not rolling back to stable job version {stable.version} as current job has same specification"
         )

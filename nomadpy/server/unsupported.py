@@ -65,11 +65,13 @@ def _place(upstream: ConsulUpstream) -> tuple[str, int]:
     return address if address.startswith(REDIRECTED_PREFIX) else "", upstream.local_bind_port
 
 
-def without_effect(job: Job) -> list[str]:
+def without_effect(job: Job, *, federated: bool = False) -> list[str]:
     """Sentences for the reply of a registration; empty when all of the job is acted on."""
     notes: list[str] = []
-    if job.multiregion is not None:
-        notes.append("multiregion has no effect: the job runs in this region only")
+    if job.multiregion is not None and not federated:
+        notes.append(
+            "multiregion has no effect without server.federated_regions: the job runs in this region only"
+        )
     for group in job.task_groups or []:
         notes += [f'group "{group.name}": {note}' for note in _group(group)]
     return notes

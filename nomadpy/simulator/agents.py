@@ -230,6 +230,8 @@ class SimAgent:
         else:
             if work.alloc.deployment_id != alloc.deployment_id:
                 work.healthy = None
+                # The new deployment must hear of its health, also when that is the same as before.
+                work.reported = (work.reported[0], None)
             if alloc.client_status == "unknown":
                 # Servers had given the node up; what it last said counts no longer.
                 work.reported = ("", None)

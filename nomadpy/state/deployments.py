@@ -71,13 +71,13 @@ def _planned(known: DeploymentState, planned: DeploymentState) -> DeploymentStat
 
 
 def set_status(tx: Transaction, deployment_id: str, status: str, description: str) -> None:
-    """Change the status. Success marks the job's version stable; pausing and resuming restart the progress deadlines.
+    """Change the status. Success marks the job's version stable; starting, pausing and resuming restart the progress deadlines.
 
     Raises NotFoundError; InvalidRequestError when the deployment has ended.
     """
     deployment = live(tx, deployment_id)
     groups = deployment.task_groups
-    if status != deployment.status and "paused" in (status, deployment.status):
+    if status != deployment.status and {"paused", "pending"} & {status, deployment.status}:
         groups = {
             name: msgspec.structs.replace(
                 state, require_progress_by=gotime.from_ns(tx.now_ns + state.progress_deadline)

@@ -43,7 +43,7 @@ def register(
     """
     key = (job.namespace, job.id)
     existing = tx.job(*key)
-    _enforce(existing, enforce_index)
+    enforce(existing, enforce_index)
     _check_places(tx, job)
     if clashes := proxies.faults(tx, job):
         raise ValidationError("; ".join(clashes))
@@ -220,7 +220,7 @@ def scale(
         raise InvalidRequestError(
             f'task group "{group}" specified for scaling does not exist in job'
         )
-    _enforce(existing, enforce_index)
+    enforce(existing, enforce_index)
     if job is None:
         _evaluate(tx, existing, evaluation)
     else:
@@ -261,7 +261,8 @@ def _no_version(namespace: str, job_id: str, version: int) -> NotFoundError:
     )
 
 
-def _enforce(existing: Job | None, index: int | None) -> None:
+def enforce(existing: Job | None, index: int | None) -> None:
+    """Raise ConflictError unless the job has this JobModifyIndex; 0: it must not exist, None: any will do."""
     if index is None:
         return
     prefix = f"Enforcing job modify index {index}"

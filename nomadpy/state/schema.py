@@ -178,6 +178,9 @@ JOBS: TableSpec[JobKey, Job] = TableSpec(
             True if not (job.stop or job.parent_id) and sizing_policies(job) else None
         ),
         "proxied": lambda job: True if proxied_services_of(job) else None,
+        "multiregion": lambda job: (
+            True if job.multiregion and job.multiregion.rollout and job.type == "service" else None
+        ),
         "depends": lambda job: True if next(all_dependencies(job), None) else None,
     },
     orders={"changed": _CHANGED},

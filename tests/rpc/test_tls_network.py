@@ -14,6 +14,7 @@ import pytest
 from nomadpy.clock import SystemClock
 from nomadpy.errors import ConfigError, PermissionDeniedError, UnreachableError
 from nomadpy.pki.ca import write_ca, write_certificate
+from nomadpy.pki.roles import FEDERATED
 from nomadpy.pki.tls import TLSMaterial, load_material
 from nomadpy.rpc.network import ByteStream, Network
 from nomadpy.rpc.tls_network import TLSNetwork, split_address
@@ -222,6 +223,42 @@ async def test_without_tls_the_claimed_role_and_region_are_still_compared() -> N
     async with listening(TLSNetwork(None, region="mars"), echo) as address:
         with pytest.raises((PermissionDeniedError, UnreachableError)):
             await TLSNetwork(None).dial(address, role="server")
+
+
+@pytest.mark.parametrize(
+    ("role", "region", "same_ca", "accepted"),
+    [
+        ("server", "west", True, True),
+        ("client", "west", True, False),
+        ("server", "mars", True, False),
+        ("server", "west", False, False),
+    ],
+)
+async def test_of_other_regions_only_listed_servers_of_our_authority_connect(
+    material: TLSMaterial, tmp_path: Path, role: str, region: str, same_ca: bool, accepted: bool
+) -> None:
+    now_ns = SystemClock().now_ns()
+    ca = (material.ca_file, material.ca_file.with_name("nomad-agent-ca-key.pem"))
+    ca = ca if same_ca else write_ca(tmp_path, now_ns=now_ns)
+    files = write_certificate(tmp_path, *ca, role, region, now_ns=now_ns)
+    ours = TLSNetwork(material, federated=["west"])
+    theirs = TLSNetwork(load_material(ca[0], *files), federated=["global"])
+
+    async def tell_role(stream: ByteStream) -> None:
+        stream.write(stream.peer.role.encode())
+        with contextlib.suppress(OSError):
+            await stream.read(1)
+
+    for dialer, listener in ((ours, theirs), (theirs, ours)):
+        told = b""
+        async with listening(listener, tell_role) as address:
+            with contextlib.suppress(PermissionDeniedError, UnreachableError, OSError):
+                stream = await dialer.dial(address, role=FEDERATED)
+                with contextlib.closing(stream):
+                    told = await stream.read(100)
+            with pytest.raises(PermissionDeniedError):
+                await dialer.dial(address, role="server")
+        assert told == (FEDERATED.encode() if accepted else b"")
 
 
 async def test_one_side_with_tls_and_one_without_refuse_each_other(

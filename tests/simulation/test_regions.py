@@ -7,6 +7,7 @@ import contextlib
 from typing import Any
 
 import pytest
+from identities import Signer
 from region_world import ROOT, Region, federation, until
 
 from nomadpy.entropy import SeededEntropy
@@ -14,9 +15,10 @@ from nomadpy.errors import DefiniteError, NomadError, PermissionDeniedError, Uns
 from nomadpy.fsm import commands
 from nomadpy.models.acl import Policy, Role, RolePolicy
 from nomadpy.models.acl_wire import ACLToken, BootstrapRequest
-from nomadpy.models.auth_method import AuthMethod, BindingRule
+from nomadpy.models.auth_method import AuthMethod, AuthMethodConfig, BindingRule
 from nomadpy.models.envelope import QueryOptions, WriteOptions
 from nomadpy.models.job_policy import SentinelPolicy
+from nomadpy.models.login import LoginRequest
 from nomadpy.models.namespace import Namespace
 from nomadpy.models.node import NodePool
 from nomadpy.models.quota import QuotaLimit, QuotaResources, QuotaSpec
@@ -25,7 +27,17 @@ from nomadpy.models.regions import Forwarded
 from nomadpy.pki.roles import FEDERATED
 from nomadpy.rpc.listener import RAFT
 from nomadpy.rpc.method import ANYONE, Method
-from nomadpy.rpc.methods import METHODS, acl, jobs, namespaces, node_pools, quotas, regions, status
+from nomadpy.rpc.methods import (
+    METHODS,
+    acl,
+    jobs,
+    logins,
+    namespaces,
+    node_pools,
+    quotas,
+    regions,
+    status,
+)
 from nomadpy.rpc.pool import Pool
 
 READER = Policy(name="reader", rules='namespace "default" { policy = "read" }')
@@ -155,6 +167,28 @@ async def test_global_tokens_count_in_all_regions_and_local_ones_in_their_own() 
         await asyncio.sleep(15)
         with pytest.raises(PermissionDeniedError):
             await west.call(jobs.LIST, token=made["SecretID"])
+
+
+async def test_a_login_makes_its_token_where_its_method_says() -> None:
+    signer = Signer()
+    config = AuthMethodConfig(
+        jwt_validation_pub_keys=[signer.pem], signing_algs=["ES256"], bound_audiences=["nomad"]
+    )
+    async with federation(replicate=True, acl_enabled=True) as (east, west):
+        await bootstrap(west)
+        signed = signer.sign({"aud": "nomad", "exp": west.server.core.clock.now_ns() // 10**9 + 60})
+        for name in ("local", "global"):
+            method = AuthMethod(
+                name=name, type="JWT", token_locality=name, max_token_ttl=10**12, config=config
+            )
+            await west.call(logins.UPSERT_METHOD, method=method)
+            await west.call(
+                logins.UPSERT_RULE, rule=BindingRule(auth_method=name, bind_type="management")
+            )
+            said = LoginRequest(auth_method_name=name, login_token=signed)
+            made = await west.call(logins.LOGIN, request=said, token="")
+            assert await west.call(jobs.LIST, token=made["SecretID"]) == []
+            assert bool(east.state.acl_token(made["AccessorID"])) == (name == "global")
 
 
 async def test_every_kind_is_copied_once_and_a_quota_limits_each_region_by_its_own_limit() -> None:

@@ -131,6 +131,10 @@ BLOCKS = {
     "Multiregion": """
         strategy Strategy MultiregionStrategy
         region Regions list MultiregionRegion
+        failover Failover MultiregionFailover omitted
+    """,
+    "MultiregionFailover": """
+        after After duration omitted
     """,
     "Spread": """
         attribute Attribute string

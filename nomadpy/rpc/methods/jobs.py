@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from nomadpy.models import calls
+from nomadpy.models.regions import CheckedCopy
 from nomadpy.rpc.authorization import (
     in_listed_namespaces,
     of_deregistered_job,
     of_job,
     of_registered_job,
 )
-from nomadpy.rpc.method import read, write
+from nomadpy.rpc.method import Method, read, write
 
 LIST = read("Job.List", "namespace:list-jobs", authorize=in_listed_namespaces)
 GET = read("Job.Get", "namespace:read-job")
@@ -32,6 +33,14 @@ REGISTER = write(
     calls.JobWrite,
     "namespace:submit-job",
     "namespace:register-job",
+    authorize=of_registered_job,
+)
+CHECK_COPY = Method(
+    name="Job.CheckCopy",
+    request=calls.JobWrite,
+    reply=CheckedCopy,
+    where="leader",
+    needs=REGISTER.needs,
     authorize=of_registered_job,
 )
 PLAN = write(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.models import calls, regions
 from nomadpy.pki.roles import FEDERATED
-from nomadpy.rpc.method import AGENTS, Method, StreamMethod
+from nomadpy.rpc.method import AGENTS, SERVERS, Method, StreamMethod
 
 _OTHER_REGIONS = frozenset({FEDERATED})
 
@@ -38,4 +38,12 @@ SHARED = Method(
     reply=regions.Shared,
     where="read",
     roles=_OTHER_REGIONS,
+)
+
+COPIES = Method(
+    name="Region.Copies",
+    request=regions.CopiesRead,
+    reply=regions.CopiesReply,
+    where="leader",
+    roles=SERVERS | _OTHER_REGIONS,
 )

@@ -17,6 +17,7 @@ from nomadpy.scheduler.reconcile.descriptions import (
     DEPLOYMENT_NEWER_JOB,
     DEPLOYMENT_STOPPED,
     DEPLOYMENT_SUCCESSFUL,
+    DEPLOYMENT_WAITS,
 )
 from nomadpy.scheduler.reconcile.new_deployment import with_group
 from nomadpy.scheduler.reconcile.reconciled import Placement, Reconciled
@@ -87,6 +88,13 @@ class GroupRollout:
         """The group's part of the deployment of this version."""
         states = self.current.task_groups if self.current else None
         return (states or {}).get(group.name)
+
+    def is_held(self, group: TaskGroup) -> bool:
+        """Whether the group waits for its region's turn, or will not get one."""
+        current = self.current
+        if current is None or not current.is_multiregion:
+            return False
+        return current.status in ("pending", "failed") and self.state(group) is not None
 
     def may_replace(self, place: Placement) -> bool:
         """Whether a place may be filled while the deployment is paused, has failed or waits for canaries.
@@ -169,15 +177,16 @@ class GroupRollout:
         return state.healthy_allocs >= max(state.desired_total, state.desired_canaries)
 
     def finish(self) -> None:
-        """Mark the deployment successful; for a pass that finds every group complete and nothing left to do."""
+        """Mark the deployment successful, or blocked by other regions; for a pass that finds every group complete and nothing left to do."""
         deployment = self.current
         if deployment is None or self._result.new_deployment:
             return
         if deployment.status == "running" and deployment.task_groups:
+            waits = deployment.is_multiregion
             self._result.deployment_updates.append(
                 DeploymentStatusUpdate(
                     deployment_id=deployment.id,
-                    status="successful",
-                    description=DEPLOYMENT_SUCCESSFUL,
+                    status="blocked" if waits else "successful",
+                    description=DEPLOYMENT_WAITS if waits else DEPLOYMENT_SUCCESSFUL,
                 )
             )

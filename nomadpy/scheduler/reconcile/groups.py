@@ -151,6 +151,9 @@ class GroupReconciler:
             placing=bool(places),
             canarying=bool(further),
         )
+        if self._rollout.is_held(group):
+            active = ready = False
+            same, in_place = [*same, *in_place], []
         if not ready:
             places = [
                 place

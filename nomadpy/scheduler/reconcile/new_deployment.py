@@ -5,12 +5,13 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.entropy import Entropy
+from nomadpy.jobspec.multiregion import is_coordinated
 from nomadpy.models.deployment import Deployment, DeploymentState
 from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.job import Job, UpdateStrategy
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.scheduler.reconcile.canaries import described
-from nomadpy.scheduler.reconcile.descriptions import DEPLOYMENT_RUNNING
+from nomadpy.scheduler.reconcile.descriptions import DEPLOYMENT_RUNNING, DEPLOYMENT_WAITS
 
 
 def with_group(
@@ -50,6 +51,14 @@ def with_group(
         desired_canaries=canaries,
     )
     groups = {**(deployment.task_groups or {}), group: state}
+    if is_coordinated(job):
+        return msgspec.structs.replace(
+            deployment,
+            task_groups=groups,
+            is_multiregion=True,
+            status="pending",
+            status_description=DEPLOYMENT_WAITS,
+        )
     return described(msgspec.structs.replace(deployment, task_groups=groups))
 
 

@@ -12,7 +12,7 @@ from nomadpy.models.envelope import Answer
 from nomadpy.models.evaluation import Evaluation, EvaluationStub
 from nomadpy.models.job import Job
 from nomadpy.models.replies import DeploymentUpdateResponse, EvalCountResponse
-from nomadpy.models.statuses import DEPLOYMENT_TERMINAL
+from nomadpy.models.statuses import DEPLOYMENT_TERMINAL, DEPLOYMENT_WAITING
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import deployments, evals
 from nomadpy.server import new_evaluations
@@ -24,6 +24,7 @@ from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.endpoints.stubs import plain_stubs
 from nomadpy.server.listing import Listing
 from nomadpy.server.query import Found, check_uuid, check_uuid_prefix
+from nomadpy.server.regions.rollout import unblocked
 from nomadpy.server.rollback import Rollback, has_auto_revert, rollback
 from nomadpy.server.visibility import Visible, visible_to
 from nomadpy.state.ordered import Span
@@ -287,8 +288,12 @@ class Deployments:
         return self._updated(evaluation, applied.index, end.job)
 
     async def unblock(self, _: CallContext, request: calls.Write) -> Answer:
-        """Refused: only deployments over several regions wait for each other, and there are none."""
-        status = self._deployment(request.id).status
+        """Let a deployment go on that waits for other regions."""
+        deployment = self._deployment(request.id)
+        status = deployment.status
+        if status in DEPLOYMENT_WAITING:
+            status, description = unblocked(deployment)
+            return await self._update(request, deployment, status, Rollback(description))
         shown = "terminal" if status in DEPLOYMENT_TERMINAL else status
         raise ValidationError(f"can't unblock {shown} deployment")
 

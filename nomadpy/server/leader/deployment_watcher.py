@@ -158,7 +158,7 @@ class DeploymentWatcher(Duty):
             self._again.pop(deployment_id, None)
             return
         allocs = snapshot.allocs_by_deployment(deployment_id)
-        failed = failed_allocs(allocs) if deployment.status == "running" else []
+        failed = failed_allocs(allocs) if deployment.status != "paused" else []
         verdict = hopeless(deployment, failed)
         if verdict is None and await self._allow_replacements(snapshot, deployment, failed):
             return

@@ -8,6 +8,8 @@ from nomadpy.rpc.methods import regions
 from nomadpy.rpc.pool import Pool
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.regions.forwarding import Forwarding
+from nomadpy.server.regions.job_watcher import MultiregionWatcher
+from nomadpy.server.regions.job_writes import MultiregionWrites
 from nomadpy.server.regions.peers import Peers
 from nomadpy.server.regions.replication import Replication, SharedSource
 from nomadpy.server.regions.shared_writes import SharedWrites
@@ -28,6 +30,9 @@ class Federation:
         dispatcher.register(regions.HELLO, self.peers.heard)
         Forwarding(settings, dispatcher, self.peers)
         SharedSource(services, dispatcher.guard)
+        if settings.federated_regions:
+            MultiregionWrites(services)
+            services.duties.add(MultiregionWatcher(services, self.peers))
         if settings.replicates_from:
             services.duties.add(self._replication)
             SharedWrites(services, self._replication)

@@ -18,6 +18,7 @@ import msgspec
 from nomadpy import logs
 from nomadpy.errors import (
     ConnectionLostError,
+    DeadlineError,
     DefiniteError,
     NoLeaderError,
     NomadError,
@@ -55,7 +56,8 @@ class Peers:
         self._control, self._users = pool.separate(), pool.separate()
         self._servers: dict[str, dict[str, RegionServer]] = {}  # by region and address
         self._seen: dict[str, float] = {}  # when an address answered, or was learned
-        self._silent: set[str] = set()  # addresses whose last hello failed
+        self._silent: set[str] = set()  # addresses whose last call failed
+        self._warned: set[str] = set()
         self._hints: dict[str, str] = {}  # by region
         self._wake = asyncio.Event()
 
@@ -94,7 +96,8 @@ class Peers:
                 return await connection.call(method, request, timeout_s=timeout_s)
             except (UnreachableError, NoLeaderError) as error:
                 failure = error
-            except ConnectionLostError as error:
+            except (ConnectionLostError, DeadlineError) as error:
+                self._silent.add(connection.address)
                 if not repeat:
                     raise
                 failure = error
@@ -147,6 +150,7 @@ class Peers:
         self._members.foreign.add(address)
         self._seen[address] = self._core.clock.monotonic()
         self._silent.discard(address)
+        self._warned.discard(address)
 
     async def heard(self, context: CallContext, hello: RegionHello) -> RegionHello:
         """Answer Region.Hello."""
@@ -157,7 +161,8 @@ class Peers:
         try:
             await self.greet(address)
         except NomadError as error:
-            tell = log.debug if address in self._silent else log.warning
+            tell = log.debug if address in self._warned else log.warning
+            self._warned.add(address)
             self._silent.add(address)
             tell("no server of another region answers", address=address, error=error.message)
 

@@ -1,0 +1,130 @@
+"""The multiregion block: its rules, each region's copy of a job, and the counts of a failover. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from nomadpy.jobspec.durations import go_quote
+from nomadpy.models.job import Job, Multiregion, RegionRollout, TakenOver, TaskGroup
+
+MAX_REGIONS = 32
+MIN_FAILOVER_NS = 10_000_000_000
+ON_FAILURE = ("", "fail_all", "fail_local")
+
+Block = dict[str, Any]
+
+
+def multiregion_faults(block: Multiregion, job_type: str) -> list[str]:
+    """Return what is wrong with the block."""
+    names, faults = block.names, []
+    if not 1 <= len(names) <= MAX_REGIONS:
+        return [f"multiregion needs 1 to {MAX_REGIONS} region blocks, not {len(names)}"]
+    for place, region in enumerate(block.regions or ()):
+        if region.name in names[:place]:
+            faults.append(f"multiregion lists region {go_quote(region.name)} twice")
+        if (region.count or 0) < 0:
+            faults.append(f"the count of region {go_quote(region.name)} is negative")
+    if block.strategy is not None:
+        if (block.strategy.max_parallel or 0) < 0:
+            faults.append("max_parallel of multiregion is negative: 0 deploys all regions at once")
+        if (said := block.strategy.on_failure or "") not in ON_FAILURE:
+            faults.append(
+                f'on_failure is "fail_all", "fail_local" or left out, not {go_quote(said)}'
+            )
+    if block.failover is not None:
+        if job_type != "service":
+            faults.append("failover is for service jobs only: take it out")
+        if block.failover.after < MIN_FAILOVER_NS:
+            faults.append(
+                "failover must wait at least 10s, since an election takes some seconds: raise `after`"
+            )
+    counts = [*(block.rollout.counts.values() if block.rollout else ())]
+    counts += block.taken_over.own.values() if block.taken_over else ()
+    if any(count < 0 for count in counts):
+        faults.append("Rollout or TakenOver has a negative count: submit the job file instead")
+    return faults
+
+
+def file_counts(raw: Block) -> dict[str, int]:
+    """Return the count of each group as it was submitted; 0 stands for the count of the region."""
+    return {str(group.get("Name", "")): _file_count(group) for group in raw.get("TaskGroups") or ()}
+
+
+def _file_count(group: Block) -> int:
+    return int(group.get("Count", (group.get("Scaling") or {}).get("Min", 1)))
+
+
+def regional_copy(raw: Block, name: str, rollout: RegionRollout | None = None) -> Block:
+    """Return a submitted job with the values of one of its regions."""
+    block = {**raw["Multiregion"], "Rollout": msgspec.to_builtins(rollout), "TakenOver": None}
+    region = next(one for one in block["Regions"] if one.get("Name") == name)
+    groups = [
+        group if _file_count(group) else {**group, "Count": region.get("Count", 1)}
+        for group in raw.get("TaskGroups") or ()
+    ]
+    copy = {**raw, "Region": name, "Multiregion": block, "TaskGroups": groups}
+    copy["Datacenters"] = region.get("Datacenters") or raw.get("Datacenters") or ["*"]
+    if region.get("NodePool"):
+        copy["NodePool"] = region["NodePool"]
+    if region.get("Meta"):
+        copy["Meta"] = {**(raw.get("Meta") or {}), **region["Meta"]}
+    return copy
+
+
+def is_coordinated(job: Job) -> bool:
+    """Whether this version was registered in all regions. Those of scaling, reverts and failover are a region's own."""
+    rollout = job.multiregion.rollout if job.multiregion else None
+    return rollout is not None and rollout.version == job.version and job.type == "service"
+
+
+def given_back(job: Job) -> Job:
+    """Return the job without what it took over. A group that somebody has scaled since keeps its count."""
+    block = job.multiregion
+    if block is None or block.taken_over is None:
+        return job
+    own, added = block.taken_over.own, block.taken_over.added
+    groups = [
+        msgspec.structs.replace(group, count=own[group.name])
+        if group.name in own and group.count == own[group.name] + added.get(group.name, 0)
+        else group
+        for group in job.task_groups or ()
+    ]
+    block = msgspec.structs.replace(block, taken_over=None)
+    return msgspec.structs.replace(job, task_groups=groups, multiregion=block)
+
+
+def taking_over(job: Job, lost: Sequence[str], takers: Sequence[str]) -> Job:
+    """Return the job with its region's share of the counts of the `lost` regions.
+
+    takers: the regions that divide these counts, the job's own among them; the first ones get the remainder.
+    """
+    taken = job.multiregion.taken_over if job.multiregion else None
+    if taken is not None and (taken.regions, taken.takers) == (list(lost), list(takers)):
+        return job
+    job = given_back(job)
+    block = job.multiregion
+    if not lost or block is None or block.rollout is None:
+        return job
+    own, added, groups = {}, {}, []
+    for group in job.task_groups or ():
+        fixed = block.rollout.counts.get(group.name, 0)
+        total = sum(fixed or one.count or 0 for one in block.regions or () if one.name in lost)
+        share = len(range(takers.index(job.region), total, len(takers)))
+        own[group.name], added[group.name] = group.count, _allowed(group, share)
+        groups.append(msgspec.structs.replace(group, count=group.count + added[group.name]))
+    taken = TakenOver(regions=list(lost), takers=list(takers), own=own, added=added)
+    block = msgspec.structs.replace(block, taken_over=taken)
+    return msgspec.structs.replace(job, task_groups=groups, multiregion=block)
+
+
+def _allowed(group: TaskGroup, share: int) -> int:
+    scaling = group.scaling
+    if scaling is None:
+        return share
+    if scaling.enabled and scaling.policy:
+        # The autoscaler follows the load, and would undo the change.
+        return 0
+    return share if scaling.max is None else max(0, min(share, scaling.max - group.count))

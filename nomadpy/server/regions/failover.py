@@ -1,0 +1,71 @@
+"""Decide which regions of a job are lost, from what their leaders have answered. Pure.
+
+A region is lost when neither this region nor one that it reaches has had an answer for the job's `after`. It stays lost until
+it has answered for as long again and runs its own count, so that a link that flaps does not move counts back and forth.
+A new leader begins both times anew, and keeps what was taken over until then.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from nomadpy.jobspec.multiregion import taking_over
+from nomadpy.models.job import Job
+from nomadpy.models.regions import CopyKey, CopyState
+
+FRESH_S = 8.0
+"""How long an answer counts; above the time limit of one question, and below the shortest `after`."""
+
+
+class Contact(msgspec.Struct, kw_only=True):
+    """What the leader knows of one other region. Times are monotonic seconds.
+
+    alive_s: when it answered this or a third region, or was first asked. answered_s: when it answered this one.
+    steady_s: since when it has answered without a gap.
+    """
+
+    alive_s: float
+    answered_s: float = float("-inf")
+    steady_s: float = 0.0
+    copies: dict[CopyKey, CopyState] = {}
+
+    def answers(self, now_s: float) -> bool:
+        """Whether its last answer is recent."""
+        return now_s - self.answered_s <= FRESH_S
+
+    def copy(self, key: CopyKey, now_s: float) -> CopyState | None:
+        """The recent state of its copy of a job, or None."""
+        return self.copies.get(key) if self.answers(now_s) else None
+
+
+def key_of(job: Job) -> CopyKey:
+    """Return what other regions are asked about a job that has a rollout."""
+    assert job.multiregion is not None
+    assert job.multiregion.rollout is not None
+    return job.namespace, job.id, job.multiregion.rollout.id
+
+
+def failed_over(job: Job, contacts: Mapping[str, Contact], now_s: float) -> Job:
+    """Return the job with the counts that this region is to run; the same object when nothing changes."""
+    block = job.multiregion
+    if block is None or block.failover is None:
+        return job
+    after_s, taken = block.failover.after / 1e9, block.taken_over
+    lost, takers = [], []
+    for name in block.names:
+        if name == job.region:
+            takers.append(name)
+            continue
+        contact = contacts[name]
+        copy = contact.copy(key_of(job), now_s)
+        if taken is not None and name in taken.regions:
+            back = copy is not None and copy.complete and now_s - contact.steady_s >= after_s
+        else:
+            back = now_s - contact.alive_s < after_s
+        if not back:
+            lost.append(name)
+        elif copy.active if copy else (taken is None or name in taken.takers):
+            takers.append(name)
+    return taking_over(job, lost, takers)

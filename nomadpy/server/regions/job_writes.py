@@ -1,0 +1,218 @@
+"""Register, plan and stop a job in all regions of its multiregion block.
+
+A registration has two steps, both with the caller's token: every region checks its copy, then every region registers it.
+So only a failure between the two leaves a job in some regions and not in others, and the error says which.
+
+A job that has a `Rollout` is one region's copy already, such as the output of `job inspect`. It stays in that region.
+"""
+
+from __future__ import annotations
+
+import functools
+from typing import Any
+
+import msgspec
+
+from nomadpy.errors import (
+    DefiniteError,
+    IndefiniteError,
+    InvalidRequestError,
+    NomadError,
+    ValidationError,
+)
+from nomadpy.jobspec.durations import go_quote
+from nomadpy.jobspec.faults import format_errors, format_warnings
+from nomadpy.jobspec.multiregion import file_counts, regional_copy
+from nomadpy.models.calls import JobDeregister, JobWrite
+from nomadpy.models.envelope import Answer
+from nomadpy.models.job import Multiregion, RegionRollout
+from nomadpy.models.regions import CheckedCopy
+from nomadpy.rpc.dispatch import CallContext, Handler
+from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.methods import jobs
+from nomadpy.rpc.region_caller import RegionCaller
+from nomadpy.server.admission import admit, region_faults
+from nomadpy.server.endpoints.base import Services, written
+from nomadpy.server.over_present import over_present
+from nomadpy.server.regions.rollout import SETTLED, UNDER_WAY, rollout_status
+from nomadpy.state.jobs import enforce, same_spec
+
+
+class MultiregionWrites:
+    """Surrounds the handlers of jobs, on the leader."""
+
+    def __init__(self, services: Services) -> None:
+        self._core = services.core
+        self._enforcement = services.enforcement
+        self._region = services.core.settings.region
+        router = self._router = services.router
+        router.register(jobs.CHECK_COPY, self.check)
+        router.surround(jobs.REGISTER, self.register)
+        router.surround(jobs.DEREGISTER, self.deregister)
+        for method in (jobs.PLAN, jobs.VALIDATE, jobs.EXPLAIN_CHANGE):
+            router.surround(method, functools.partial(self.dry_run, method))
+
+    async def register(
+        self, here: Handler[JobWrite, Answer], context: CallContext, request: JobWrite
+    ) -> Answer:
+        """Register the job in each of its regions. The answer and an enforced index are those of `_home`."""
+        names = self._regions_of(request)
+        if not names:
+            return await here(context, request)
+        home = self._home(names)
+        unenforced = msgspec.structs.replace(request, enforce_index=None)
+        checks = {
+            name: await self._ask(name, jobs.CHECK_COPY, request if name == home else unenforced)
+            for name in names
+        }
+        answers: dict[str, Answer] = {}
+        for name, copy in _copies(request, checks).items():
+            try:
+                answers[name] = await self._ask(name, jobs.REGISTER, copy)
+            except NomadError as error:
+                if not answers:
+                    raise
+                raise IndefiniteError(
+                    f"the job is registered in {', '.join(answers)}, and not in all of its regions: "
+                    f"run it again. {error.message}"
+                ) from error
+        dropped = sorted({name for one in checks.values() for name in one.regions} - set(names))
+        notes = [
+            f"region {go_quote(name)} is not listed any more, and keeps its copy: stop it there with `job stop -region`"
+            for name in dropped
+        ]
+        return _from_region(answers[home], home, format_warnings(notes))
+
+    async def check(self, context: CallContext, request: JobWrite) -> CheckedCopy:
+        """Raise what registering this region's copy would raise."""
+        core, snapshot = self._core, self._core.snapshot()
+        if self._region not in self._regions_of(request):
+            raise InvalidRequestError(f'the job does not list region "{self._region}"')
+        if snapshot.scheduler_config().reject_job_registration:
+            raise ValidationError("job registration is currently disabled by the operator")
+        copy = self._own_copy(request)
+        job = admit(copy.job, core.settings, snapshot, namespace=request.options.namespace).job
+        job = over_present(job, copy, snapshot, remember=True).job
+        present = snapshot.job(job.namespace, job.id)
+        block = (present and present.multiregion) or Multiregion()
+        if block.rollout is None or block.rollout.id != request.options.request_id:
+            # Otherwise an earlier try of this request has moved the index.
+            enforce(present, request.enforce_index)
+        await self._enforcement.check(
+            snapshot, job, context.principal, override=request.policy_override
+        )
+        if present is None:
+            return CheckedCopy()
+        unchanged = (
+            block.rollout is not None
+            and same_spec(present, job)
+            and rollout_status(snapshot, present, block.rollout.id) in SETTLED | UNDER_WAY
+        )
+        return CheckedCopy(
+            index=present.job_modify_index,
+            next_version=present.version + 1,
+            unchanged=block.rollout if unchanged else None,
+            regions=block.names,
+        )
+
+    async def dry_run(
+        self,
+        method: Method[JobWrite, Answer],
+        here: Handler[JobWrite, Answer],
+        context: CallContext,
+        request: JobWrite,
+    ) -> Answer:
+        """Plan, validate or explain the copy of one region."""
+        try:
+            names = self._regions_of(request)
+        except ValidationError:
+            # The handler finds the same faults, and answers in its own form.
+            names = []
+        if not names:
+            return await here(context, request)
+        if self._region not in names:
+            return await self._ask(self._home(names), method, request)
+        return _from_region(await here(context, self._own_copy(request)), self._region)
+
+    async def deregister(
+        self, here: Handler[JobDeregister, Answer], context: CallContext, request: JobDeregister
+    ) -> Answer:
+        """Stop the job here, and with `is_global` in each of its regions that answers."""
+        job = self._core.snapshot().job(request.options.namespace, request.job_id)
+        block = job.multiregion if job is not None and request.is_global else None
+        local = msgspec.structs.replace(request, is_global=False)
+        failures = []
+        for name in block.names if block and block.rollout else ():
+            try:
+                if name != self._region:
+                    await self._ask(name, jobs.DEREGISTER, local)
+            except NomadError as error:
+                failures.append(error.message)
+        if not failures:
+            return await here(context, local)
+        # The job stays known here, so that the command can be repeated.
+        await here(context, msgspec.structs.replace(local, purge=False))
+        raise IndefiniteError(
+            f"the job is stopped in all regions but these; repeat the command for them: {'; '.join(failures)}"
+        )
+
+    def _regions_of(self, request: JobWrite) -> list[str]:
+        """The regions that get a copy; none for an ordinary job and for a copy. Raises ValidationError."""
+        raw = request.job.get("Multiregion")
+        if not raw or raw.get("Rollout"):
+            return []
+        try:
+            block = msgspec.convert(raw, Multiregion)
+        except msgspec.ValidationError as cause:
+            raise InvalidRequestError(f"invalid multiregion block: {cause}") from cause
+        if faults := region_faults(
+            block, request.job.get("Type") or "service", self._core.settings
+        ):
+            raise ValidationError(format_errors(faults))
+        return block.names
+
+    def _home(self, names: list[str]) -> str:
+        return self._region if self._region in names else names[0]
+
+    def _own_copy(self, request: JobWrite) -> JobWrite:
+        """This region's copy with the present rollout, so that an unchanged job compares as equal."""
+        present = self._core.snapshot().job(request.options.namespace, request.job.get("ID", ""))
+        rollout = present.multiregion.rollout if present and present.multiregion else None
+        if rollout is not None:
+            rollout = msgspec.structs.replace(rollout, counts=file_counts(request.job))
+        return msgspec.structs.replace(
+            request, job=regional_copy(request.job, self._region, rollout)
+        )
+
+    async def _ask(self, region: str, method: Method[Q, R], request: Q) -> R:
+        try:
+            return await RegionCaller(self._router, region).call(method, request)
+        except DefiniteError as error:
+            if region == self._region or f'region "{region}"' in error.message:
+                raise
+            text = f'{error.message.rstrip()} (region "{region}")'
+            raise type(error)(text, status=error.status, **error.details) from error
+
+
+def _copies(request: JobWrite, checks: dict[str, CheckedCopy]) -> dict[str, JobWrite]:
+    """The registration for each region. A job that is unchanged everywhere keeps its rollout, and so its versions."""
+    same = len({one.unchanged and one.unchanged.id for one in checks.values()}) == 1
+    copies = {}
+    for name, check in checks.items():
+        rollout = (check.unchanged if same else None) or RegionRollout(
+            # A repeated request has the same id, also under another leader.
+            id=request.options.request_id,
+            version=check.next_version,
+            counts=file_counts(request.job),
+        )
+        job = regional_copy(request.job, name, rollout)
+        copies[name] = msgspec.structs.replace(request, job=job, enforce_index=check.index)
+    return copies
+
+
+def _from_region(answer: Answer, region: str, warnings: str = "") -> Answer:
+    """Add the region that the ids and indexes of an answer belong to."""
+    body: dict[str, Any] = {**msgspec.json.decode(answer.body), "Region": region}
+    if warnings:
+        body["Warnings"] = f"{body['Warnings']}\n{warnings}".lstrip()
+    return written(body, answer.index)

@@ -1,0 +1,88 @@
+"""Decide the next status of this region's deployment from those of the job's other regions. Pure.
+
+pending: it waits for its turn. running: as any deployment. blocked: it is healthy, and waits for the others.
+Each region decides only for itself, so no coordinator can be lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from nomadpy.models.deployment import Deployment
+from nomadpy.models.job import Job, Multiregion, MultiregionStrategy
+from nomadpy.scheduler.reconcile.canaries import described
+from nomadpy.scheduler.reconcile.descriptions import DEPLOYMENT_RUNNING, DEPLOYMENT_SUCCESSFUL
+from nomadpy.state.snapshot import Snapshot
+
+ABSENT = "not registered"
+SILENT = "no answer"
+DONE = "done"
+"""The region has nothing to deploy, or has deployed on its own."""
+
+SETTLED = frozenset({"blocked", "successful", DONE})
+UNDER_WAY = frozenset({"pending", "running", "paused"})
+
+
+def rollout_status(snapshot: Snapshot, job: Job | None, rollout_id: str) -> str:
+    """Return how far a rollout is in this region: the status of its deployment, DONE or ABSENT."""
+    if job is None:
+        return ABSENT
+    versions = {
+        one.version: one
+        for one in snapshot.job_versions(job.namespace, job.id)
+        if one.multiregion and one.multiregion.rollout and one.multiregion.rollout.id == rollout_id
+    }
+    if not versions:
+        return ABSENT
+    deployments = [
+        one
+        for one in snapshot.deployments_by_job(job.namespace, job.id)
+        if one.job_create_index == job.create_index and one.job_version in versions
+    ]
+    if not deployments:
+        newest = versions[max(versions)]
+        return "pending" if _deploys(newest) and not newest.stable else DONE
+    latest = max(deployments, key=lambda one: one.create_index)
+    return DONE if latest.status == "successful" and not latest.is_multiregion else latest.status
+
+
+def _deploys(job: Job) -> bool:
+    return job.type == "service" and any(
+        group.count > 0 and group.update is not None and group.update.max_parallel > 0
+        for group in job.task_groups or ()
+    )
+
+
+def next_status(
+    deployment: Deployment, block: Multiregion, region: str, others: Mapping[str, str]
+) -> tuple[str, str]:
+    """Return the status and description that an active deployment is to have. others: `rollout_status`, or SILENT."""
+    strategy = block.strategy or MultiregionStrategy()
+    earlier = block.names[: block.names.index(region)]
+    fatal = {"fail_all": list(others), "fail_local": []}.get(strategy.on_failure or "", earlier)
+    if failed := [name for name in fatal if others[name] == "failed"]:
+        return "failed", f'Failed because the deployment in region "{failed[0]}" failed'
+    waits: list[str] = []
+    if deployment.status == "pending":
+        waits = [name for name in earlier if others[name] not in {*SETTLED, "failed"}]
+        if not strategy.max_parallel or len(waits) < strategy.max_parallel:
+            waits = [name for name, status in others.items() if status == ABSENT]
+    elif deployment.status != "blocked":
+        return deployment.status, deployment.status_description
+    elif "successful" not in others.values():
+        # A region that is successful has seen all others settled, or an operator has unblocked it.
+        waits = [name for name, status in others.items() if status not in SETTLED]
+    if not waits:
+        return unblocked(deployment)
+    named = ", ".join(f"{name} ({others[name]})" for name in waits)
+    return deployment.status, f"Deployment waits for other regions: {named}"
+
+
+def unblocked(deployment: Deployment) -> tuple[str, str]:
+    """Return the status and description of a pending or blocked deployment that waits no longer."""
+    if deployment.status == "blocked":
+        return "successful", DEPLOYMENT_SUCCESSFUL
+    with_canaries = described(deployment)
+    if with_canaries is deployment:
+        return "running", DEPLOYMENT_RUNNING
+    return "running", with_canaries.status_description
