@@ -81,7 +81,9 @@ class Pool:
             # Shielded: others wait for the same dial.
             result = await asyncio.shield(dialing)
         except asyncio.CancelledError:
-            if dialing.cancelled() and self._closed:
+            caller = asyncio.current_task()
+            # A caller that is cancelled together with the pool must end, not try again.
+            if dialing.cancelled() and self._closed and not (caller and caller.cancelling()):
                 raise UnreachableError(f"{address}: this node is shutting down") from None
             raise
         if isinstance(result, NomadError):

@@ -268,9 +268,10 @@ async def test_regions_that_name_each_other_as_authoritative_refuse_writes() -> 
 
 
 @pytest.mark.parametrize(
-    "seed", [1, *(pytest.param(n, marks=pytest.mark.long) for n in range(2, 21))]
+    "seed", [3, *(pytest.param(n, marks=pytest.mark.long) for n in (1, 2, *range(4, 21)))]
 )
 async def test_regions_agree_after_cuts_and_changes_of_leaders(seed: int) -> None:
+    """Seed 3 stops a leader while it dials the authoritative region."""
     chance = SeededEntropy(f"regions {seed}")
     async with federation(seed=seed, servers=3, replicate=True) as both:
         east, west = both
