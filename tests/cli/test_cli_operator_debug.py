@@ -46,7 +46,9 @@ def test_an_archive_has_what_was_answered_and_says_what_was_not(
     (archive,) = tmp_path.iterdir()
     assert archive.stat().st_mode & 0o777 == 0o600
     with tarfile.open(archive) as file:
-        file.extractall(tmp_path / "x", filter="data")
+        # The Python of Debian 12 has no filters.
+        file.extraction_filter = getattr(tarfile, "data_filter", None)
+        file.extractall(tmp_path / "x")
     (root,) = (tmp_path / "x").iterdir()
     assert sorted(path.name for path in (root / "server").iterdir()) == ["__s2.global", "s1.global"]
     assert (root / "client" / NODE / "goroutine.txt").read_text() == "process 7"

@@ -31,7 +31,9 @@ pytestmark = [pytest.mark.real_time, pytest.mark.rotating(2)]
 def stored(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
     """A folder with `data`, `saved.snap` and `told.json` of a release."""
     with tarfile.open(request.param) as archive:
-        archive.extractall(tmp_path, filter="tar")
+        # The Python of Debian 12 has no filters.
+        archive.extraction_filter = getattr(tarfile, "tar_filter", None)
+        archive.extractall(tmp_path)
     yield tmp_path
     remove_folder(tmp_path)
 
