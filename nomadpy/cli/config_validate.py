@@ -125,14 +125,33 @@ def kind_of(names: Iterable[str], *, labelled_rules: bool = False) -> Kind | Non
     return next((kind for kind in KINDS if kind.marks & known), None)
 
 
+def _top_level_names(text: str) -> list[str]:
+    """The names of the outermost blocks and attributes. In a damaged file, those that are not indented."""
+    from nomadpy.hcl import scanner
+    from nomadpy.hcl.faults import FaultError
+
+    try:
+        tokens = scanner.scan(text, lenient=True)
+    except FaultError:
+        tokens = []
+    names, depth, before = [], 0, scanner.NEWLINE
+    for token in tokens:
+        if token.kind == scanner.NAME and depth == 0 and before == scanner.NEWLINE:
+            names.append(text[token.start : token.end])
+        depth += (token.kind == "{") - (token.kind == "}")
+        before = token.kind
+    if names and depth == 0:
+        return names
+    return re.findall(r'^([A-Za-z_]+)\b *["={:]', text, re.MULTILINE)
+
+
 def _kind_of(path: str) -> Kind | None:
     if os.path.isdir(path):
         return None
     text = read_file(path)
     if not text.lstrip().startswith("{"):
-        names = re.findall(r'^([A-Za-z_]+)\b *["={:]', text, re.MULTILINE)
         rules = re.search(r"^\s+(policy|capabilities)\s*=", text, re.MULTILINE)
-        return kind_of(names, labelled_rules=rules is not None)
+        return kind_of(_top_level_names(text), labelled_rules=rules is not None)
     try:
         found = json.loads(text)
     except (ValueError, RecursionError):

@@ -53,3 +53,15 @@ def test_every_fault_is_told(
     assert (status, out) == (1, "")
     for words in ("policy.hcl:2,", "namespace.hcl:3,", 'Did you mean "log_level"?'):
         assert words in err
+
+
+def test_indentation_does_not_decide_what_a_file_is(
+    tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    flat, indented = tmp_path / "agent.hcl", tmp_path / "pool.hcl"
+    flat.write_text('client {\nnode_pool = "gpu"\n}\n')
+    indented.write_text('  node_pool "gpu" {}\n')
+    files = map(str, (CONFIG / "client.hcl", flat, indented))
+    status, out, err = run(capsys, "config", "validate", *files)
+    assert (status, err) == (0, "")
+    assert f"{indented} is valid: a node pool" in out
