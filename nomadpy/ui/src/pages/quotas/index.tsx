@@ -1,6 +1,6 @@
 /** Quotas: how much namespaces may take together, and what they take. */
 import { useSignal } from "@preact/signals";
-import { path, put, remove } from "../../api/client.ts";
+import { get, path, put, remove } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { Action } from "../../components/dialog.tsx";
 import { Field } from "../../components/field.tsx";
@@ -89,6 +89,12 @@ function One({ quota, usage, spaces, done }: OneProps) {
 
 const said = (line: Line): string => `${line.label} ${shows[line.unit](line.used)}`;
 
+async function ownRegion(): Promise<string> {
+  const [only, other] = await get<string[]>("/v1/regions");
+  // The list of members needs a right that the list of regions does not.
+  return only && !other ? only : (await get<{ ServerRegion: string }>("/v1/agent/members")).ServerRegion;
+}
+
 function Edit({ quota, done }: { quota?: Quota; done: () => void }) {
   const limit = quota?.Limits?.[0];
   const name = useSignal("");
@@ -99,7 +105,7 @@ function Edit({ quota, done }: { quota?: Quota; done: () => void }) {
   const run = async () => {
     const id = quota?.Name ?? name.value.trim();
     const amounts = { ...limit?.RegionLimit, CPU: Number(cpu.value), MemoryMB: Number(memory.value), Allocations: Number(count.value) };
-    const limits = [{ Region: "global", ...limit, Hash: null, RegionLimit: amounts }, ...(quota?.Limits ?? []).slice(1)];
+    const limits = [{ ...limit, Region: limit?.Region ?? (await ownRegion()), Hash: null, RegionLimit: amounts }, ...(quota?.Limits ?? []).slice(1)];
     await put(path`/v1/quota/${id}`, { Name: id, Description: description.value, Limits: limits });
     done();
     return `${id} is saved`;
