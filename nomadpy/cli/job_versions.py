@@ -7,7 +7,7 @@ from typing import Any
 from nomadpy.cli.client import Client, escaped
 from nomadpy.cli.command import DETACH, VERBOSE, Call, command
 from nomadpy.cli.errors import ApiError, CliError, UsageError
-from nomadpy.cli.flags import number, text
+from nomadpy.cli.flags import Flag, number, text
 from nomadpy.cli.follow import Follower
 from nomadpy.cli.lookup import find_job, in_namespace
 from nomadpy.cli.output import say
@@ -18,7 +18,7 @@ Row = dict[str, Any]
 @command(
     "job start [options] <job>...",
     "Run stopped jobs again, as they were when they were stopped.",
-    flags=(DETACH, VERBOSE),
+    flags=(DETACH, Flag("policy-override", "Override soft policies."), VERBOSE),
     operands=(1, None),
 )
 def start(call: Call) -> int:
@@ -33,7 +33,12 @@ def _start_one(call: Call, name: str) -> int:
     job = call.client.get(path, place, doing="querying job")
     if not job["Stop"]:
         raise CliError(f'Job "{job["ID"]}" is not stopped')
-    body = {"Job": {**job, "Stop": False}, "Submission": _submission(call.client, path, place, job)}
+    body: Row = {
+        "Job": {**job, "Stop": False},
+        "Submission": _submission(call.client, path, place, job),
+    }
+    if call.options.on("policy-override"):
+        body["PolicyOverride"] = True
     answer = call.client.put("/v1/jobs", body, place, doing="starting job")
     if not answer.get("EvalID"):
         say(f'Job "{job["ID"]}" started')

@@ -221,7 +221,7 @@ def _find(
         return row
     require(needs, rights, namespace_of(request))
     raise NotFoundError(
-        f'recommendation "{row_id[:80]}" not found: it may have been applied or dismissed'
+        f'recommendation "{row_id[:80]}" not found: give its whole id; it may have been applied or dismissed'
     )
 
 

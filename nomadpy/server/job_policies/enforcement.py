@@ -72,7 +72,12 @@ class Enforcement:
                 overridden.append(policy.name)
             else:
                 refusals.append(
-                    text + (" (-policy-override lets it pass)" if level == SOFT else "")
+                    text
+                    + (
+                        " (-policy-override lets it pass, except in a revert)"
+                        if level == SOFT
+                        else ""
+                    )
                 )
         if refusals:
             raise ValidationError(format_errors(refusals))

@@ -78,7 +78,8 @@ class MultiregionWrites:
                 ) from error
         dropped = sorted({name for one in checks.values() for name in one.regions} - set(names))
         notes = [
-            f"region {go_quote(name)} is not listed any more, and keeps its copy: stop it there with `job stop -region`"
+            f"region {go_quote(name)} is not listed any more, and keeps its copy: stop it there with `job stop -region`. "
+            "No other region runs its count, also after a failover"
             for name in dropped
         ]
         return _from_region(answers[home], home, format_warnings(notes))
