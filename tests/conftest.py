@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import inspect
 import os
 import selectors
@@ -17,6 +18,9 @@ import rotation
 
 from nomadpy.demo.dockerd import DockerUnavailableError, find_or_start
 from nomadpy.demo.leftovers import remove_folder
+from nomadpy.timeouts import repair_timeouts
+
+repair_timeouts()
 
 # A test run repeats its examples; `./run test-long` tries new ones. No example fails because the machine is busy.
 hypothesis.settings.register_profile(
@@ -135,6 +139,18 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if item.path.relative_to(here).parts[0] in _REAL or item.get_closest_marker("real_time"):
             item.add_marker(pytest.mark.flaky(reruns=1))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport():
+    """Collect no garbage while a failure is formatted: a finalizer that runs inside `ast.parse` breaks Python 3.11."""
+    collecting = gc.isenabled()
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        if collecting:
+            gc.enable()
 
 
 @pytest.hookimpl(tryfirst=True)

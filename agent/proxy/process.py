@@ -46,6 +46,7 @@ from nomadpy.agent.proxy.table import (
 from nomadpy.agent.proxy.web import WebPort
 from nomadpy.clock import SystemClock
 from nomadpy.models.proxy import ProxiedService
+from nomadpy.timeouts import repair_timeouts
 
 LOOK_S = 1.0
 """How often it is looked whether the directory is there, and ports that were taken are free."""
@@ -289,6 +290,7 @@ def main(directory: str) -> None:
     # What is there now stays; connections come and go without cycles.
     gc.freeze()
     loop, selector = make_loop(SystemClock().monotonic)
+    repair_timeouts()
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         runner.run(_run(selector, directory))
 

@@ -21,6 +21,7 @@ from typing import IO, Literal
 import msgspec
 
 from nomadpy.clock import Clock, SystemClock
+from nomadpy.timeouts import repair_timeouts
 
 END_S = 5.0
 """How long a start command that still runs may take to end after SIGTERM, before SIGKILL."""
@@ -264,4 +265,5 @@ async def _main() -> None:
 
 
 if __name__ == "__main__":
+    repair_timeouts()
     asyncio.run(_main())

@@ -109,6 +109,7 @@ def chaos(call: Call) -> int:
     from nomadpy.chaos.verdict import rows
     from nomadpy.cli import chaos_cluster
     from nomadpy.clock import SystemClock
+    from nomadpy.timeouts import repair_timeouts
 
     if "clean" in call.options.given:
         chaos_cluster.clean(call)
@@ -127,6 +128,7 @@ def chaos(call: Call) -> int:
         return await ChaosRun(settings, SystemClock(), warn).run()
 
     _check_report(call)
+    repair_timeouts()
     outcome = asyncio.run(run())
     found = rows(outcome.calls, outcome.strikes, [target.name for target in settings.targets])
     status, verdict = judged(outcome, found)

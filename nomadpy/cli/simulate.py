@@ -49,6 +49,7 @@ def nodes(call: Call) -> int:
     from nomadpy.pki.tls import load_material
     from nomadpy.rpc.tls_network import TLSNetwork
     from nomadpy.simulator.nodes import SimulatedNodes, simulated
+    from nomadpy.timeouts import repair_timeouts
 
     clock, entropy = SystemClock(), SystemEntropy()
     try:
@@ -66,6 +67,7 @@ def nodes(call: Call) -> int:
             clock=clock,
             entropy=entropy,
         )
+        repair_timeouts()
         asyncio.run(crowd.run(_tell))
     except KeyboardInterrupt:
         return 0

@@ -16,6 +16,7 @@ from nomadpy.daemon.log_file import open_log_file
 from nomadpy.daemon.process import Node, describe, discard_temporary, serve
 from nomadpy.daemon.tls_buffers import use_growing_buffers
 from nomadpy.errors import DefiniteError
+from nomadpy.timeouts import repair_timeouts
 
 log = logs.get(__name__)
 
@@ -40,6 +41,8 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
         for setting in unused_settings(config):
             log.warning("this setting has no effect", setting=setting)
         use_growing_buffers()
+        repair_timeouts()
+        repair_timeouts()
         with asyncio.Runner() as runner:
             return runner.run(_run(config, build))
     finally:

@@ -22,6 +22,7 @@ from nomadpy.faults import agent_process, network, pressure
 from nomadpy.faults.order import ANSWERED_S, BEGIN_S, BEGUN, Order, try_lock
 from nomadpy.faults.reporter import Reporter
 from nomadpy.models.faults import KINDS
+from nomadpy.timeouts import repair_timeouts
 
 PREDECESSOR_S = 2.0
 """How long a fault waits for the end of another one of its family, so that one can follow the other directly."""
@@ -131,6 +132,8 @@ class FaultProcess:
 
 def _main() -> None:
     order = msgspec.json.decode(sys.stdin.buffer.read(), type=Order)
+    repair_timeouts()
+    repair_timeouts()
     asyncio.run(FaultProcess(order, os.fdopen(int(sys.argv[1]), "wb", buffering=0)).run())
 
 

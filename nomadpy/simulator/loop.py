@@ -12,6 +12,8 @@ import selectors
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
+from nomadpy.timeouts import repair_timeouts
+
 T = TypeVar("T")
 
 START_NS = 1_700_000_000_000_000_000
@@ -95,5 +97,6 @@ class SimClock:
 
 def run(main: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Run `main()` to its end on a fresh virtual loop; what it leaves running is cancelled."""
+    repair_timeouts()
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(main())
