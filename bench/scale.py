@@ -8,7 +8,7 @@ million  Batch jobs of a thousand allocations, in ten equal steps. Then all are 
 storms   Half the nodes fall silent and return; --burst jobs are registered at once; one write wakes --watches queries.
 
 Each phase prints one row: its time, the processor time of all servers, the memory and the data directory of one server
-(the mean), the latency of heartbeats meanwhile (heartbeats.py), and the elections. The right number of those is 0.
+(the mean), all traffic on loopback, the latency of heartbeats meanwhile (heartbeats.py), and the elections. The right number of those is 0.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import aiohttp
+import psutil
 
 from bench import interrupt, watchers
 from bench.heartbeats import heartbeats
@@ -69,6 +70,7 @@ class Bench:
     async def phase(self, name: str) -> AsyncIterator[None]:
         """Measure the block, and print its row."""
         self._beats()
+        sent_mb = _loopback_mb()
         term, cpu_s, began = await self._term(), self.target.cpu_s(), time.perf_counter()
         async with asyncio.timeout(PATIENCE_S):
             yield
@@ -78,6 +80,7 @@ class Bench:
             "CPU s": self.target.cpu_since(cpu_s),
             "memory MB": (self.target.rss_mb() or 0.0) / number,
             "disk MB": _size_mb(self._folder) / number,
+            "network MB": _loopback_mb() - sent_mb,
             **self._beats(),
             "elections": await self._term() - term,
         }
@@ -137,6 +140,10 @@ async def _each(ids: Iterable[str], do: Callable[[str], Awaitable[object]], clie
     async with asyncio.TaskGroup() as group:
         for _ in range(clients):
             group.create_task(client())
+
+
+def _loopback_mb() -> float:
+    return psutil.net_io_counters(pernic=True)["lo"].bytes_sent / 2**20
 
 
 def _size_mb(folder: Path) -> float:
