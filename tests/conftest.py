@@ -130,7 +130,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     What its input alone decides (state machine, scheduler, simulator) has one run everywhere, and so has the fault kit's verdict.
     """
     _left_out.update(rotation.leave_out(config, items))
-    # Files with the longest tests begin first, so that two processes end at about the same time.
+    # Files with the longest tests begin first, so that all processes end at about the same time.
     long = {item.path for item in items if item.get_closest_marker("rotating")}
     items.sort(key=lambda item: item.path not in long)
     if not os.environ.get("CI"):

@@ -111,7 +111,8 @@ def test_registers_are_linearizable_while_leaders_are_killed(kit: Kit) -> None:
 
 @pytest.mark.rotating(3)
 def test_a_server_that_answers_reads_without_asking_the_leader_is_found_out(kit: Kit) -> None:
-    done = kit.run("--mutation", "stale-reads", "--time-limit", "6", "--liveness", "2")
+    # Without faults a follower is seldom behind: 1,100 reads were once too few.
+    done = kit.run("--mutation", "stale-reads", "--time-limit", "20", "--liveness", "2")
     assert done.returncode == 1, done.stdout
     assert kit.results()["register"] is False
     assert "was the answer to a request that began after" in done.stdout

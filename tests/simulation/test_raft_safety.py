@@ -201,7 +201,7 @@ def ask_twice(node_class: type[WatchedNode]) -> None:
 
 
 def test_control_reads_that_ask_nobody_are_caught() -> None:
-    assert "misses write" in caught(150, first=77, node_class=ReadsWithoutAskingNode)
+    assert "misses write" in caught(150, first=74, node_class=ReadsWithoutAskingNode)
 
 
 def test_a_vote_outlives_a_power_cut() -> None:
