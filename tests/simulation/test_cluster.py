@@ -15,7 +15,7 @@ import rotation
 from nomadpy.simulator.scenario import Verdict, run_seed
 
 FAILED: tuple[int, ...] = ()
-CHOSEN = rotation.seeds(300 if rotation.LONG else 24, failed=FAILED)
+CHOSEN = rotation.seeds(300 if rotation.LONG else 60, failed=FAILED)
 SEEDS = len(CHOSEN)
 
 
