@@ -47,7 +47,7 @@ def _uuid_of(drawn: bytes) -> str:
 
 
 def _uuids_of(drawn: bytes) -> list[str]:
-    """The same for each 16 bytes, with no step in Python for a single one."""
+    """Return one UUID for each 16 bytes. Each step copies the same digit of all of them."""
     digits, count = drawn.hex().encode(), len(drawn) // 16
     text = bytearray(_LAYOUT * count)
     places = (place for place, mark in enumerate(_LAYOUT) if mark not in b"- ")

@@ -21,7 +21,7 @@ from nomadpy.state.store import StateStore
 PAUSES_S = (2.0, 8.0, 20.0, 60.0)
 """When to look after a restore: requests, the check of the state and a snapshot that is being written hold the old state on."""
 MANY_ROWS = 5_000
-"""A state that is fewer changes old is freed in a few milliseconds."""
+"""After so many rows have changed, an old state is freed in a thread."""
 LOOK_S = 1.0
 
 

@@ -26,7 +26,7 @@ YOUNGER_FIRST = (1, 0)
 million objects at once, for a third of a second."""
 EVERYTHING_EVERY_S = 3600.0
 GROWTH = 1.25
-"""Of the heap, from its smallest size since everything was scanned."""
+"""The heap must grow by this factor before everything is scanned again."""
 YOUNG_EVERY_S = 0.1
 FREEZE_AFTER_S = 0.005
 """When young collections have taken this long together, a full one takes at most about as long."""
