@@ -18,6 +18,7 @@ from nomadpy.agent.runner import events
 from nomadpy.entropy import SeededEntropy
 from nomadpy.fsm import commands, formats
 from nomadpy.fsm.apply import StateMachine
+from nomadpy.fsm.codec import EntryCodec
 from nomadpy.models import gotime
 from nomadpy.models.allocation import Allocation, TaskState
 from nomadpy.simulator.nodes import simulated
@@ -25,9 +26,7 @@ from nomadpy.state.store import StateStore
 
 
 def _encoded(command: commands.Command) -> bytes:
-    return commands.EntryCodec().encode(
-        commands.Entry(command=command, now_ns=START_NS), packed=True
-    )
+    return EntryCodec().encode(commands.Entry(command=command, now_ns=START_NS), packed=True)
 
 
 def _report(allocs: list[Allocation]) -> bytes:

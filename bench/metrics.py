@@ -12,7 +12,7 @@ import argparse
 import statistics
 import time
 
-from nomadpy.daemon.job_gauges import JobSummaryGauges
+from nomadpy.daemon.gauges.jobs import JobSummaryGauges
 from nomadpy.metrics import Registry
 from nomadpy.models.job import JobSummary, TaskGroupSummary
 from nomadpy.state import schema

@@ -8,6 +8,7 @@ from typing import Any
 
 from nomadpy.entropy import SeededEntropy
 from nomadpy.fsm.apply import StateMachine
+from nomadpy.fsm.codec import decode_entry, encode_entry
 from nomadpy.fsm.commands import (
     AllocClientUpdate,
     Applied,
@@ -16,8 +17,6 @@ from nomadpy.fsm.commands import (
     JobRegister,
     NodeRegister,
     PlanResults,
-    decode_entry,
-    encode_entry,
 )
 from nomadpy.models.allocation import (
     Allocation,

@@ -4,7 +4,7 @@ In:      `registry.count("nomad.rpc.request")`, `gauge(...)`, `observe(...)`; co
 Out:     `json_body()` (the last whole interval) and `prometheus_text()` (totals since the start).
 Bounded: at most MAX_SERIES series of each kind; what would be one more is dropped, and the dropping is shown. Gauges of
          single tasks and jobs are in tables with bounds of their own (nomadpy/metric_table.py).
-Not here: who may read it, and whether Prometheus is allowed (api/status.py).
+Not here: who may read it, and whether Prometheus is allowed (api/routes/status.py).
 """
 
 from __future__ import annotations

@@ -13,8 +13,8 @@ from nomadpy.agent.drivers import foreign
 from nomadpy.agent.drivers.base import Driver, DriverFingerprint
 from nomadpy.agent.drivers.cgroups import DEFAULT_PARENT
 from nomadpy.agent.drivers.config_schema import decode
-from nomadpy.agent.drivers.docker import DockerDriver
-from nomadpy.agent.drivers.docker_policy import DockerPolicy
+from nomadpy.agent.drivers.docker.driver import DockerDriver
+from nomadpy.agent.drivers.docker.policy import DockerPolicy
 from nomadpy.agent.drivers.exec import ExecDriver, ExecPolicy
 from nomadpy.agent.drivers.mock import MockDriver
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy

@@ -33,7 +33,7 @@ from nomadpy.fsm.commands import Applied, Command
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.plan import Plan
 from nomadpy.models.variable import Written
-from nomadpy.server.query import Found
+from nomadpy.server.reads.query import Found
 from nomadpy.server.server import Server
 
 KIT_CA = "nomadpy fault-injection kit CA"

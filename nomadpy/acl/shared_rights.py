@@ -1,6 +1,6 @@
 """Keep the rights that follow from the rules of policies, compiled once for all who have the same.
 
-Answers are encoded once for callers with the same rights object (server/query.py).
+Answers are encoded once for callers with the same rights object (server/reads/query.py).
 """
 
 from __future__ import annotations

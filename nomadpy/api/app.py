@@ -6,7 +6,14 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from aiohttp import web
 
-from nomadpy.api import (
+from nomadpy.api import ui
+from nomadpy.api.browsers import CORS_HEADERS, pages_may_use
+from nomadpy.api.context import AnyRoute, Api, ApiConfig, Around
+from nomadpy.api.entry import ENTRY_KEY, Entry
+from nomadpy.api.local import LocalNode
+from nomadpy.api.messages import Request
+from nomadpy.api.process import process_gauges
+from nomadpy.api.routes import (
     acl,
     agent,
     agent_control,
@@ -36,16 +43,9 @@ from nomadpy.api import (
     search,
     service_registrations,
     status,
-    ui,
     variables,
     volumes,
 )
-from nomadpy.api.browsers import CORS_HEADERS, pages_may_use
-from nomadpy.api.context import AnyRoute, Api, ApiConfig, Around
-from nomadpy.api.entry import ENTRY_KEY, Entry
-from nomadpy.api.local import LocalNode
-from nomadpy.api.messages import Request
-from nomadpy.api.process import process_gauges
 from nomadpy.api.routing import ANY_PATH
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.guard import Guard

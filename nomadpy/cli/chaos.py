@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from nomadpy.cli.command import JSON, Call, command
 from nomadpy.cli.errors import CliError, UsageError
 from nomadpy.cli.flags import Flag, many, number, text
-from nomadpy.cli.node_faults import FORMS, parse_fault
+from nomadpy.cli.node.faults import FORMS, parse_fault
 from nomadpy.cli.output import each_line, parse_duration, say, table, warn
 
 if TYPE_CHECKING:

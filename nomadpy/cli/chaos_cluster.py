@@ -21,7 +21,7 @@ from nomadpy.chaos.workload.registry import API_WORKLOADS
 from nomadpy.cli.client import Client
 from nomadpy.cli.command import Call
 from nomadpy.cli.errors import ApiError, CliError, UsageError
-from nomadpy.cli.node_faults import FaultApi, parse_fault
+from nomadpy.cli.node.faults import FaultApi, parse_fault
 from nomadpy.cli.output import warn
 from nomadpy.clock import SystemClock
 from nomadpy.entropy import SystemEntropy

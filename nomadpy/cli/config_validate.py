@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from nomadpy.cli.command import Call, command
 from nomadpy.cli.errors import CliError
+from nomadpy.cli.files.text_input import read_file
 from nomadpy.cli.output import say, warn
-from nomadpy.cli.text_input import read_file
 
 
 class Kind(NamedTuple):
@@ -53,7 +53,7 @@ def validate(call: Call) -> int:
 
 
 def _job(path: str) -> object:
-    from nomadpy.cli import job_file
+    from nomadpy.cli.files import job_file
 
     return job_file.read(path)
 
@@ -69,31 +69,34 @@ def _policy(path: str) -> None:
 
 
 def _namespace(path: str) -> object:
-    from nomadpy.cli import namespace, spec_file
+    from nomadpy.cli import namespace
+    from nomadpy.cli.files import spec_file
 
     return spec_file.read_spec(path, namespace.SCHEMA)
 
 
 def _node_pool(path: str) -> object:
-    from nomadpy.cli import node_pool, spec_file
+    from nomadpy.cli.files import spec_file
+    from nomadpy.cli.node import pool as node_pool
 
     return spec_file.read_spec(path, node_pool.SCHEMA)
 
 
 def _quota(path: str) -> object:
-    from nomadpy.cli import quota, spec_file
+    from nomadpy.cli import quota
+    from nomadpy.cli.files import spec_file
 
     return spec_file.read_spec(path, quota.SCHEMA)
 
 
 def _variable(path: str) -> object:
-    from nomadpy.cli.variable_spec import form_of, read_spec
+    from nomadpy.cli.files.variable_spec import form_of, read_spec
 
     return read_spec(read_file(path), form_of(path, "hcl"), name=path)
 
 
 def _volume(path: str) -> object:
-    from nomadpy.cli.volume_spec import read_spec
+    from nomadpy.cli.files.volume_spec import read_spec
 
     return read_spec(read_file(path), name=path)
 

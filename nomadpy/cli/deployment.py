@@ -7,14 +7,14 @@ from typing import Any
 
 from nomadpy.cli.client import escaped
 from nomadpy.cli.command import DETACH, JSON, VERBOSE, Call, command
-from nomadpy.cli.deployment_rows import deployed_table, waiting_lines
 from nomadpy.cli.errors import ApiError, CliError
 from nomadpy.cli.flags import Flag, many, text
-from nomadpy.cli.follow import Follower
-from nomadpy.cli.job_regions import show_regions
-from nomadpy.cli.job_status import allocs_table
+from nomadpy.cli.job.regions import show_regions
+from nomadpy.cli.job.status import allocs_table
 from nomadpy.cli.lookup import find_deployment, find_job, in_namespace, say_none
 from nomadpy.cli.output import each_line, pairs, say, section, short, table
+from nomadpy.cli.progress.deployment_rows import deployed_table, waiting_lines
+from nomadpy.cli.progress.follow import Follower
 from nomadpy.cli.web import UI, job_page, open_page
 
 Row = dict[str, Any]

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from nomadpy.cli.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.errors import CliError, UsageError
+from nomadpy.cli.files.text_input import agreed
 from nomadpy.cli.flags import Flag, number, text
-from nomadpy.cli.follow import Follower
-from nomadpy.cli.job_status import allocs_table, evaluations_table
+from nomadpy.cli.job.status import allocs_table, evaluations_table
 from nomadpy.cli.lookup import find_eval, say_none
 from nomadpy.cli.output import each_line, pairs, say, section, short, stamp
-from nomadpy.cli.placement import failures
-from nomadpy.cli.text_input import agreed
+from nomadpy.cli.progress.follow import Follower
+from nomadpy.cli.progress.placement import failures
 from nomadpy.cli.web import UI, open_page
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from nomadpy.cli import job_file
 from nomadpy.cli.client import escaped
 from nomadpy.cli.command import Call, command
 from nomadpy.cli.errors import CliError
-from nomadpy.cli.hcl_job import VARIABLES, variables
+from nomadpy.cli.files import job_file
+from nomadpy.cli.files.hcl_job import VARIABLES, variables
 from nomadpy.cli.importing import STRICT, show_report
 from nomadpy.cli.lookup import find_job, in_namespace
 from nomadpy.cli.output import say

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from nomadpy.cli.alloc_files import frames
+from nomadpy.cli.alloc.files import frames
 from nomadpy.cli.command import Call, command
 from nomadpy.cli.errors import CliError
 from nomadpy.cli.flags import Flag, text

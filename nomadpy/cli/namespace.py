@@ -8,11 +8,11 @@ from typing import Any
 from nomadpy.cli.client import Client, escaped
 from nomadpy.cli.command import JSON, TEMPLATE, Call, command
 from nomadpy.cli.errors import ApiError, CliError
+from nomadpy.cli.files.spec_file import Field, Part, Schema, read_spec, texts
+from nomadpy.cli.files.spec_file import pairs as map_of_texts
+from nomadpy.cli.files.spec_file import text as a_text
 from nomadpy.cli.flags import Flag, text
 from nomadpy.cli.output import pairs, say, say_json, section, table, warn
-from nomadpy.cli.spec_file import Field, Part, Schema, read_spec, texts
-from nomadpy.cli.spec_file import pairs as map_of_texts
-from nomadpy.cli.spec_file import text as a_text
 
 Row = dict[str, Any]
 

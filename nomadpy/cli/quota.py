@@ -8,10 +8,10 @@ from typing import Any
 from nomadpy.cli.client import Client, escaped
 from nomadpy.cli.command import JSON, Call, command
 from nomadpy.cli.errors import CliError
+from nomadpy.cli.files.spec_file import Field, Part, Schema, mebibytes, number, read_spec, text
+from nomadpy.cli.files.text_input import write_new
 from nomadpy.cli.flags import Flag
 from nomadpy.cli.output import pairs, say, say_json, section, table
-from nomadpy.cli.spec_file import Field, Part, Schema, mebibytes, number, read_spec, text
-from nomadpy.cli.text_input import write_new
 
 Row = dict[str, Any]
 

@@ -6,9 +6,9 @@ from typing import Any
 
 from nomadpy.cli.command import DETACH, JSON, VERBOSE, Call, command
 from nomadpy.cli.flags import Flag, text
-from nomadpy.cli.follow import INTERRUPTED, Follower
 from nomadpy.cli.lookup import find_by_prefix, say_none
 from nomadpy.cli.output import pairs, say, section, stamp, table, warn
+from nomadpy.cli.progress.follow import INTERRUPTED, Follower
 
 _PATH = "/v1/recommendations"
 _TITLES = "ID|Namespace|Job|Group|Task|Resource|Current|Value"

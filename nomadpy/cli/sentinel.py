@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from nomadpy.cli.client import escaped
 from nomadpy.cli.command import JSON, Call, command
+from nomadpy.cli.files.text_input import read_file
 from nomadpy.cli.flags import Flag, text
 from nomadpy.cli.output import pairs, say, section, table
-from nomadpy.cli.text_input import read_file
 
 _COLUMNS = {
     "Name": "Name",

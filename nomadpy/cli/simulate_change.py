@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.cli import job_file
 from nomadpy.cli.client import Client
 from nomadpy.cli.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.errors import UsageError
+from nomadpy.cli.files import job_file
 from nomadpy.cli.flags import many, number, text
 from nomadpy.cli.output import each_line, say, section, table
-from nomadpy.cli.placement import failures
+from nomadpy.cli.progress.placement import failures
 
 Row = dict[str, Any]
 

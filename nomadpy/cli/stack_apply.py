@@ -8,9 +8,9 @@ from typing import Any
 from nomadpy.cli.client import Client, escaped
 from nomadpy.cli.command import Call
 from nomadpy.cli.errors import ApiError, CliError
-from nomadpy.cli.follow import Follower
 from nomadpy.cli.hints import proposed
 from nomadpy.cli.output import say, warn
+from nomadpy.cli.progress.follow import Follower
 from nomadpy.cli.volume import wait_until_offered
 from nomadpy.importers.jobs.stack import STACK_KEY, JobText, Stack
 from nomadpy.importers.jobs.tasks import Variables

@@ -6,7 +6,7 @@ import sys
 from typing import Any
 
 from nomadpy import NOMAD_COMPATIBLE, __version__
-from nomadpy.cli.alloc_files import frames
+from nomadpy.cli.alloc.files import frames
 from nomadpy.cli.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.errors import CliError
 from nomadpy.cli.flags import Flag, text
@@ -32,7 +32,8 @@ _KINDS = {
 )
 def status(call: Call) -> int:
     """Find out what it is and show that."""
-    from nomadpy.cli import job_status, main
+    from nomadpy.cli import main
+    from nomadpy.cli.job import status as job_status
 
     flags = [f"-{name}" for name in ("ui", "verbose") if call.options.on(name)]
     flags += [f"-{n}={call.options.text(n)}" for n in _general(call)]

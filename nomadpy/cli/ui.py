@@ -37,7 +37,7 @@ def ui(call: Call) -> int:
     if call.options.on("show-url"):
         say(f"URL for web UI: {url}{secret}")
         return 0
-    from nomadpy.cli.login_callback import open_browser
+    from nomadpy.cli.acl.login_callback import open_browser
 
     if not open_browser(url + secret):
         say(f"There is no browser on this machine. Open this address in yours:\n\n{url}{secret}")

@@ -10,12 +10,12 @@ from urllib.parse import quote
 from nomadpy.cli.client import Answered, Client
 from nomadpy.cli.command import Call, by_template, command
 from nomadpy.cli.errors import ApiError, CliError, UsageError
+from nomadpy.cli.files.text_input import read_file, write_new
+from nomadpy.cli.files.variable_spec import EXAMPLE, as_hcl, as_json, as_table, form_of, read_spec
 from nomadpy.cli.flags import Flag, number, text
 from nomadpy.cli.hints import proposed
 from nomadpy.cli.lookup import say_none
 from nomadpy.cli.output import say, stamp, table, warn
-from nomadpy.cli.text_input import read_file, write_new
-from nomadpy.cli.variable_spec import EXAMPLE, as_hcl, as_json, as_table, form_of, read_spec
 from nomadpy.cli.web import UI, open_page
 from nomadpy.hcl.text_files import read_text
 from nomadpy.printable import printable

@@ -8,13 +8,13 @@ from typing import Any
 from nomadpy.cli.client import Client
 from nomadpy.cli.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.errors import CliError, UsageError
+from nomadpy.cli.files.text_input import read_file, write_new
+from nomadpy.cli.files.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
 from nomadpy.cli.flags import Flag, number, text
 from nomadpy.cli.hints import proposed
-from nomadpy.cli.job_status import allocs_table
+from nomadpy.cli.job.status import allocs_table
 from nomadpy.cli.lookup import Row, in_namespace, say_none
 from nomadpy.cli.output import pairs, say, section, short, size, stamp, table
-from nomadpy.cli.text_input import read_file, write_new
-from nomadpy.cli.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
 
 _TYPE = text("type", "The type of volume; host is the only one.", "type")
 _COLUMNS = "ID|Name|Namespace|Plugin ID|Node ID|Node Pool|State"

@@ -20,7 +20,7 @@ def open_page(call: Call, page: str) -> None:
     if not address.startswith(("http://", "https://")):
         warn(f"A browser cannot reach {address}: give the agent's http address with -address")
         return
-    from nomadpy.cli.login_callback import open_browser
+    from nomadpy.cli.acl.login_callback import open_browser
 
     url = f"{address}/ui/{page}"
     warn(f'Opening URL "{url}"' if open_browser(url) else f"See it in a browser: {url}")

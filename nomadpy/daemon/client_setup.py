@@ -28,7 +28,7 @@ from nomadpy.clock import Clock
 from nomadpy.config.model import Config
 from nomadpy.daemon.alloc_networks import NodeNetworks
 from nomadpy.daemon.devices import build_devices, driver_plugins
-from nomadpy.daemon.gauges import (
+from nomadpy.daemon.gauges.collect import (
     HostFigures,
 )
 from nomadpy.daemon.held_allocations import HeldAllocations

@@ -24,7 +24,7 @@ from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext, Dispatcher, Handler
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import inspection
-from nomadpy.server.named_server import address_of
+from nomadpy.server.peers.named_server import address_of
 from nomadpy.server.server import Server
 
 HOST_TIMEOUT_S = 20.0

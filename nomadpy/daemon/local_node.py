@@ -21,7 +21,7 @@ from nomadpy.models.agent import SchedulerWorkerConfig, SchedulerWorkers
 from nomadpy.models.calls import ServerAddress
 from nomadpy.models.operator import AgentHealth, AgentHealthResponse, AgentMember
 from nomadpy.server.endpoints.operator import agent_member
-from nomadpy.server.members import Member
+from nomadpy.server.peers.members import Member
 from nomadpy.server.server import Server
 from nomadpy.server.settings import SCHEDULER_TYPES
 from nomadpy.server.worker import CORE_TYPE, shown_types

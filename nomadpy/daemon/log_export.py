@@ -12,7 +12,7 @@ from nomadpy.models.calls import LogExport
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext, Dispatcher
 from nomadpy.rpc.methods import inspection
-from nomadpy.server.named_server import address_of
+from nomadpy.server.peers.named_server import address_of
 from nomadpy.server.server import Server
 
 FRAME_BYTES = 64 << 10

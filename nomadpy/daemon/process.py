@@ -27,27 +27,27 @@ from nomadpy.config.load import network_interfaces
 from nomadpy.config.model import Config
 from nomadpy.daemon import server_setup
 from nomadpy.daemon.audit import audit_log
-from nomadpy.daemon.blocked_gauges import BlockedGauges
 from nomadpy.daemon.certificate_renewal import CertificateRenewal
 from nomadpy.daemon.client_setup import ClientParts
 from nomadpy.daemon.faults.handlers import SelfFaults
 from nomadpy.daemon.faults.skewed_clock import SkewedClock
 from nomadpy.daemon.free_memory import FreeMemory
-from nomadpy.daemon.gauges import (
+from nomadpy.daemon.gauges.blocked import BlockedGauges
+from nomadpy.daemon.gauges.collect import (
     ClientGauges,
     RuntimeGauges,
     ServerGauges,
     certificate_gauges,
 )
+from nomadpy.daemon.gauges.jobs import JobSummaryGauges
+from nomadpy.daemon.gauges.proxy import ProxyGauges
+from nomadpy.daemon.gauges.tasks import TaskGauges
 from nomadpy.daemon.gc_tuning import collect_steadily
 from nomadpy.daemon.inspection import Inspection
-from nomadpy.daemon.job_gauges import JobSummaryGauges
 from nomadpy.daemon.local_node import LocalNode
 from nomadpy.daemon.lock import lock_data_dir
 from nomadpy.daemon.log_export import LogExporter
 from nomadpy.daemon.log_file import log_path
-from nomadpy.daemon.proxy_gauges import ProxyGauges
-from nomadpy.daemon.task_gauges import TaskGauges
 from nomadpy.daemon.watchdog import Watchdog
 from nomadpy.entropy import SystemEntropy
 from nomadpy.errors import ConfigError, NomadError

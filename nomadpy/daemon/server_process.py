@@ -15,7 +15,7 @@ from nomadpy.daemon.fsm_timing import MeasuredStateMachine
 from nomadpy.daemon.loop_clock import LoopClock
 from nomadpy.entropy import Entropy
 from nomadpy.fsm.apply import StateMachine
-from nomadpy.fsm.commands import EntryCodec
+from nomadpy.fsm.codec import EntryCodec
 from nomadpy.metrics import Registry
 from nomadpy.models.calls import ServerAddress
 from nomadpy.models.root_key import RootKey

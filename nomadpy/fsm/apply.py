@@ -22,7 +22,8 @@ from nomadpy.errors import (
     NomadError,
 )
 from nomadpy.fsm import commands, dedup, formats
-from nomadpy.fsm.commands import Applied, Command, Entry, EntryCodec
+from nomadpy.fsm.codec import EntryCodec, unknown_tag
+from nomadpy.fsm.commands import Applied, Command, Entry
 from nomadpy.fsm.handlers import (
     Handlers,
     access,
@@ -89,7 +90,7 @@ class StateMachine:
         try:
             entry = self._codec.decode(data)
         except msgspec.DecodeError as error:
-            unknown = commands.unknown_tag(data)
+            unknown = unknown_tag(data)
             if unknown is not None:
                 raise LogFormatError(
                     f"entry {index} of the log is a command with the tag {unknown}, which came with a version newer than "

@@ -206,7 +206,7 @@ def in_namespace(needs: Needs, rights: Rights, request: Q, _objects: Objects) ->
 
 
 def in_listed_namespaces(needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
-    """The same for a list. One of all namespaces shows the rows that the caller may see (server/visibility.py)."""
+    """The same for a list. One of all namespaces shows the rows that the caller may see (server/reads/visibility.py)."""
     namespace = namespace_of(request)
     if namespace != ALL_NAMESPACES:
         require(needs, rights, namespace)

@@ -13,15 +13,8 @@ from nomadpy.clock import Clock
 from nomadpy.entropy import Entropy
 from nomadpy.errors import LogFormatError, NomadError, NotLeaderError
 from nomadpy.fsm import formats
-from nomadpy.fsm.commands import (
-    Applied,
-    Command,
-    Entry,
-    EntryCodec,
-    LogFormatSet,
-    PackedPlans,
-    PlanResults,
-)
+from nomadpy.fsm.codec import EntryCodec
+from nomadpy.fsm.commands import Applied, Command, Entry, LogFormatSet, PackedPlans, PlanResults
 from nomadpy.metrics import Registry
 from nomadpy.models.root_key import RootKey
 from nomadpy.raft.config import PeerSpec

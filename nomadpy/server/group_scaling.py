@@ -18,7 +18,7 @@ from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.scheduler.scaling.registered_counts import scaled_to
 from nomadpy.server import new_evaluations
 from nomadpy.server.core import Core
-from nomadpy.server.over_present import SCALED_COUNTS
+from nomadpy.server.preserved_fields import SCALED_COUNTS
 from nomadpy.state.snapshot import Snapshot
 
 ATTEMPTS = 5

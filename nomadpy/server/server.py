@@ -14,7 +14,7 @@ from typing import Protocol
 from nomadpy import logs
 from nomadpy.clock import Clock
 from nomadpy.entropy import Entropy
-from nomadpy.fsm.commands import EntryCodec
+from nomadpy.fsm.codec import EntryCodec
 from nomadpy.metrics import Registry
 from nomadpy.models.calls import ServerAddress, Write
 from nomadpy.models.root_key import RootKey
@@ -27,7 +27,6 @@ from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.rpc.methods import servers
 from nomadpy.rpc.pool import Pool
 from nomadpy.server.alloc_reports import AllocReports
-from nomadpy.server.authenticate import Authenticator
 from nomadpy.server.core import Core, Replication
 from nomadpy.server.endpoints.absent import Absent
 from nomadpy.server.endpoints.access import Access
@@ -76,8 +75,9 @@ from nomadpy.server.endpoints.task_schedules import TaskSchedules
 from nomadpy.server.endpoints.upgrade_checks import UpgradeChecks
 from nomadpy.server.endpoints.variables import Variables
 from nomadpy.server.endpoints.what_if import WhatIf
-from nomadpy.server.event_stream import EventStream
+from nomadpy.server.events.stream import EventStream
 from nomadpy.server.forward import ConnectedNodes, NodeLink, Router
+from nomadpy.server.identity.authenticate import Authenticator
 from nomadpy.server.job_policies.enforcement import Enforcement
 from nomadpy.server.leader.autopilot import Autopilot
 from nomadpy.server.leader.autoscaler import Autoscaler
@@ -85,16 +85,16 @@ from nomadpy.server.leader.duties import LeaderDuties
 from nomadpy.server.leader.node_scaler import NodeScaler
 from nomadpy.server.leader.recommender import Recommender
 from nomadpy.server.leader.snapshot_agent import SnapshotAgent
-from nomadpy.server.log_format import LogFormats
 from nomadpy.server.login.providers import Web, no_web
 from nomadpy.server.long_work import LongWork
 from nomadpy.server.measures.all_sources import all_sources
 from nomadpy.server.measures.proxy_traffic import ProxyTraffic
-from nomadpy.server.members import Members
-from nomadpy.server.query import Queries
+from nomadpy.server.peers.log_format import LogFormats
+from nomadpy.server.peers.members import Members
+from nomadpy.server.peers.state_check import StateCheck
+from nomadpy.server.reads.query import Queries
 from nomadpy.server.regions.federation import Federation
 from nomadpy.server.settings import ServerSettings
-from nomadpy.server.state_check import StateCheck
 from nomadpy.server.worker import RunBlocking
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.store import StateStore

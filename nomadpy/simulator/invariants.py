@@ -16,7 +16,7 @@ from nomadpy.models.host_volume import SINGLE_WRITER, access_of, host_requests, 
 from nomadpy.models.job import Job, find_group
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.scheduler.capacity.fit import allocs_fit
-from nomadpy.server.state_check import Verdict
+from nomadpy.server.peers.state_check import Verdict
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.simulator.frameworks import FrameworkWorkload
 from nomadpy.simulator.graphs import GraphWatch

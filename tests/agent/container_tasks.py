@@ -9,8 +9,8 @@ from typing import Any
 from docker_daemon import IMAGE
 
 from nomadpy.agent.drivers.base import TaskConfig, TaskPaths
-from nomadpy.agent.drivers.docker import DockerDriver
-from nomadpy.agent.drivers.docker_policy import DockerPolicy
+from nomadpy.agent.drivers.docker.driver import DockerDriver
+from nomadpy.agent.drivers.docker.policy import DockerPolicy
 from nomadpy.clock import SystemClock
 from nomadpy.entropy import SystemEntropy
 from nomadpy.models.resources import (

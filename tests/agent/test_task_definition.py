@@ -9,8 +9,8 @@ import pytest
 from agent_world import World, allocation, kinds, task
 from docker_daemon import IMAGE, docker_host, private_docker
 
-from nomadpy.agent.drivers.docker import DockerDriver
-from nomadpy.agent.drivers.docker_policy import DockerPolicy
+from nomadpy.agent.drivers.docker.driver import DockerDriver
+from nomadpy.agent.drivers.docker.policy import DockerPolicy
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.agent.task_dir import HostDirectories
 from nomadpy.clock import SystemClock

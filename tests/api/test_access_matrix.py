@@ -16,9 +16,9 @@ import pytest
 from access_table import ANY, NOT_ASKED, OPEN, READ_CAPABILITIES, ROWS, WRITE_CAPABILITIES, Row
 from aiohttp import WSCloseCode
 
-from nomadpy.api import jobs as job_routes
 from nomadpy.api import ui
 from nomadpy.api.app import _MODULES
+from nomadpy.api.routes import jobs as job_routes
 from nomadpy.api.routing import Router
 from nomadpy.config.load import load_text
 from nomadpy.daemon.process import Node

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.real_time
 ASKING = """
 import pathlib, sys, time
 from nomadpy.cli.main import main
-from nomadpy.cli.node_faults import FaultApi
+from nomadpy.cli.node.faults import FaultApi
 
 def begin(*_):
     pathlib.Path(sys.argv[1]).write_text(f"{loaded} {time.monotonic()}")

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nomadpy.cli.node_faults import FORMS, Wanted, parse_fault
+from nomadpy.cli.node.faults import FORMS, Wanted, parse_fault
 from nomadpy.config.load import load_text
 from nomadpy.daemon.faults.amounts import parse_amount
 from nomadpy.daemon.faults.board import MOST_FAULTS, SILENT_S, FaultBoard

@@ -127,7 +127,7 @@ def empty_cluster() -> dict[str, Any]:
 def test_words_and_files_that_name_nothing(
     reply: Any, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nomadpy.cli.top._BETWEEN_S", 0)
+    monkeypatch.setattr("nomadpy.cli.top.commands._BETWEEN_S", 0)
     monkeypatch.setattr("builtins.input", lambda _="": "")
     routes = empty_cluster() if reply[0] == 404 else {}
     with answering(routes, monkeypatch) as agent:

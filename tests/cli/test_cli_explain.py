@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.cli.explain import lines
+from nomadpy.cli.job.explain import lines
 
 
 def a_group(**fields: Any) -> dict[str, Any]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.cli.job_graph import drawn, queue_table
+from nomadpy.cli.job.graph import drawn, queue_table
 
 
 def edge(job: str, on: str, **more: str) -> dict[str, Any]:

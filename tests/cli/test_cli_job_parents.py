@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 from faking import answering, recorded, run
 
-from nomadpy.cli import job_parent, output
-from nomadpy.cli.job_rows import status_of
+from nomadpy.cli import output
+from nomadpy.cli.job import parent as job_parent
+from nomadpy.cli.job.rows import status_of
 
 NOON = 1_766_059_200 * 1_000_000_000  # 2025-12-18T12:00:00Z
 

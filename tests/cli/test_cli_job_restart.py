@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from faking import answering, recorded, run, sequence
 
-from nomadpy.cli.job_restart import _batch_size
+from nomadpy.cli.job.restart import _batch_size
 
 STUB = recorded("jobs", "list")[0]
 JOB = recorded("jobs", "read")

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from faking import answering, recorded, run
 
-from nomadpy.cli.hcl_job import Variables, parse
+from nomadpy.cli.files.hcl_job import Variables, parse
 from nomadpy.hcl.format import format_text
 from nomadpy.jobspec.canonicalize import canonicalize
 from nomadpy.jobspec.decode import decode

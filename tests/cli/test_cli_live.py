@@ -13,7 +13,7 @@ from screen import OnTerminal, Screen
 from test_cli_jobs import follow_routes, job_file  # noqa: F401
 
 from nomadpy.cli.flags import Options
-from nomadpy.cli.rollout import Rollout, clock_text, fetch_text
+from nomadpy.cli.progress.rollout import Rollout, clock_text, fetch_text
 from nomadpy.cli.terminal import LiveBlock, Span, painted, wants_colour
 
 NOMADPY = (sys.executable, "-m", "nomadpy")
@@ -207,7 +207,7 @@ def test_following_survives_an_agent_that_is_away_for_a_moment(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("nomadpy.cli.steady._PAUSE_S", 0)
+    monkeypatch.setattr("nomadpy.cli.progress.steady._PAUSE_S", 0)
     routes = follow_routes()
     path = next(p for p in routes if "/deployment/" in p)
     away = (500, "No cluster leader")
@@ -216,7 +216,7 @@ def test_following_survives_an_agent_that_is_away_for_a_moment(
     with answering(routes, monkeypatch):
         status, out, _ = run(capsys, "job", "run", job_file)
         assert (status, out.count("Trying again"), out.count("answers again")) == (0, 1, 1)
-        monkeypatch.setattr("nomadpy.cli.steady.AWAY_S", 0)
+        monkeypatch.setattr("nomadpy.cli.progress.steady.AWAY_S", 0)
         routes[path] = away
         status, _, err = run(capsys, "job", "run", job_file)
         assert (status, "nomadpy server members" in err) == (1, True)

@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 from faking import answering, recorded, run
 
-from nomadpy.cli import namespace, node_pool
+from nomadpy.cli import namespace
 from nomadpy.cli.errors import CliError
-from nomadpy.cli.spec_file import read_spec
+from nomadpy.cli.files.spec_file import read_spec
+from nomadpy.cli.node import pool as node_pool
 
 TEAM = recorded("namespaces", "read")
 SPEC = """

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from faking import answering, recorded, run
 
-from nomadpy.cli.alloc_files import frames
+from nomadpy.cli.alloc.files import frames
 from nomadpy.cli.errors import CliError
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent.parent / "api"))

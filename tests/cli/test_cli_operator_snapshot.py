@@ -15,6 +15,7 @@ from nomadpy.clock import SystemClock
 from nomadpy.entropy import SeededEntropy
 from nomadpy.fsm import commands
 from nomadpy.fsm.apply import StateMachine
+from nomadpy.fsm.codec import encode_entry
 from nomadpy.models.acl import OneTimeToken, Token
 from nomadpy.models.auth_method import AssertionKey, AuthMethod, AuthMethodConfig, ClientAssertion
 from nomadpy.models.job import Job, TaskGroup
@@ -50,10 +51,10 @@ def saved(folder: Path, key: RootKey, *more: commands.Command) -> Path:
             meta={"n": "1"},
         )
         entry = commands.Entry(command=commands.JobRegister(job=job))
-        machine.apply(number, commands.encode_entry(entry))
-    machine.apply(3, commands.encode_entry(commands.Entry(command=commands.RootKeyUpsert(key=key))))
+        machine.apply(number, encode_entry(entry))
+    machine.apply(3, encode_entry(commands.Entry(command=commands.RootKeyUpsert(key=key))))
     for number, command in enumerate(more, 4):
-        machine.apply(number, commands.encode_entry(commands.Entry(command=command)))
+        machine.apply(number, encode_entry(commands.Entry(command=command)))
     path = folder / "state.snap"
     with path.open("wb") as file:
         meta = archive.Meta(id="2-3-0", index=3 + len(more), term=2, by="s1.global")

@@ -11,7 +11,7 @@ from faking import answering, recorded, run
 
 from nomadpy.acl.missing import HEADER
 from nomadpy.cli.client import Client, Settings
-from nomadpy.cli.placement import failure_lines
+from nomadpy.cli.progress.placement import failure_lines
 from nomadpy.cli.quota import EXAMPLE_JSON
 
 LIMIT = EXAMPLE_JSON["Limits"][0]

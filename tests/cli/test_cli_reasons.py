@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from faking import answering, recorded, run
 
-from nomadpy.cli.task_trouble import reason
+from nomadpy.cli.progress.task_trouble import reason
 
 EVAL = "3cd0e4da-fb23-4a8a-530e-3a0629b66d6a"
 WHY = "failed to launch command: executable file '/no/such' not found"
@@ -124,7 +124,7 @@ def test_an_interrupted_run_says_that_the_job_goes_on(
     def interrupted(*_: Any) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("nomadpy.cli.follow.Follower._follow_deployment", interrupted)
+    monkeypatch.setattr("nomadpy.cli.progress.follow.Follower._follow_deployment", interrupted)
     with answering(following(), monkeypatch):
         status, _, err = run(capsys, "job", "run", job_file)
     assert status == 130

@@ -11,8 +11,8 @@ from faking import answering, run
 from screen import OnTerminal
 
 from nomadpy.cli.client import Client, Settings
-from nomadpy.cli.top_figures import Gatherer, Use
-from nomadpy.cli.top_table import TopRow, cells, chosen
+from nomadpy.cli.top.figures import Gatherer, Use
+from nomadpy.cli.top.table import TopRow, cells, chosen
 
 MIB = 1 << 20
 
@@ -51,7 +51,7 @@ ROUTES = {
 
 @pytest.fixture(autouse=True)
 def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nomadpy.cli.top._BETWEEN_S", 0)
+    monkeypatch.setattr("nomadpy.cli.top.commands._BETWEEN_S", 0)
 
 
 def test_one_table_off_a_terminal(
@@ -78,7 +78,7 @@ def test_one_table_off_a_terminal(
 
 def test_a_large_cluster_is_asked_in_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes = [node(f"x{i}") for i in range(5)]
-    monkeypatch.setattr("nomadpy.cli.top_figures.MOST_ASKED", 3)
+    monkeypatch.setattr("nomadpy.cli.top.figures.MOST_ASKED", 3)
     with answering({**ROUTES, "GET /v1/nodes": nodes}, monkeypatch) as agent:
         gatherer = Gatherer(Client(Settings(agent.address)))
         gatherer.round()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from faking import answering, run
 
-from nomadpy.cli import login_callback
+from nomadpy.cli.acl import login_callback
 
 ALLOC = "0296c278-f5f7-466b-8474-bd34bb4bc627"
 

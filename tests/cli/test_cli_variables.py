@@ -17,7 +17,7 @@ import pytest
 from faking import answering, run
 
 from nomadpy.cli.errors import CliError
-from nomadpy.cli.variable_spec import as_hcl, read_spec
+from nomadpy.cli.files.variable_spec import as_hcl, read_spec
 
 VARIABLE = {
     "Namespace": "default",

@@ -12,7 +12,7 @@ import pytest
 from faking import answering, run, sequence
 
 from nomadpy.cli.errors import CliError
-from nomadpy.cli.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
+from nomadpy.cli.files.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
 
 ID = "80b4ad5e-3cc9-b5c4-3c62-a2f35a1a0a4f"
 NODE = "d87c86d7-d22b-f811-c329-09e263995e86"

@@ -14,10 +14,11 @@ import pytest
 from nomadpy.clock import SystemClock
 from nomadpy.daemon import fsm_timing
 from nomadpy.daemon.fsm_timing import MeasuredStateMachine
-from nomadpy.daemon.gauges import HostFigures, RuntimeGauges, certificate_gauges
+from nomadpy.daemon.gauges.collect import HostFigures, RuntimeGauges, certificate_gauges
 from nomadpy.entropy import SystemEntropy
 from nomadpy.fsm.apply import StateMachine
-from nomadpy.fsm.commands import ClusterMetadataSet, Command, Entry, encode_entry
+from nomadpy.fsm.codec import encode_entry
+from nomadpy.fsm.commands import ClusterMetadataSet, Command, Entry
 from nomadpy.metrics import Registry
 from nomadpy.models.stats import HostCPUStats, HostMemoryStats, HostStats
 from nomadpy.pki.ca import write_ca, write_certificate

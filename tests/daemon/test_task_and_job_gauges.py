@@ -10,10 +10,10 @@ from typing import Any, cast
 import pytest
 
 from nomadpy.clock import SystemClock
-from nomadpy.daemon import task_gauges
-from nomadpy.daemon.blocked_gauges import BlockedGauges
-from nomadpy.daemon.job_gauges import JobSummaryGauges
-from nomadpy.daemon.task_gauges import TaskGauges
+from nomadpy.daemon.gauges import tasks as task_gauges
+from nomadpy.daemon.gauges.blocked import BlockedGauges
+from nomadpy.daemon.gauges.jobs import JobSummaryGauges
+from nomadpy.daemon.gauges.tasks import TaskGauges
 from nomadpy.errors import DefiniteError
 from nomadpy.metric_table import MAX_ROWS
 from nomadpy.metrics import DROPPED, Registry

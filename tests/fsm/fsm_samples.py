@@ -6,7 +6,8 @@ from typing import Any
 
 from nomadpy.errors import NomadError
 from nomadpy.fsm.apply import StateMachine
-from nomadpy.fsm.commands import Applied, Command, Entry, encode_entry
+from nomadpy.fsm.codec import encode_entry
+from nomadpy.fsm.commands import Applied, Command, Entry
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.deployment import Deployment, DeploymentState
 from nomadpy.models.evaluation import Evaluation

@@ -12,6 +12,7 @@ from fsm.fsm_samples import SECOND, START_NS, Machine, alloc, evaluation, job, n
 from nomadpy.errors import ConflictError, CorruptionError, NomadError
 from nomadpy.fsm import apply, dedup
 from nomadpy.fsm.apply import StateMachine
+from nomadpy.fsm.codec import encode_entry
 from nomadpy.fsm.commands import (
     Applied,
     Checkpoint,
@@ -23,7 +24,6 @@ from nomadpy.fsm.commands import (
     NodeRegister,
     Noop,
     PlanResults,
-    encode_entry,
 )
 from nomadpy.fsm.dedup import Requests
 from nomadpy.state import nodes

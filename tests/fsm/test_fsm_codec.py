@@ -8,7 +8,8 @@ from fsm.fsm_samples import START_NS, Machine, alloc, evaluation, job, node, pla
 
 from nomadpy.fsm import commands
 from nomadpy.fsm.apply import StateMachine
-from nomadpy.fsm.commands import Applied, Entry, EntryCodec, JobRegister, PackedPlans, PlanResults
+from nomadpy.fsm.codec import EntryCodec
+from nomadpy.fsm.commands import Applied, Entry, JobRegister, PackedPlans, PlanResults
 from nomadpy.fsm.packing import unpack
 from nomadpy.models.allocation import AllocationMetric, NodeScoreMeta
 from nomadpy.state.store import StateStore

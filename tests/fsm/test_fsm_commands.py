@@ -13,14 +13,8 @@ from hypothesis import strategies as st
 
 from nomadpy.errors import LogFormatError, NomadError
 from nomadpy.fsm.apply import _HANDLERS, _WHOLE_STATE
-from nomadpy.fsm.commands import (
-    COMPRESS_ABOVE,
-    Command,
-    Entry,
-    EvalUpsert,
-    decode_entry,
-    encode_entry,
-)
+from nomadpy.fsm.codec import COMPRESS_ABOVE, decode_entry, encode_entry
+from nomadpy.fsm.commands import Command, Entry, EvalUpsert
 
 KINDS = typing.get_args(Command)
 

@@ -11,6 +11,7 @@ from fsm.fsm_samples import Machine, job
 from nomadpy.errors import ConflictError, LogFormatError
 from nomadpy.fsm import commands, formats
 from nomadpy.fsm.apply import StateMachine
+from nomadpy.fsm.codec import encode_entry
 from nomadpy.fsm.commands import (
     Checkpoint,
     ClusterMetadataSet,
@@ -19,7 +20,6 @@ from nomadpy.fsm.commands import (
     LogFormatSet,
     Restore,
     RestorePart,
-    encode_entry,
 )
 from nomadpy.state import persist
 from nomadpy.state.checksum import Sums

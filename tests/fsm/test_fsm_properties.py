@@ -25,7 +25,8 @@ from hypothesis import strategies as st
 
 from nomadpy.fsm import commands as c
 from nomadpy.fsm.apply import StateMachine
-from nomadpy.fsm.commands import Command, Entry, encode_entry
+from nomadpy.fsm.codec import encode_entry
+from nomadpy.fsm.commands import Command, Entry
 from nomadpy.models.allocation import Allocation, AllocDeploymentStatus, DesiredTransition
 from nomadpy.models.deployment import DeploymentState
 from nomadpy.models.job import Job, ParameterizedJobConfig, TaskGroupSummary

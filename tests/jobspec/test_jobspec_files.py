@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from job_recordings import REFERENCE, small_job
 
-from nomadpy.agent.drivers.docker_policy import DockerTaskConfig
+from nomadpy.agent.drivers.docker.policy import DockerTaskConfig
 from nomadpy.agent.drivers.raw_exec_config import RawExecTaskConfig
 from nomadpy.errors import InvalidRequestError
 from nomadpy.hcl.text_files import read_text

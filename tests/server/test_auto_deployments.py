@@ -22,7 +22,7 @@ from nomadpy.models.gotime import from_ns, to_ns
 from nomadpy.models.node import DrainSpec
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.rpc.methods import deployments, jobs, nodes
-from nomadpy.server.deployment_progress import promotes_itself, review
+from nomadpy.server.deployments.progress import promotes_itself, review
 
 NOW = 1_795_000_000 * SECOND
 AUTO = {"AutoPromote": True, "AutoRevert": True, "Canary": 1}

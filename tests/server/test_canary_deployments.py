@@ -11,7 +11,7 @@ from nomadpy.errors import NomadError
 from nomadpy.models.calls import DeploymentPromoteWrite
 from nomadpy.models.deployment import Deployment, DeploymentState
 from nomadpy.rpc.methods import deployments
-from nomadpy.server.deployment_progress import review
+from nomadpy.server.deployments.progress import review
 
 
 def spec(style: str, **fields):

@@ -8,8 +8,9 @@ from server_world import job, running
 from nomadpy.errors import NomadError
 from nomadpy.models.allocation import Allocation
 from nomadpy.rpc.methods import deployments, evals, nodes
-from nomadpy.server import alloc_reports, listing, turns
+from nomadpy.server import alloc_reports, turns
 from nomadpy.server.endpoints.node_agents import NODE_WRITES_AT_ONCE
+from nomadpy.server.reads import listing
 
 
 async def test_a_crowd_continues_in_order_and_a_few_at_a_time():

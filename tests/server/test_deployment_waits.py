@@ -10,7 +10,7 @@ from server_world import SECOND, World, job, rolling, running
 from nomadpy.models.allocation import AllocationMetric, TaskEvent, TaskState
 from nomadpy.models.calls import DeploymentHealthWrite, DeploymentPromoteWrite
 from nomadpy.rpc.methods import deployments, jobs
-from nomadpy.server.deployment_waits import no_room_text
+from nomadpy.server.deployments.waits import no_room_text
 
 
 async def said(world: World, group: str = "group") -> str:

@@ -14,7 +14,7 @@ from nomadpy.models.deployment import Deployment, DeploymentState
 from nomadpy.models.gotime import from_ns
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import deployments
-from nomadpy.server.deployment_progress import review
+from nomadpy.server.deployments.progress import review
 
 NOW = 1_795_000_000 * SECOND
 

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from nomadpy.server.encoded import Body, EncodedRows, SharedBodies
+from nomadpy.server.reads.encoded import Body, EncodedRows, SharedBodies
 
 
 def test_a_row_is_encoded_again_only_when_a_part_of_it_is_another() -> None:

@@ -23,8 +23,8 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.frames import WINDOW
 from nomadpy.rpc.methods import acl, events
 from nomadpy.rpc.streams import LocalStream
-from nomadpy.server import event_stream
-from nomadpy.server.event_stream import CHUNK_BYTES
+from nomadpy.server.events import stream as event_stream
+from nomadpy.server.events.stream import CHUNK_BYTES
 
 
 async def change(world: World, *names: str) -> int:

@@ -20,7 +20,7 @@ from nomadpy.models.root_key import RootKey
 from nomadpy.models.scaling import ScalingEvent
 from nomadpy.models.service import ServiceRegistration
 from nomadpy.models.variable import Sealed
-from nomadpy.server.events import TYPES, PendingEvent, events_of
+from nomadpy.server.events.from_changes import TYPES, PendingEvent, events_of
 
 SAMPLES = {type(command): command for command in COMMANDS}
 _SEALED = Sealed("k1", b"n" * 12, b"ciphertext")

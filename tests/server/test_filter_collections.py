@@ -16,9 +16,9 @@ from nomadpy.models.base import Wire
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.job import Constraint, Job, TaskGroup
 from nomadpy.models.task import Task
-from nomadpy.server.filter_expression import MAX_DEPTH, parse
-from nomadpy.server.filter_values import MAX_WORK
-from nomadpy.server.listing import Listing
+from nomadpy.server.reads.filter_expression import MAX_DEPTH, parse
+from nomadpy.server.reads.filter_values import MAX_WORK
+from nomadpy.server.reads.listing import Listing
 from nomadpy.state.ordered import SortedKeys, Span
 
 JOB = Job(

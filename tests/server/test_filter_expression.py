@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from nomadpy.errors import InvalidRequestError
 from nomadpy.models.job import Job, TaskGroup
 from nomadpy.models.node import DriverInfo, Node
-from nomadpy.server.filter_expression import parse
+from nomadpy.server.reads.filter_expression import parse
 
 NODE = Node(
     status="ready",

@@ -12,7 +12,7 @@ from server_world import World, WorldServer, body, job, running
 from nomadpy.errors import AddressError, ConfigError, ConflictError, NoLeaderError, NomadError
 from nomadpy.models.calls import Read, ServerAddress, ServerHello
 from nomadpy.rpc.methods import status
-from nomadpy.server.members import (
+from nomadpy.server.peers.members import (
     FAILED_AFTER_S,
     HELLO_INTERVAL_S,
     HELLO_TIMEOUT_S,

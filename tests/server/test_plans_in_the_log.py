@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from server_world import World, job, running
 
-from nomadpy.fsm.commands import Command, PackedPlans, PlanResults, decode_entry
+from nomadpy.fsm.codec import decode_entry
+from nomadpy.fsm.commands import Command, PackedPlans, PlanResults
 from nomadpy.raft.pysyncobj_seam import REGULAR
 
 

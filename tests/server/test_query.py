@@ -17,8 +17,8 @@ from nomadpy.models.envelope import QueryOptions
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import allocs, deployments, evals, jobs
 from nomadpy.rpc.methods import nodes as node_methods
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import check_uuid, check_uuid_prefix
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import check_uuid, check_uuid_prefix
 from nomadpy.state.ordered import SortedKeys, Span
 from nomadpy.state.table import Table
 

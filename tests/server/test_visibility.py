@@ -8,8 +8,8 @@ from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.evaluation import Evaluation
 from nomadpy.pki.roles import Identity
 from nomadpy.rpc.dispatch import CallContext
-from nomadpy.server.listing import Listing
-from nomadpy.server.visibility import visible_to
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.visibility import visible_to
 from nomadpy.state.ordered import SortedKeys, Span
 
 CONTEXT = CallContext(peer=Identity(role="server", region="global"))

@@ -11,7 +11,7 @@ import pytest
 
 from nomadpy.models.calls import Read
 from nomadpy.rpc.methods import operator
-from nomadpy.server.state_check import Verdict
+from nomadpy.server.peers.state_check import Verdict
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.state.schema import NODES

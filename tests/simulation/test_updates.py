@@ -13,7 +13,7 @@ import os
 import pytest
 import rotation
 
-from nomadpy.server import rollback
+from nomadpy.server.deployments import rollback
 from nomadpy.simulator.scenario import run_seed
 
 FAILED: tuple[int, ...] = (12, 32)

@@ -11,7 +11,7 @@ import pytest
 from nomadpy.errors import LogFormatError
 from nomadpy.fsm.commands import Checkpoint
 from nomadpy.fsm.formats import HIGHEST, OWN
-from nomadpy.server.log_format import LogFormats
+from nomadpy.server.peers.log_format import LogFormats
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.simulator.scenario import OLD, run_seed

@@ -78,7 +78,6 @@ def structs() -> dict[str, type[msgspec.Struct]]:
         if inspect.isclass(kind)
         and issubclass(kind, msgspec.Struct)
         and kind.__module__ == module.__name__
-        and module.__name__ != "nomadpy.models.calls"
     }
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from access_table import NOT_ASKED, ROWS
 from route_table import MISSING, ROUTES, RouteFacts, read_routes, same_shape, served_by
 
-from nomadpy.api import jobs
+from nomadpy.api.routes import jobs
 
 FACTS = read_routes()
 BELOW_A_JOB = {*jobs._READS, *(name.strip("/") for name in jobs._WRITES)}

@@ -14,9 +14,9 @@ from nomadpy.models.envelope import Answer
 from nomadpy.models.replies import CSISnapshotListResponse, CSIVolumeListExternalResponse
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import csi
-from nomadpy.server import filter_expression
 from nomadpy.server.endpoints.base import Services
-from nomadpy.server.query import Found
+from nomadpy.server.reads import filter_expression
+from nomadpy.server.reads.query import Found
 
 INDEX = 1
 """Of a table that was never written. A reader that got 0 would not wait for changes but ask again at once."""

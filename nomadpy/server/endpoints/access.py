@@ -5,8 +5,8 @@ from __future__ import annotations
 from nomadpy.models.calls import AccessReply, AccessRequest
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import access
-from nomadpy.server.authenticate import Authenticator
 from nomadpy.server.endpoints.base import Services
+from nomadpy.server.identity.authenticate import Authenticator
 
 
 class Access:

@@ -15,9 +15,9 @@ from nomadpy.errors import InvalidRequestError
 from nomadpy.models.acl import ANONYMOUS
 from nomadpy.rpc.dispatch import CallContext, Handler
 from nomadpy.rpc.method import Method, Q, R
-from nomadpy.server.authenticate import policies_of
 from nomadpy.server.endpoints.base import Services
-from nomadpy.server.workloads import policies_of_task
+from nomadpy.server.identity.authenticate import policies_of
+from nomadpy.server.identity.workloads import policies_of_task
 from nomadpy.state.snapshot import Snapshot
 
 MAX_TEXT = 256

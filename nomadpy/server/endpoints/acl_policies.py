@@ -16,11 +16,11 @@ from nomadpy.models.acl_wire import ACLPolicyListStub, PolicyWrite, ShownPolicy
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import acl
-from nomadpy.server.encoded import encode
 from nomadpy.server.endpoints.acl_access import check_name, digest, own_policies, registration
 from nomadpy.server.endpoints.base import Services
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import Found
+from nomadpy.server.reads.encoded import encode
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import Found
 from nomadpy.state.snapshot import Snapshot
 
 MAX_PLACE = 1024

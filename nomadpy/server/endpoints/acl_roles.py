@@ -16,7 +16,6 @@ from nomadpy.models.acl_wire import RoleWrite
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import acl
-from nomadpy.server.encoded import encode
 from nomadpy.server.endpoints.acl_access import (
     MAX_TEXT,
     check_links,
@@ -26,8 +25,9 @@ from nomadpy.server.endpoints.acl_access import (
     registration,
 )
 from nomadpy.server.endpoints.base import Services, written
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import Found
+from nomadpy.server.reads.encoded import encode
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import Found
 from nomadpy.state.snapshot import Snapshot
 
 

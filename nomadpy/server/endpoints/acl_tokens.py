@@ -23,7 +23,6 @@ from nomadpy.models.acl_wire import ACLToken, BootstrapWrite, OneTimeTokenExchan
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import acl
-from nomadpy.server.encoded import encode
 from nomadpy.server.endpoints.acl_access import digest, registration
 from nomadpy.server.endpoints.acl_token_forms import (
     ANONYMOUS_TOKEN,
@@ -34,9 +33,10 @@ from nomadpy.server.endpoints.acl_token_forms import (
 )
 from nomadpy.server.endpoints.base import Services, appears, written
 from nomadpy.server.endpoints.job_reads import truth
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import Found, check_uuid, check_uuid_prefix
-from nomadpy.server.token_readiness import require_readiness
+from nomadpy.server.identity.token_readiness import require_readiness
+from nomadpy.server.reads.encoded import encode
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import Found, check_uuid, check_uuid_prefix
 from nomadpy.server.worker import RunBlocking
 from nomadpy.state.ordered import Span
 from nomadpy.state.snapshot import Snapshot

@@ -23,16 +23,16 @@ from nomadpy.pki.identity import sign_identity
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import allocs
 from nomadpy.server import new_evaluations
-from nomadpy.server.encoded import itself
 from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.server.endpoints.stubs import alloc_stub
 from nomadpy.server.endpoints.variables import NO_KEY
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import Found, check_uuid, check_uuid_prefix
-from nomadpy.server.task_authority import signing_authority
-from nomadpy.server.visibility import visible_to
+from nomadpy.server.identity.task_authority import signing_authority
+from nomadpy.server.reads.encoded import itself
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import Found, check_uuid, check_uuid_prefix
+from nomadpy.server.reads.visibility import visible_to
 from nomadpy.state.snapshot import Snapshot
 
 

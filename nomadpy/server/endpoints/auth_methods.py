@@ -23,16 +23,16 @@ from nomadpy.models.envelope import Answer
 from nomadpy.models.login import AuthMethodWrite, BindingRuleWrite
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import logins
-from nomadpy.server.encoded import encode
 from nomadpy.server.endpoints.acl_access import digest, registration
 from nomadpy.server.endpoints.base import Services, written
-from nomadpy.server.listing import Listing
 from nomadpy.server.login.method_rules import (
     merged_method,
     method_faults,
     rule_faults,
 )
-from nomadpy.server.query import Found
+from nomadpy.server.reads.encoded import encode
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import Found
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.watch import Key
 

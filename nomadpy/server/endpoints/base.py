@@ -16,8 +16,8 @@ from nomadpy.server.forward import ConnectedNodes, Router
 from nomadpy.server.job_policies.enforcement import Enforcement
 from nomadpy.server.leader.duties import LeaderDuties
 from nomadpy.server.long_work import LongWork
-from nomadpy.server.members import Members
-from nomadpy.server.query import Queries
+from nomadpy.server.peers.members import Members
+from nomadpy.server.reads.query import Queries
 from nomadpy.state.snapshot import Snapshot
 
 _encode = msgspec.json.Encoder().encode

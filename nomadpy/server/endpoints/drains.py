@@ -10,8 +10,8 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import nodes
 from nomadpy.server.draining import remaining, shown
 from nomadpy.server.endpoints.base import Services
-from nomadpy.server.query import Found, check_uuid
-from nomadpy.server.visibility import EVERYWHERE, visible_to
+from nomadpy.server.reads.query import Found, check_uuid
+from nomadpy.server.reads.visibility import EVERYWHERE, visible_to
 from nomadpy.state.snapshot import Snapshot
 
 

@@ -20,8 +20,8 @@ from nomadpy.rpc.methods import evals
 from nomadpy.scheduler.reconcile.reschedule import policy_of
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.leader.garbage import IN_ONE_ENTRY
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import check_uuid
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import check_uuid
 from nomadpy.state.snapshot import Snapshot
 
 MOST_IDS = 7281

@@ -16,17 +16,17 @@ from nomadpy.models.statuses import DEPLOYMENT_TERMINAL, DEPLOYMENT_WAITING
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import deployments, evals
 from nomadpy.server import new_evaluations
-from nomadpy.server.deployment_progress import FAILED_UNHEALTHY
-from nomadpy.server.deployment_waits import with_waits
-from nomadpy.server.encoded import encode, itself
+from nomadpy.server.deployments.progress import FAILED_UNHEALTHY
+from nomadpy.server.deployments.rollback import Rollback, has_auto_revert, rollback
+from nomadpy.server.deployments.waits import with_waits
 from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.endpoints.stubs import plain_stubs
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import Found, check_uuid, check_uuid_prefix
+from nomadpy.server.reads.encoded import encode, itself
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import Found, check_uuid, check_uuid_prefix
+from nomadpy.server.reads.visibility import Visible, visible_to
 from nomadpy.server.regions.rollout import unblocked
-from nomadpy.server.rollback import Rollback, has_auto_revert, rollback
-from nomadpy.server.visibility import Visible, visible_to
 from nomadpy.state.ordered import Span
 from nomadpy.state.schema import ALLOCS
 from nomadpy.state.snapshot import Snapshot

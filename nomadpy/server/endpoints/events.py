@@ -19,10 +19,10 @@ from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.frames import WINDOW
 from nomadpy.rpc.methods import events
-from nomadpy.server.authenticate import Authenticator
 from nomadpy.server.endpoints.base import Services
-from nomadpy.server.event_stream import EventStream, Position, View
-from nomadpy.server.event_view import is_partial, view_of
+from nomadpy.server.events.stream import EventStream, Position, View
+from nomadpy.server.events.view import is_partial, view_of
+from nomadpy.server.identity.authenticate import Authenticator
 
 log = logs.get(__name__)
 

@@ -16,7 +16,7 @@ from nomadpy.scheduler.explain.obstacles import NODES_SHOWN, explain_job
 from nomadpy.server.admission import admit
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.endpoints.job_plan import with_job
-from nomadpy.server.query import Found, check_uuid
+from nomadpy.server.reads.query import Found, check_uuid
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.watch import Key
 

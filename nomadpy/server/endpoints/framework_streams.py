@@ -24,11 +24,11 @@ from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.method import StreamMethod
 from nomadpy.rpc.methods import frameworks
-from nomadpy.server.authenticate import Authenticator
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.frameworks import leading, registered
 from nomadpy.server.frameworks.admission import check_data, check_task_ids
 from nomadpy.server.frameworks.outbox import HEARTBEAT_S, Outbox
+from nomadpy.server.identity.authenticate import Authenticator
 
 SILENCE_S = 3 * HEARTBEAT_S
 """A relay ends when the leader has sent nothing for so long."""

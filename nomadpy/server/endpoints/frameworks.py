@@ -17,7 +17,7 @@ from nomadpy.scheduler.offers.drf import dominant_share
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.endpoints.job_writes import single
 from nomadpy.server.frameworks import admission
-from nomadpy.server.visibility import visible_to
+from nomadpy.server.reads.visibility import visible_to
 from nomadpy.state.frameworks import not_registered
 from nomadpy.state.schema import FRAMEWORK_TASKS
 from nomadpy.state.snapshot import Snapshot

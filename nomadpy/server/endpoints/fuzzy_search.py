@@ -24,8 +24,8 @@ from nomadpy.server.endpoints.search import (
     ids_by_prefix,
     permitted,
 )
-from nomadpy.server.query import Found
-from nomadpy.server.visibility import visible_namespaces, visible_pools, visible_to
+from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.visibility import visible_namespaces, visible_pools, visible_to
 from nomadpy.state.snapshot import Snapshot
 
 LIMIT = 100

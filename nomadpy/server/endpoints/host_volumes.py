@@ -30,14 +30,14 @@ from nomadpy.models.host_volume import (
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client, host_volumes
-from nomadpy.server.encoded import encode
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.endpoints.stubs import alloc_stub
 from nomadpy.server.host_volume_rules import check, check_change, place
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import Found
-from nomadpy.server.visibility import visible_to
+from nomadpy.server.reads.encoded import encode
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.visibility import visible_to
 from nomadpy.state.host_volumes import check_quota, in_use, users_of, uses
 from nomadpy.state.snapshot import Snapshot
 

@@ -11,7 +11,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.job_graph import graph_of_job, graph_of_jobs
-from nomadpy.server.query import Found
+from nomadpy.server.reads.query import Found
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.watch import Key
 

@@ -8,7 +8,8 @@ import msgspec
 
 from nomadpy.errors import NomadError, ValidationError
 from nomadpy.fsm.apply import StateMachine
-from nomadpy.fsm.commands import Entry, JobRegister, encode_entry
+from nomadpy.fsm.codec import encode_entry
+from nomadpy.fsm.commands import Entry, JobRegister
 from nomadpy.jobspec.diff import annotate, diff_jobs
 from nomadpy.jobspec.faults import format_warnings
 from nomadpy.jobspec.periodic import is_launched, launch_after
@@ -24,7 +25,7 @@ from nomadpy.scheduler.schedule import schedule
 from nomadpy.server import new_evaluations
 from nomadpy.server.admission import admit
 from nomadpy.server.endpoints.base import Services, written
-from nomadpy.server.over_present import SCALED_COUNTS, over_present
+from nomadpy.server.preserved_fields import SCALED_COUNTS, over_present
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.store import StateStore
 

@@ -13,10 +13,10 @@ from nomadpy.models.envelope import Answer
 from nomadpy.models.job_policy import LEVELS, SUBMIT_JOB, SentinelPolicy, SentinelPolicyListStub
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import job_policies
-from nomadpy.server.encoded import encode
 from nomadpy.server.endpoints.base import Services
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import Found
+from nomadpy.server.reads.encoded import encode
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import Found
 from nomadpy.state.schema import JOB_POLICIES
 from nomadpy.state.snapshot import Snapshot
 

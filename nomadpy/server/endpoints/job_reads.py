@@ -18,13 +18,13 @@ from nomadpy.models.replies import JobScaleStatusResponse, JobVersionsResponse
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
-from nomadpy.server.deployment_waits import with_waits
-from nomadpy.server.encoded import encode, itself
+from nomadpy.server.deployments.waits import with_waits
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.stubs import job_stub, plain_stubs
-from nomadpy.server.listing import ALL_ROWS, Listing
-from nomadpy.server.query import Found
-from nomadpy.server.visibility import Visible, visible_to
+from nomadpy.server.reads.encoded import encode, itself
+from nomadpy.server.reads.listing import ALL_ROWS, Listing
+from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.visibility import Visible, visible_to
 from nomadpy.state.ordered import Span
 from nomadpy.state.schema import EVALS, JobKey
 from nomadpy.state.snapshot import Snapshot

@@ -26,7 +26,7 @@ from nomadpy.server.admission import admit
 from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.group_scaling import scale_group
 from nomadpy.server.namespace_rules import rule_errors
-from nomadpy.server.over_present import SCALED_COUNTS, over_present, reverted
+from nomadpy.server.preserved_fields import SCALED_COUNTS, over_present, reverted
 from nomadpy.state.schema import ALLOCS
 from nomadpy.state.snapshot import Snapshot
 

@@ -24,7 +24,7 @@ from nomadpy.pki.join_token import SECRET_BYTES, JoinText, encode, secret_hash
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import joining as methods
 from nomadpy.server.endpoints.base import Services, done, written
-from nomadpy.server.query import Found
+from nomadpy.server.reads.query import Found
 from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)

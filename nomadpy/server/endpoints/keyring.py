@@ -15,7 +15,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import keyring
 from nomadpy.server.endpoints.base import Services, done, written
 from nomadpy.server.endpoints.job_reads import truth
-from nomadpy.server.query import Found
+from nomadpy.server.reads.query import Found
 from nomadpy.state.snapshot import Snapshot
 
 ALGORITHM = "aes256-gcm"

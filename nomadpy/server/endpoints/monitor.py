@@ -8,7 +8,7 @@ from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator
 from nomadpy.server.endpoints.base import Services
-from nomadpy.server.named_server import address_of
+from nomadpy.server.peers.named_server import address_of
 
 
 class Monitor:

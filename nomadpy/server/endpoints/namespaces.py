@@ -16,11 +16,11 @@ from nomadpy.models.envelope import Answer
 from nomadpy.models.namespace import Namespace
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import namespaces
-from nomadpy.server.encoded import encode
 from nomadpy.server.endpoints.base import Services
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import Found
-from nomadpy.server.visibility import visible_namespaces
+from nomadpy.server.reads.encoded import encode
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.visibility import visible_namespaces
 from nomadpy.state.snapshot import Snapshot
 
 MOST_DESCRIPTION = 256

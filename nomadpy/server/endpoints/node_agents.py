@@ -22,9 +22,9 @@ from nomadpy.server import new_evaluations
 from nomadpy.server.alloc_reports import AllocReports
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.nodes import known_node, node_event
-from nomadpy.server.introductions import Introductions, check_home
-from nomadpy.server.query import Found
-from nomadpy.server.token_readiness import require_ready_node
+from nomadpy.server.identity.introductions import Introductions, check_home
+from nomadpy.server.identity.token_readiness import require_ready_node
+from nomadpy.server.reads.query import Found
 from nomadpy.server.turns import Turns
 from nomadpy.state.schema import RESTORED
 from nomadpy.state.services import mark_of

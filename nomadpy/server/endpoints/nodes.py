@@ -22,13 +22,13 @@ from nomadpy.models.replies import NodeDrainUpdateResponse, NodeEligibilityUpdat
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import nodes
 from nomadpy.server import new_evaluations
-from nomadpy.server.encoded import encode
 from nomadpy.server.endpoints.base import Services, evaluations_of, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.endpoints.stubs import node_stub
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import Found, check_uuid, check_uuid_prefix
-from nomadpy.server.visibility import EVERYWHERE, visible_to
+from nomadpy.server.reads.encoded import encode
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import Found, check_uuid, check_uuid_prefix
+from nomadpy.server.reads.visibility import EVERYWHERE, visible_to
 from nomadpy.state.schema import ALLOCS
 from nomadpy.state.snapshot import Snapshot
 

@@ -22,8 +22,8 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator, servers, status
 from nomadpy.server.cluster_capacity import cluster_capacity
 from nomadpy.server.endpoints.base import Services, done, written
-from nomadpy.server.members import Member
-from nomadpy.server.query import Found
+from nomadpy.server.peers.members import Member
+from nomadpy.server.reads.query import Found
 from nomadpy.server.regions.peers import Peers
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.watch import Key

@@ -20,13 +20,13 @@ from nomadpy.models.pool_scaling import PoolScalingStatus
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import node_pools
 from nomadpy.scheduler.pools.pool_requests import Pool
-from nomadpy.server.encoded import encode
 from nomadpy.server.endpoints.base import Services, done
 from nomadpy.server.endpoints.job_reads import jobs_of, truth
 from nomadpy.server.endpoints.stubs import job_stub, node_stub
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import Found
-from nomadpy.server.visibility import visible_pools, visible_to
+from nomadpy.server.reads.encoded import encode
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.visibility import visible_pools, visible_to
 from nomadpy.state.snapshot import Snapshot
 
 _NAME = re.compile(r"^[a-zA-Z0-9-_]{1,128}$")

@@ -15,7 +15,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.nodes import known_node
-from nomadpy.server.query import Found
+from nomadpy.server.reads.query import Found
 from nomadpy.state.proxies import table_of, upstreams_of
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.watch import Key

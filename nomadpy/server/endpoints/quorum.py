@@ -12,7 +12,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator, servers
 from nomadpy.server.endpoints.base import Services, done, written
 from nomadpy.server.leader.autopilot import Autopilot
-from nomadpy.server.state_check import StateCheck
+from nomadpy.server.peers.state_check import StateCheck
 
 
 class Quorum:

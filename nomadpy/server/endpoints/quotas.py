@@ -18,10 +18,10 @@ from nomadpy.models.quota_limits import for_region, usage
 from nomadpy.models.regions import REGIONS_FORMAT
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import quotas
-from nomadpy.server.encoded import encode
 from nomadpy.server.endpoints.base import Services
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import Found
+from nomadpy.server.reads.encoded import encode
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import Found
 from nomadpy.state.ordered import Span
 from nomadpy.state.snapshot import Snapshot
 

@@ -37,11 +37,11 @@ from nomadpy.rpc.methods import recommendations
 from nomadpy.scheduler.scaling.sizing import LEAST, MOST
 from nomadpy.server import new_evaluations
 from nomadpy.server.admission import admit
-from nomadpy.server.encoded import encode
 from nomadpy.server.endpoints.base import Services, written
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import Found
-from nomadpy.server.visibility import visible_to
+from nomadpy.server.reads.encoded import encode
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.visibility import visible_to
 from nomadpy.state.schema import RECOMMENDATIONS, JobKey
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.table import prefixed

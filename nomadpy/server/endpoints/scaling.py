@@ -11,11 +11,11 @@ from nomadpy.models.scaling import ScalingPolicy, ScalingPolicyListStub, ShownSc
 from nomadpy.rpc.authorization import may_list_scaling
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import scaling
-from nomadpy.server.encoded import encode
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.nodes import known_node
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import Found
+from nomadpy.server.reads.encoded import encode
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import Found
 from nomadpy.state.ordered import SortedKeys, Span
 from nomadpy.state.snapshot import Snapshot
 

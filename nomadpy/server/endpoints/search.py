@@ -11,8 +11,8 @@ from nomadpy.models.replies import SearchResponse
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import search
 from nomadpy.server.endpoints.base import Services
-from nomadpy.server.query import Found
-from nomadpy.server.visibility import visible_namespaces, visible_pools, visible_to
+from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.visibility import visible_namespaces, visible_pools, visible_to
 from nomadpy.state.snapshot import Snapshot
 
 LIMIT = 20

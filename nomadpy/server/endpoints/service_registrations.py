@@ -23,11 +23,11 @@ from nomadpy.models.service import (
 from nomadpy.rpc.authorization import namespace_of, require
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import service_registrations
-from nomadpy.server.encoded import encode
 from nomadpy.server.endpoints.base import Services, done
 from nomadpy.server.endpoints.nodes import known_node
-from nomadpy.server.listing import Listing
-from nomadpy.server.visibility import Visible, visible_to
+from nomadpy.server.reads.encoded import encode
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.visibility import Visible, visible_to
 from nomadpy.state import services as registered
 from nomadpy.state.ordered import Span
 from nomadpy.state.snapshot import Snapshot

@@ -8,7 +8,7 @@ from typing import Any
 from nomadpy.models.allocation import Allocation, AllocationListStub, DesiredTransition
 from nomadpy.models.job import Job, JobListStub, JobSummary
 from nomadpy.models.node import Node, NodeListStub
-from nomadpy.server.encoded import EncodedRows
+from nomadpy.server.reads.encoded import EncodedRows
 
 
 def job_stub(job: Job, summary: JobSummary | None, *, meta: bool) -> JobListStub:

@@ -10,7 +10,7 @@ from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import allocs
 from nomadpy.server.endpoints.base import Services
-from nomadpy.server.query import Found, check_uuid
+from nomadpy.server.reads.query import Found, check_uuid
 from nomadpy.state.snapshot import Snapshot
 
 

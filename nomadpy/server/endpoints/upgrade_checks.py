@@ -11,7 +11,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.stubs import job_stub
-from nomadpy.server.query import Found
+from nomadpy.server.reads.query import Found
 from nomadpy.state.snapshot import Snapshot
 
 DEFAULT_CLUSTER = "default"

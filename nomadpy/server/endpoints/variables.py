@@ -31,9 +31,9 @@ from nomadpy.models.variable import (
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import variables
 from nomadpy.server.endpoints.base import Services
-from nomadpy.server.listing import Listing
-from nomadpy.server.query import Found
-from nomadpy.server.visibility import visible_to
+from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.query import Found
+from nomadpy.server.reads.visibility import visible_to
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.variables import RetiredKeyError
 

@@ -18,8 +18,8 @@ from nomadpy.raft.config import PeerSpec
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.rounds import counted
-from nomadpy.server.log_format import LogFormats
-from nomadpy.server.members import Members
+from nomadpy.server.peers.log_format import LogFormats
+from nomadpy.server.peers.members import Members
 
 log = logs.get(__name__)
 

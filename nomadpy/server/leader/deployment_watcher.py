@@ -1,6 +1,6 @@
 """Advance deployments: evaluate the job again when allocations become healthy, promote canaries, end what cannot succeed.
 
-What is to be done is decided in server/deployment_progress.py and server/rollback.py, which are pure; the watcher asks
+What is to be done is decided in server/deployments/progress.py and server/deployments/rollback.py, which are pure; the watcher asks
 them after changes and at deadlines. Behaviour matched: Nomad's deployment watcher.
 """
 
@@ -24,7 +24,7 @@ from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.server import new_evaluations
 from nomadpy.server.core import Core
-from nomadpy.server.deployment_progress import (
+from nomadpy.server.deployments.progress import (
     Review,
     failed_allocs,
     hopeless,
@@ -32,9 +32,9 @@ from nomadpy.server.deployment_progress import (
     review,
     tally,
 )
+from nomadpy.server.deployments.rollback import rollback
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.rounds import counted
-from nomadpy.server.rollback import rollback
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.snapshot import Snapshot
 

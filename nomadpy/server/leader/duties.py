@@ -29,7 +29,7 @@ from nomadpy.server.leader.template_deployments import TemplateDeployments
 from nomadpy.server.leader.traffic import Traffic
 from nomadpy.server.leader.variable_locks import VariableLocks
 from nomadpy.server.leader.worker_pool import WorkerPool
-from nomadpy.server.members import Outgoing
+from nomadpy.server.peers.members import Outgoing
 from nomadpy.server.worker import RunBlocking
 from nomadpy.state.changes import ChangeSet
 

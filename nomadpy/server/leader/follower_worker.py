@@ -15,7 +15,7 @@ from nomadpy.models.planning import PlanBatch, PlannedBatch, PlannerCheck
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import servers
 from nomadpy.scheduler.placement.lane import Lane
-from nomadpy.server.members import Outgoing
+from nomadpy.server.peers.members import Outgoing
 from nomadpy.server.planner import Decisions, decode
 from nomadpy.server.settings import SCHEDULER_TYPES
 from nomadpy.server.worker import Held, Worker, WorkerParts, own_types

@@ -28,10 +28,10 @@ from nomadpy.models.root_key import KeyState, RootKey
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.pki.keyring import Keyring
 from nomadpy.server.core import Core
+from nomadpy.server.identity.task_authority import is_needed
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.rounds import counted
 from nomadpy.server.settings import ServerSettings
-from nomadpy.server.task_authority import is_needed
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.schema import VariableKey
 from nomadpy.state.snapshot import Snapshot

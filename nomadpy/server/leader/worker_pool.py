@@ -14,7 +14,7 @@ from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.eval_queue import EvalQueue
 from nomadpy.server.leader.follower_worker import FollowerWorker
 from nomadpy.server.leader.plan_applier import PlanApplier
-from nomadpy.server.members import Outgoing
+from nomadpy.server.peers.members import Outgoing
 from nomadpy.server.worker import LocalWorker, RunBlocking, WorkerParts
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.snapshot import Snapshot

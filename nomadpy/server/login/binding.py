@@ -9,8 +9,8 @@ import msgspec
 
 from nomadpy.errors import InvalidRequestError
 from nomadpy.models.auth_method import AuthMethod, BindingRule
-from nomadpy.server import filter_expression
 from nomadpy.server.login.claims import Claims
+from nomadpy.server.reads import filter_expression
 from nomadpy.state.snapshot import Snapshot
 
 DEFAULT_NAME_FORMAT = "${auth_method_type}-${auth_method_name}"

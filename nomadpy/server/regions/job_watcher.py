@@ -21,13 +21,13 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import regions
 from nomadpy.rpc.tasks import OneForEach
 from nomadpy.server import new_evaluations
+from nomadpy.server.deployments.rollback import has_auto_revert, rollback
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.rounds import counted
 from nomadpy.server.regions.failover import Contact, failed_over, key_of
 from nomadpy.server.regions.peers import Peers
 from nomadpy.server.regions.rollout import SILENT, next_status, rollout_status
-from nomadpy.server.rollback import has_auto_revert, rollback
 from nomadpy.state.schema import JOBS
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.table import select

@@ -33,7 +33,7 @@ from nomadpy.rpc.methods import jobs
 from nomadpy.rpc.region_caller import RegionCaller
 from nomadpy.server.admission import admit, region_faults
 from nomadpy.server.endpoints.base import Services, written
-from nomadpy.server.over_present import over_present
+from nomadpy.server.preserved_fields import over_present
 from nomadpy.server.regions.rollout import SETTLED, UNDER_WAY, rollout_status
 from nomadpy.state.jobs import enforce, same_spec
 

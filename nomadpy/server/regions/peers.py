@@ -35,7 +35,7 @@ from nomadpy.rpc.methods import regions
 from nomadpy.rpc.pool import Pool
 from nomadpy.rpc.tasks import OneForEach
 from nomadpy.server.core import Core
-from nomadpy.server.members import GOODBYE, Member, Members
+from nomadpy.server.peers.members import GOODBYE, Member, Members
 from nomadpy.state.schema import REGION_SERVERS
 
 log = logs.get(__name__)

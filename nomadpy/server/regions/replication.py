@@ -20,7 +20,7 @@ from nomadpy.rpc.methods import regions
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.rounds import counted
-from nomadpy.server.query import Found
+from nomadpy.server.reads.query import Found
 from nomadpy.server.regions.copies import compare, entries, shared_rows
 from nomadpy.server.regions.forwarding import not_authoritative
 from nomadpy.server.regions.peers import Peers

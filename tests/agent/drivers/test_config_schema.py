@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nomadpy.agent.drivers.config_schema import decode, faults
-from nomadpy.agent.drivers.docker_policy import DockerTaskConfig
+from nomadpy.agent.drivers.docker.policy import DockerTaskConfig
 from nomadpy.agent.drivers.raw_exec_config import RawExecTaskConfig
 
 

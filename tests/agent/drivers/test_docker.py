@@ -21,8 +21,8 @@ from nomadpy.agent.drivers.base import (
     TaskHandle,
     TaskNotFoundError,
 )
-from nomadpy.agent.drivers.docker_engine import EngineError
-from nomadpy.agent.drivers.docker_join import helper_name
+from nomadpy.agent.drivers.docker.engine import EngineError
+from nomadpy.agent.drivers.docker.join import helper_name
 from nomadpy.agent.network import namespaces
 from nomadpy.models.resources import (
     PortMapping,

@@ -8,14 +8,14 @@ import pytest
 
 from nomadpy.agent.drivers.base import TaskConfig, TaskPaths
 from nomadpy.agent.drivers.config_schema import decode
-from nomadpy.agent.drivers.docker_config import (
+from nomadpy.agent.drivers.docker.config import (
     ConfigRefusedError,
     ContainerSpec,
     config_faults,
     container_spec,
     is_ours,
 )
-from nomadpy.agent.drivers.docker_policy import AllowedModes, DockerPolicy, TaskAuth, VolumesPolicy
+from nomadpy.agent.drivers.docker.policy import AllowedModes, DockerPolicy, TaskAuth, VolumesPolicy
 from nomadpy.models.resources import (
     AllocatedCpuResources,
     AllocatedMemoryResources,

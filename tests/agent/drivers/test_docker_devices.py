@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from nomadpy.agent.drivers.base import TaskConfig, TaskDevice, TaskMount, TaskPaths
-from nomadpy.agent.drivers.docker_config import ConfigRefusedError, container_spec
-from nomadpy.agent.drivers.docker_policy import DockerPolicy, VolumesPolicy
+from nomadpy.agent.drivers.docker.config import ConfigRefusedError, container_spec
+from nomadpy.agent.drivers.docker.policy import DockerPolicy, VolumesPolicy
 
 
 def host(

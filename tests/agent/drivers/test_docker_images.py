@@ -13,9 +13,9 @@ from docker_daemon import IMAGE, PrivateDocker
 from image_registry import Registry, registry
 
 from nomadpy.agent.drivers.base import DriverError, TaskConfig, TaskHandle
-from nomadpy.agent.drivers.docker import DockerDriver
-from nomadpy.agent.drivers.docker_images import image_name, is_latest
-from nomadpy.agent.drivers.docker_policy import DockerPolicy, GCPolicy
+from nomadpy.agent.drivers.docker.driver import DockerDriver
+from nomadpy.agent.drivers.docker.images import image_name, is_latest
+from nomadpy.agent.drivers.docker.policy import DockerPolicy, GCPolicy
 from nomadpy.clock import SystemClock
 from nomadpy.errors import NotFoundError
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from container_tasks import make_driver, make_task
 
-from nomadpy.agent.drivers.docker import DockerDriver
-from nomadpy.agent.drivers.docker_policy import DanglingPolicy, DockerPolicy, GCPolicy
+from nomadpy.agent.drivers.docker.driver import DockerDriver
+from nomadpy.agent.drivers.docker.policy import DanglingPolicy, DockerPolicy, GCPolicy
 from nomadpy.clock import SystemClock
 
 pytestmark = pytest.mark.real_time

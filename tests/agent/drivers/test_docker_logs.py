@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nomadpy.agent.drivers.docker_engine import LogFrame, _FramedLog, _TerminalLog, parse_timestamp
-from nomadpy.agent.drivers.docker_logs import LogFollower
+from nomadpy.agent.drivers.docker.engine import LogFrame, _FramedLog, _TerminalLog, parse_timestamp
+from nomadpy.agent.drivers.docker.logs import LogFollower
 from nomadpy.agent.drivers.supervisor.rotation import indexes
 from nomadpy.clock import SystemClock
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from nomadpy.agent.drivers.base import DriverNetwork
-from nomadpy.agent.drivers.docker_network import driver_network, port_map
-from nomadpy.agent.drivers.docker_policy import DockerTaskConfig
+from nomadpy.agent.drivers.docker.network import driver_network, port_map
+from nomadpy.agent.drivers.docker.policy import DockerTaskConfig
 
 FACTS = {
     "NetworkSettings": {

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from nomadpy.agent.drivers.base import DriverError
-from nomadpy.agent.drivers.docker_engine import EngineError
-from nomadpy.agent.drivers.docker_progress import PullProgress, size_text
-from nomadpy.agent.drivers.docker_pulls import Pulls
+from nomadpy.agent.drivers.docker.engine import EngineError
+from nomadpy.agent.drivers.docker.progress import PullProgress, size_text
+from nomadpy.agent.drivers.docker.pulls import Pulls
 
 MIB = 1 << 20
 IMAGE = "host/app:1"

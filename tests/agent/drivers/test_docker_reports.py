@@ -14,9 +14,9 @@ from container_tasks import log_text, make_driver, make_task, until
 from docker_daemon import PrivateDocker, import_image
 
 from nomadpy.agent.drivers.base import DriverError
-from nomadpy.agent.drivers.docker_config import container_name
-from nomadpy.agent.drivers.docker_engine import EngineError
-from nomadpy.agent.drivers.docker_join import helper_name
+from nomadpy.agent.drivers.docker.config import container_name
+from nomadpy.agent.drivers.docker.engine import EngineError
+from nomadpy.agent.drivers.docker.join import helper_name
 from nomadpy.models.resources import PortMapping
 
 pytestmark = pytest.mark.real_time

@@ -14,9 +14,9 @@ from docker_daemon import IMAGE
 from plain_tasks import ALLOC
 
 from nomadpy.agent.drivers.base import DriverError, TaskConfig, TaskPaths, TaskVolume
-from nomadpy.agent.drivers.docker import DockerDriver
-from nomadpy.agent.drivers.docker_config import ConfigRefusedError, container_spec
-from nomadpy.agent.drivers.docker_policy import DockerPolicy, VolumesPolicy
+from nomadpy.agent.drivers.docker.config import ConfigRefusedError, container_spec
+from nomadpy.agent.drivers.docker.driver import DockerDriver
+from nomadpy.agent.drivers.docker.policy import DockerPolicy, VolumesPolicy
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.agent.drivers.volume_links import link_volumes
 from nomadpy.clock import SystemClock

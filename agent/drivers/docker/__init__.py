@@ -1,0 +1,1 @@
+"""The Docker driver. Start at driver.py."""

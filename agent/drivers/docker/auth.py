@@ -1,0 +1,94 @@
+"""Find the credentials for an image's registry, as the header that the daemon wants.
+
+The docker SDK knows config files and credential helpers; it is large, so it is imported only here and when asked.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+from typing import Any
+
+from nomadpy import logs
+from nomadpy.agent.drivers.base import DriverError, Preparing
+from nomadpy.agent.drivers.docker.policy import AuthPolicy, DockerTaskConfig, TaskAuth
+from nomadpy.errors import NomadError
+
+log = logs.get(__name__)
+
+
+async def find_header(
+    image: str, config: DockerTaskConfig, policy: AuthPolicy, preparing: Preparing
+) -> str:
+    """The X-Registry-Auth value for pulling `image`, "" for an anonymous pull.
+
+    Raises DriverError when credentials cannot be found, unless the task goes on without (`auth_soft_fail`)."""
+    try:
+        auth = config.auth
+        if auth is not None and auth.variable:
+            auth = await _from_variable(auth, preparing)
+        return await asyncio.to_thread(registry_header, image, auth, policy)
+    except DriverError as error:
+        if not config.auth_soft_fail:
+            raise
+        log.warning("pulling without credentials", image=image, reason=error.message)
+        preparing.tell(f"Pulling without credentials: {error.message}")
+        return ""
+
+
+async def _from_variable(auth: TaskAuth, preparing: Preparing) -> TaskAuth:
+    """The credentials that a variable holds; what the job itself says beside it wins."""
+    path = auth.variable
+    try:
+        items = await preparing.variable(path)
+    except NomadError as error:
+        raise DriverError(
+            f"no credentials for the registry from variable {path!r}: {error.message}",
+            recoverable=True,
+        ) from error
+    if not items.get("password"):
+        raise DriverError(
+            f"variable {path!r} has no credentials for the registry: it needs the items username and password",
+            recoverable=True,
+        )
+    return TaskAuth(
+        username=auth.username or items.get("username", ""),
+        password=items["password"],
+        email=auth.email,
+        server_address=auth.server_address or items.get("server_address", ""),
+    )
+
+
+def registry_header(image: str, task_auth: TaskAuth | None, policy: AuthPolicy) -> str:
+    """The header for these credentials of a job, else for those of the operator's helper or config file; blocking.
+
+    Raises DriverError when a helper or file cannot be read.
+    """
+    if task_auth is not None and (task_auth.username or task_auth.password):
+        return _encode(
+            {
+                "username": task_auth.username,
+                "password": task_auth.password,
+                "email": task_auth.email,
+                "serveraddress": task_auth.server_address,
+            }
+        )
+    if not (policy.config or policy.helper):
+        return ""
+    from docker import auth, errors
+
+    try:
+        if policy.helper:
+            config = auth.AuthConfig({"credsStore": policy.helper})
+        else:
+            config = auth.load_config(config_path=policy.config)
+        registry, _ = auth.resolve_repository_name(image)
+        found = auth.resolve_authconfig(config, registry)
+    except (errors.DockerException, OSError, ValueError) as error:
+        raise DriverError(f"failed to find docker auth for {image!r}: {error}") from error
+    return _encode(found) if found else ""
+
+
+def _encode(credentials: dict[str, Any]) -> str:
+    return base64.urlsafe_b64encode(json.dumps(credentials).encode()).decode()

@@ -1,0 +1,103 @@
+"""Remove containers whose allocation this node has no directory of any more, e.g. after its data was deleted.
+
+Servers count such allocations as lost and start them elsewhere, while the old containers keep their ports and memory. Containers of
+allocations whose directory is still there are ended by agent/strays.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from typing import Any
+
+from nomadpy import logs
+from nomadpy.agent.drivers.base import DriverError
+from nomadpy.agent.drivers.config_schema import seconds
+from nomadpy.agent.drivers.docker.config import SEEN
+from nomadpy.agent.drivers.docker.engine import DockerEngine
+from nomadpy.agent.drivers.docker.join import PROGRAM, SUFFIX
+from nomadpy.agent.drivers.docker.policy import LABEL_PREFIX, DanglingPolicy
+from nomadpy.clock import Clock
+
+log = logs.get(__name__)
+
+
+class DanglingContainers:
+    """alloc_dir: where this agent keeps allocations; "" when it has none, and then nothing is removed."""
+
+    def __init__(
+        self, engine: DockerEngine, policy: DanglingPolicy, clock: Clock, alloc_dir: str
+    ) -> None:
+        """Raises ValueError for a time that is none."""
+        self._engine = engine
+        self._policy = policy
+        self._clock = clock
+        self._alloc_dir = alloc_dir
+        self._period_s = seconds(policy.period, "gc.dangling_containers.period")
+        self._grace_s = seconds(policy.creation_grace, "gc.dangling_containers.creation_grace")
+        self._task: asyncio.Task[None] | None = None
+
+    def watch(self) -> None:
+        """Look for them from now on, as the operator wants."""
+        if self._task is None and self._policy.enabled and self._alloc_dir:
+            # It lives as long as the driver, which no task group of a call does; close() ends it.
+            self._task = asyncio.get_running_loop().create_task(
+                self._run(), name="docker-dangling-containers"
+            )
+
+    async def close(self) -> None:
+        """Stop looking."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+            self._task = None
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(self._period_s)
+            try:
+                await self.collect()
+            except DriverError as error:
+                log.info("containers not looked through", reason=error.message)
+
+    async def collect(self) -> None:
+        """Remove those that are there now. Raises DriverError."""
+        running = await self._engine.containers_with(f"{LABEL_PREFIX}alloc_id")
+        created_before_s = self._clock.now_ns() / 1e9 - self._grace_s
+        found = await asyncio.to_thread(
+            dangling, running, self._alloc_dir, created_before_s, os.path.exists
+        )
+        for container in found:
+            name = container["Names"][0].lstrip("/")
+            log.warning(
+                "container of an allocation that is not here",
+                container=name,
+                removed=not self._policy.dry_run,
+            )
+            if not self._policy.dry_run:
+                await self._engine.remove(container["Id"])
+                await self._engine.remove(f"{name}{SUFFIX}")
+
+
+def dangling(
+    containers: list[dict[str, Any]],
+    alloc_dir: str,
+    created_before_s: float,
+    exists: Callable[[str], bool],
+) -> list[dict[str, Any]]:
+    """The containers with a mount of their allocation's folder below `alloc_dir`, which does not exist any more.
+
+    Other agents may use the same daemon, so the label alone says nothing."""
+    root = f"{alloc_dir.rstrip('/')}/"
+    return [
+        container
+        for container in containers
+        if container["Created"] < created_before_s
+        and any(
+            mount.get("Destination") in (SEEN.alloc, PROGRAM)
+            and str(mount.get("Source")).startswith(root)
+            and not exists(mount["Source"])
+            for mount in container.get("Mounts") or []
+        )
+    ]

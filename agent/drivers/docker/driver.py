@@ -1,0 +1,554 @@
+"""The `docker` driver: one container for a task, which outlives the agent and the daemon's restarts."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from typing import Any
+
+import msgspec
+
+from nomadpy import logs
+from nomadpy.agent.drivers.base import (
+    DriverError,
+    DriverFingerprint,
+    ExecInput,
+    ExecOutput,
+    ExitResult,
+    Preparing,
+    Started,
+    TaskConfig,
+    TaskHandle,
+    TaskNotFoundError,
+    TaskPaths,
+)
+from nomadpy.agent.drivers.config_schema import decode
+from nomadpy.agent.drivers.docker import config as docker_config
+from nomadpy.agent.drivers.docker import join as docker_join
+from nomadpy.agent.drivers.docker import stats as docker_stats
+from nomadpy.agent.drivers.docker.dangling import DanglingContainers
+from nomadpy.agent.drivers.docker.end import end_of
+from nomadpy.agent.drivers.docker.engine import (
+    DockerEngine,
+    EngineError,
+    EngineUnreachableError,
+)
+from nomadpy.agent.drivers.docker.exec import run_command
+from nomadpy.agent.drivers.docker.health import Health, health_of
+from nomadpy.agent.drivers.docker.images import Images
+from nomadpy.agent.drivers.docker.logs import LogFollower
+from nomadpy.agent.drivers.docker.network import driver_network, port_map
+from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
+from nomadpy.agent.drivers.docker.seccomp import with_profiles
+from nomadpy.agent.drivers.session import Put, merge
+from nomadpy.agent.drivers.supervised import STATE_DIR
+from nomadpy.clock import Clock
+from nomadpy.models.stats import ResourceUsage
+
+log = logs.get(__name__)
+
+FINGERPRINT_TIMEOUT_S = 3.0
+LOG_IDLE_S = 5.0
+KILL_GRACE_S = 30.0
+HEALTH_S = 1.0
+"""How often the health of a container is asked for at first; HEALTH_LATER_S once it has passed."""
+HEALTH_LATER_S = 5.0
+HEALTH_NOTICES = 4
+"""How many changes of its health a task's users hear of at once; later ones every HEALTH_QUIET_S at most."""
+HEALTH_QUIET_S = 600.0
+
+
+class _Task:
+    """A container of ours and who follows its log. image: its id, "" when that is not known. health: None without a check."""
+
+    def __init__(
+        self,
+        container: str,
+        image: str,
+        config: TaskConfig,
+        meter: docker_stats.Meter,
+        health: Health | None,
+    ) -> None:
+        self.container = container
+        self.image = image
+        self.config = config
+        self.meter = meter
+        self.health = health
+        self.signalled = False
+        self.log: LogFollower | None = None
+        self.follower: asyncio.Task[None] | None = None
+
+    async def log_written(self) -> None:
+        """Return when all that the ended container said is in its files, or nothing has come for LOG_IDLE_S."""
+        while self.log is not None and self.follower is not None and not self.follower.done():
+            before = self.log.batches
+            await asyncio.wait([self.follower], timeout=LOG_IDLE_S)
+            if self.log.batches == before:
+                return
+
+
+class DockerDriver:
+    """Containers of one daemon. core_mhz: speed of one core."""
+
+    host_keys = docker_config.HOST_KEYS
+    joins_networks = True
+
+    def __init__(
+        self,
+        clock: Clock,
+        policy: DockerPolicy | None = None,
+        *,
+        core_mhz: float = 0.0,
+        state_dir: str = "",
+        alloc_dir: str = "",
+    ) -> None:
+        """state_dir: for what must outlive the agent, "" for nowhere. alloc_dir: where allocations are kept. Raises ValueError for a policy that has no meaning."""
+        self._clock = clock
+        self._policy = policy or DockerPolicy()
+        self._core_mhz = core_mhz
+        self._engine = DockerEngine(self._policy.endpoint, self._policy.tls)
+        self._tasks: dict[str, _Task] = {}
+        self._images = Images(self._engine, self._policy, clock, state_dir)
+        self._dangling = DanglingContainers(
+            self._engine, self._policy.gc.dangling_containers, clock, alloc_dir
+        )
+
+    @property
+    def name(self) -> str:
+        """`docker`."""
+        return "docker"
+
+    def seen(self, paths: TaskPaths) -> TaskPaths:  # noqa: ARG002
+        """See HasOwnFiles."""
+        return docker_config.SEEN
+
+    def ports_inside(self, config: dict[str, Any]) -> dict[str, int]:
+        """See MapsPorts."""
+        return port_map(config)
+
+    async def fingerprint(self) -> DriverFingerprint:
+        """Ask the daemon, for at most FINGERPRINT_TIMEOUT_S."""
+        try:
+            async with asyncio.timeout(FINGERPRINT_TIMEOUT_S):
+                version, info = await asyncio.gather(self._engine.version(), self._engine.info())
+                bridge = await self._bridge_ip()
+        except TimeoutError:
+            return DriverFingerprint(
+                detected=True, healthy=False, description="Docker does not answer"
+            )
+        except DriverError as error:
+            return DriverFingerprint(
+                detected=False, healthy=False, description=f"Failed to connect to docker: {error}"
+            )
+        await self._images.watch()
+        self._dangling.watch()
+        attributes = {
+            "driver.docker.version": str(version.get("Version", "")),
+            "driver.docker.os_type": str(info.get("OSType", version.get("Os", ""))),
+            "driver.docker.runtimes": ",".join(sorted(info.get("Runtimes") or {})),
+        }
+        if bridge:
+            attributes["driver.docker.bridge_ip"] = bridge
+        if self._policy.allow_privileged:
+            attributes["driver.docker.privileged.enabled"] = "true"
+        if self._policy.volumes.enabled:
+            attributes["driver.docker.volumes.enabled"] = "true"
+        return DriverFingerprint(
+            detected=True, healthy=True, description="Healthy", attributes=attributes
+        )
+
+    def validate(self, config: dict[str, Any]) -> list[str]:
+        """Every fault of a task's config that needs no knowledge of the node."""
+        return docker_config.config_faults(config)
+
+    async def make_ready(self, task: TaskConfig, preparing: Preparing) -> TaskConfig:
+        """See MakesReady: have the image here."""
+        _, config = await self._checked(task)
+        image = await self._images.have(task, config, preparing)
+        self._images.keep_for_start(image.id)
+        fetched = {"image": image.id, "warning": image.warning}
+        return msgspec.structs.replace(task, fetched=fetched)
+
+    async def start(self, task: TaskConfig) -> Started:
+        """Make the container and start it; without `make_ready` before, have the image first.
+
+        Raises DriverError; then no container is left."""
+        task, config = await self._checked(task)
+        fetched = task.fetched.get("image", "")
+        image = await self._images.take(fetched) if fetched else ""
+        warning = task.fetched.get("warning", "")
+        if not image:
+            found = await self._images.have(task, config, _Alone())
+            image, warning = found.id, found.warning
+        try:
+            started = await self._start(task, config, image)
+        except BaseException:
+            self._images.release(image)
+            raise
+        return msgspec.structs.replace(started, warnings=[warning]) if warning else started
+
+    async def _checked(self, task: TaskConfig) -> tuple[TaskConfig, DockerTaskConfig]:
+        """The task and its config. Raises DriverError for what is not allowed, before anything is pulled."""
+        if found := self.validate(task.config):
+            raise DriverError(f"failed to parse config: {'; '.join(found)}")
+        task = await asyncio.to_thread(with_profiles, task, self._policy)
+        docker_config.container_spec(
+            task, self._policy, image="", core_mhz=self._core_mhz, resolve=os.path.realpath
+        )
+        return task, decode(task.config, DockerTaskConfig)
+
+    async def _start(self, task: TaskConfig, config: DockerTaskConfig, image: str) -> Started:
+        if not docker_config.joins_network(config, task):
+            return await self._start_in(task, config, image, "")
+        helper = await docker_join.open_network(self._engine, task, config, image)
+        try:
+            return await self._start_in(task, config, image, helper)
+        except BaseException:
+            await self._remove_quietly(helper)
+            raise
+
+    async def _start_in(
+        self, task: TaskConfig, config: DockerTaskConfig, image: str, network_of: str
+    ) -> Started:
+        spec = docker_config.container_spec(
+            task,
+            self._policy,
+            image=image,
+            core_mhz=self._core_mhz,
+            resolve=os.path.realpath,
+            network_of=network_of,
+        )
+        container = await self._create(task, config, spec.body)
+        follows = self._collects(task)
+        try:
+            if follows:
+                await asyncio.to_thread(LogFollower.begin, _prefix(task), _position_path(task))
+            await self._engine.start(container)
+            facts = await self._engine.inspect(container)
+        except BaseException as error:
+            await self._remove_quietly(container)
+            if isinstance(error, EngineError | OSError):
+                raise DriverError(
+                    f"Failed to start container {container[:12]}: {error}",
+                    recoverable=getattr(error, "recoverable", True),
+                ) from error
+            raise
+        self._adopt(task, container, image, health_of(facts), tty=spec.tty, follows=follows)
+        log.info("container started", task=task.id, container=container[:12])
+        state = {"container_id": container, "tty": spec.tty, "follows": follows}
+        return Started(
+            handle=TaskHandle(driver=self.name, task_id=task.id, state=state),
+            network=driver_network(config, facts, spec.ports),
+        )
+
+    async def recover(self, handle: TaskHandle, task: TaskConfig) -> None:
+        """Find the container by id, or by name and labels when no id was kept.
+
+        A daemon that does not answer now is waited for by `wait`. Raises TaskNotFoundError.
+        """
+        container = str(handle.state.get("container_id", ""))
+        try:
+            facts = await self._engine.inspect(container or docker_config.container_name(task))
+        except EngineUnreachableError as error:
+            if not container:
+                raise
+            log.warning("docker does not answer yet", task=handle.task_id, reason=error.message)
+            unknown = {"Health": {"Status": "unknown"}}
+            facts = {"Id": container, "Config": {"Labels": None}, "State": unknown}
+        except EngineError as error:
+            if error.answer_status != 404:
+                raise
+            await docker_join.close_network(self._engine, task)
+            raise TaskNotFoundError(f"no container of task {handle.task_id}") from error
+        if not container and not docker_config.is_ours(facts["Config"]["Labels"], task):
+            raise TaskNotFoundError(f"the container named like task {handle.task_id} is not ours")
+        image = str(facts.get("Image", ""))
+        self._images.hold(image)
+        self._adopt(
+            task,
+            str(facts["Id"]),
+            image,
+            health_of(facts),
+            tty=bool(handle.state.get("tty", facts["Config"].get("Tty", False))),
+            follows=self._collects(task),
+        )
+
+    async def wait(self, task_id: str) -> ExitResult:
+        """The end of the container, through restarts of the daemon; its log is complete then."""
+        task = self._find(task_id)
+        result = await end_of(self._engine, task)
+        await task.log_written()
+        return result
+
+    async def stop(self, task_id: str, *, signal: str, timeout_s: float) -> None:
+        """Signal the first process of the container, as its image wants it, then SIGKILL all of it."""
+        task = self._find(task_id)
+        if not await self._kill(task, signal or await self._stop_signal(task)):
+            return
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self.wait(task_id)
+        except TimeoutError:
+            await self._kill(task, "SIGKILL")
+            async with asyncio.timeout(KILL_GRACE_S):
+                await self.wait(task_id)
+
+    async def signal(self, task_id: str, signal: str) -> None:
+        """Signal the first process. Raises DriverError with the daemon's reason."""
+        task = self._find(task_id)
+        if not await self._kill(task, signal):
+            raise DriverError(f"task {task_id} has ended")
+
+    async def destroy(self, task_id: str) -> None:
+        """Remove the container and our notes of its log."""
+        task = self._tasks.pop(task_id, None)
+        if task is None:
+            # An earlier agent process may have died in the middle of this.
+            alloc_id, _, name = task_id.partition("/")
+            await self._remove_named(alloc_id, name, task_too=self._policy.gc.container)
+            return
+        await _cancel(task.follower)
+        try:
+            if self._policy.gc.container:
+                await self._engine.remove(task.container)
+            # Always: what an agent knows of a task that an earlier process started does not have its network.
+            await docker_join.close_network(self._engine, task.config)
+        finally:
+            self._images.release(task.image)
+        position = _position_path(task.config)
+        if await asyncio.to_thread(os.path.exists, position):
+            await asyncio.to_thread(os.unlink, position)
+
+    async def stats(self, task_id: str) -> ResourceUsage:
+        """Use of the whole container."""
+        task = self._find(task_id)
+        raw = await self._engine.stats(task.container)
+        return task.meter.read(raw)
+
+    def failing_check(self, task_id: str) -> str:
+        """See ChecksHealth: HEALTHCHECK of the image."""
+        task = self._tasks.get(task_id)
+        return task.health.failing if task and task.health else ""
+
+    async def notices(self, task_id: str) -> AsyncIterator[str]:
+        """See GivesNotice: when the health of the container changes."""
+        task = self._find(task_id)
+        told, told_s = 0, 0.0
+        while task.health is not None:
+            await asyncio.sleep(HEALTH_LATER_S if task.health.status == "healthy" else HEALTH_S)
+            try:
+                found = health_of(await self._engine.inspect(task.container))
+            except DriverError as error:
+                log.debug("health of a container is unknown", task=task_id, reason=error.message)
+                continue
+            before, task.health = task.health.status, found
+            if found is None or found.status in (before, "starting"):
+                continue
+            now_s = self._clock.monotonic()
+            if told < HEALTH_NOTICES or now_s - told_s >= HEALTH_QUIET_S:
+                told, told_s = told + 1, now_s
+                yield found.sentence
+
+    def exec(
+        self, task_id: str, command: list[str], *, tty: bool, inputs: AsyncIterator[ExecInput]
+    ) -> AsyncIterator[ExecOutput]:
+        """Run a program inside the container."""
+        task = self._find(task_id)
+        if not command:
+            raise DriverError("a command to execute is needed")
+
+        async def produce(put: Put) -> None:
+            await run_command(self._engine, task.container, command, inputs, put, tty=tty)
+
+        return merge(produce)
+
+    async def close(self) -> None:
+        """Stop following; containers go on."""
+        for task in self._tasks.values():
+            await _cancel(task.follower)
+        self._tasks.clear()
+        await self._dangling.close()
+        await self._images.close()
+        await self._engine.close()
+
+    async def end_strays(self, alloc_id: str, root: str) -> int:
+        """See EndsStrays: containers named after the allocation and the directories of its tasks."""
+        if self._engine.is_absent():
+            return 0
+        tasks = await asyncio.to_thread(_directories_in, root)
+        return sum([await self._remove_named(alloc_id, task) for task in tasks])
+
+    async def _remove_named(self, alloc_id: str, task: str, *, task_too: bool = True) -> bool:
+        """Remove what is named after a task and was made for it: the holder of its network, and its own container too.
+
+        Returns whether that one ran.
+        """
+        ran = False
+        name = f"{task}-{alloc_id}"
+        for container in (name, f"{name}{docker_join.SUFFIX}"):
+            try:
+                facts = await self._engine.inspect(container)
+            except EngineError as error:
+                if error.answer_status == 404:
+                    continue
+                raise
+            if docker_config.is_of(facts["Config"]["Labels"], alloc_id):
+                ran = ran or (container == name and bool(facts["State"].get("Running")))
+                if container != name or task_too:
+                    await self._engine.remove(str(facts["Id"]))
+        return ran
+
+    # -- containers ----------------------------------------------------------------------------
+
+    async def _create(
+        self, task: TaskConfig, config: DockerTaskConfig, body: dict[str, Any]
+    ) -> str:
+        """Create it; a container that holds the name is removed when it was this task's own."""
+        name = docker_config.container_name(task)
+        attempts = config.container_exists_attempts or self._policy.container_exists_attempts
+        for attempt in range(max(1, attempts)):
+            try:
+                return await self._engine.create(name, body)
+            except EngineError as error:
+                if error.answer_status != 409:
+                    raise DriverError(
+                        f"Failed to create container: {error.message}",
+                        recoverable=error.recoverable,
+                    ) from error
+                log.info("container name is taken", name=name, attempt=attempt)
+                await self._free_name(name, task)
+        raise DriverError(f"container name {name} stays taken", recoverable=True)
+
+    async def _free_name(self, name: str, task: TaskConfig) -> None:
+        try:
+            facts = await self._engine.inspect(name)
+        except EngineError as error:
+            if error.answer_status == 404:
+                return
+            raise
+        if not docker_config.is_ours(facts["Config"]["Labels"], task):
+            raise DriverError(f"container name {name} is used by a container that is not ours")
+        await self._engine.remove(str(facts["Id"]))
+
+    async def _remove_quietly(self, container: str) -> None:
+        """After a failed start; what cannot be removed now is removed when its name is needed."""
+        try:
+            async with asyncio.timeout(KILL_GRACE_S):
+                await self._engine.remove(container)
+        except (DriverError, TimeoutError) as error:
+            log.warning("container not removed", container=container[:12], reason=str(error))
+
+    async def _stop_signal(self, task: _Task) -> str:
+        """What the image's STOPSIGNAL says, else what Docker itself would send."""
+        try:
+            facts = await self._engine.inspect(task.container)
+        except EngineError:
+            return "SIGTERM"
+        return str(facts["Config"].get("StopSignal") or "SIGTERM")
+
+    async def _kill(self, task: _Task, signal: str) -> bool:
+        """Send a signal; False when the container does not run."""
+        task.signalled = True
+        try:
+            await self._engine.kill(task.container, signal)
+        except EngineError as error:
+            if error.answer_status in (404, 409) or "is not running" in error.message:
+                return False
+            raise DriverError(error.message, recoverable=error.recoverable) from error
+        return True
+
+    def _adopt(
+        self,
+        task: TaskConfig,
+        container: str,
+        image: str,
+        health: Health | None,
+        *,
+        tty: bool,
+        follows: bool,
+    ) -> None:
+        meter = docker_stats.Meter(self._clock, self._core_mhz)
+        entry = _Task(container, image, task, meter, health)
+        before = self._tasks.get(task.id)
+        if before is not None:
+            self._images.release(before.image)
+            if before.follower is not None:
+                before.follower.cancel()
+        if follows:
+            follower = entry.log = LogFollower(
+                self._engine,
+                self._clock,
+                container=container,
+                tty=tty,
+                prefix=_prefix(task),
+                max_files=task.log_max_files,
+                max_bytes=task.log_max_file_mb * 1024 * 1024,
+                position_path=_position_path(task),
+            )
+            # It lives as long as the driver, which no task group of a call does; close() and destroy() end it.
+            entry.follower = asyncio.get_running_loop().create_task(
+                _guarded(follower, task.id), name=f"docker-logs-{task.id}"
+            )
+        self._tasks[task.id] = entry
+
+    def _collects(self, task: TaskConfig) -> bool:
+        # Docker can read back what most log drivers sent away; the follower finds out.
+        return not (task.log_disabled or self._policy.disable_log_collection)
+
+    def _find(self, task_id: str) -> _Task:
+        task = self._tasks.get(task_id)
+        if task is None:
+            raise TaskNotFoundError(f"docker has no task {task_id}")
+        return task
+
+    async def _bridge_ip(self) -> str:
+        try:
+            network = await self._engine.network("bridge")
+        except EngineError:
+            return ""
+        configs = (network.get("IPAM") or {}).get("Config") or [{}]
+        return str(configs[0].get("Gateway", ""))
+
+
+class _Alone:
+    """For a start whose image was removed after it was fetched."""
+
+    def tell(self, message: str) -> None:
+        """See Preparing."""
+        log.info("image is fetched again", reason=message)
+
+    async def variable(self, path: str) -> dict[str, str]:
+        """See Preparing."""
+        raise DriverError(f"variable {path!r} is read before a start only", recoverable=True)
+
+
+async def _guarded(follower: LogFollower, task_id: str) -> None:
+    try:
+        await follower.run()
+    except Exception:
+        # A log that breaks must not take the container with it.
+        log.exception("log of a container is not followed any more", task=task_id)
+
+
+async def _cancel(task: asyncio.Task[None] | None) -> None:
+    if task is not None:
+        task.cancel()
+        await asyncio.wait([task])
+
+
+def _prefix(task: TaskConfig) -> str:
+    return os.path.join(task.paths.logs, task.task)
+
+
+def _position_path(task: TaskConfig) -> str:
+    root = os.path.dirname(task.paths.alloc.rstrip("/"))
+    return os.path.join(root, STATE_DIR, f"{task.task}.docker-log")
+
+
+def _directories_in(root: str) -> list[str]:
+    try:
+        with os.scandir(root) as entries:
+            return sorted(e.name for e in entries if e.is_dir(follow_symlinks=False))
+    except FileNotFoundError:
+        return []

@@ -1,0 +1,308 @@
+"""Pull images before tasks start, and remove images that no task has used for a while.
+
+Only images that this agent pulled are ever removed, so they are written down in a file that outlives it. An image that any container
+uses stays, and so does one that has got another name meanwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import os
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from nomadpy import logs
+from nomadpy.agent.drivers.base import DriverError, Preparing, TaskConfig
+from nomadpy.agent.drivers.config_schema import seconds
+from nomadpy.agent.drivers.docker.auth import find_header
+from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
+from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
+from nomadpy.agent.drivers.docker.pulls import Pulls
+from nomadpy.clock import Clock
+
+log = logs.get(__name__)
+
+START_WITHIN_S = 60.0
+"""How long an image is kept for a task that is about to start."""
+LEDGER = "docker-images.json"
+_SECOND = 1_000_000_000
+
+
+class Found(msgspec.Struct, frozen=True):
+    """An image for a task. warning: why it may not be the newest, "" when it is."""
+
+    id: str
+    warning: str = ""
+
+
+class Pulled(msgspec.Struct, frozen=True, kw_only=True):
+    """An image that this agent pulled. unused_since_ns: wall time, 0 while it is used."""
+
+    names: list[str]
+    unused_since_ns: int = 0
+
+
+class Images:
+    """What tasks use is counted from `have` or `hold` until `release`."""
+
+    def __init__(
+        self, engine: DockerEngine, policy: DockerPolicy, clock: Clock, folder: str = ""
+    ) -> None:
+        """folder: for the file that outlives the agent, "" for none. Raises ValueError for a time that is none."""
+        self._engine = engine
+        self._policy = policy
+        self._clock = clock
+        self._delay_ns = int(seconds(policy.gc.image_delay, "gc.image_delay") * _SECOND)
+        self._path = Path(folder) / LEDGER if folder else None
+        self._pulled: dict[str, Pulled] | None = None
+        self._uses: collections.Counter[str] = collections.Counter()
+        idle_s = seconds(policy.pull_activity_timeout, "pull_activity_timeout")
+        self._pulls = Pulls(self._fetch, idle_s)
+        self._kept: set[asyncio.TimerHandle] = set()
+        # Held while an image is looked up for a task, and while one is removed.
+        self._guard = asyncio.Lock()
+        self._changed = asyncio.Event()
+        self._collector: asyncio.Task[None] | None = None
+
+    async def have(self, task: TaskConfig, config: DockerTaskConfig, preparing: Preparing) -> Found:
+        """The image, loaded or pulled when it is not here or may be newer elsewhere. Raises DriverError.
+
+        It is counted as used: `release` it."""
+        await self.watch()
+        name = image_name(config.image)
+        if config.load:
+            await self._load(task, config.load)
+        warning = ""
+        here = await self._engine.image(name)
+        if here is None or config.force_pull:
+            await self._pull(name, config, preparing)
+        elif is_latest(name) and not config.load:
+            warning = await self._refresh(name, config, preparing)
+        image = await self.take(name)
+        if not image:
+            # It was unused until now, and was removed since we looked.
+            await self._pull(name, config, preparing)
+            image = await self.take(name)
+        if not image:
+            raise DriverError(f"Failed to pull `{config.image}`: it is not there after the pull")
+        return Found(image, warning)
+
+    async def take(self, name: str) -> str:
+        """Count the image as used, if it is here, by its name or id; returns its id or ""."""
+        async with self._guard:
+            found = await self._engine.image(name)
+            if found is None:
+                return ""
+            self.hold(str(found["Id"]))
+            return str(found["Id"])
+
+    def keep_for_start(self, image: str) -> None:
+        """Release it a little later, when the task that it was fetched for has started or never will."""
+
+        def end() -> None:
+            self._kept.discard(timer)
+            self.release(image)
+
+        timer = asyncio.get_running_loop().call_later(START_WITHIN_S, end)
+        self._kept.add(timer)
+
+    def hold(self, image: str) -> None:
+        """A task uses the image."""
+        self._uses[image] += 1
+        self._note(image, unused=False)
+
+    def release(self, image: str) -> None:
+        """A task uses it no more."""
+        self._uses[image] -= 1
+        if self._uses[image] <= 0:
+            del self._uses[image]
+            self._note(image, unused=True)
+
+    async def watch(self) -> None:
+        """See to it that unused images are removed from now on, as the operator wants."""
+        if self._pulled is None:
+            self._pulled = await asyncio.to_thread(_load_ledger, self._path)
+        if self._collector is None and self._policy.gc.image:
+            # It lives as long as the driver, which no task group of a call does; close() ends it.
+            self._collector = asyncio.get_running_loop().create_task(
+                self._collect_for_ever(), name="docker-images"
+            )
+
+    async def close(self) -> None:
+        """Stop pulling and removing."""
+        for timer in self._kept:
+            timer.cancel()
+        self._kept.clear()
+        await self._pulls.close()
+        if self._collector is not None:
+            self._collector.cancel()
+            await asyncio.wait([self._collector])
+            self._collector = None
+
+    # -- pulling -------------------------------------------------------------------------------
+
+    async def _load(self, task: TaskConfig, name: str) -> None:
+        path = os.path.join(task.paths.local, name)
+        root = os.path.dirname(task.paths.alloc)
+        if not f"{await asyncio.to_thread(os.path.realpath, path)}/".startswith(f"{root}/"):
+            raise DriverError(f"load {name!r} leaves the allocation's directory")
+        try:
+            await self._engine.load(path)
+        except (OSError, EngineError) as error:
+            raise DriverError(f"Failed to load image {name!r}: {error}") from error
+
+    async def _refresh(self, name: str, config: DockerTaskConfig, preparing: Preparing) -> str:
+        """Pull an image that is here; a failure is a warning."""
+        try:
+            await self._pull(name, config, preparing, quiet=True)
+        except DriverError as error:
+            log.warning("image not refreshed", image=name, reason=error.message)
+            return (
+                f"{error.message}. The task runs with the image of that name that is on this node"
+            )
+        return ""
+
+    async def _pull(
+        self, name: str, config: DockerTaskConfig, preparing: Preparing, *, quiet: bool = False
+    ) -> None:
+        limit = config.image_pull_timeout or self._policy.image_pull_timeout
+        header = await find_header(name, config, self._policy.auth, preparing)
+        await self._pulls.pull(
+            name,
+            header,
+            limit_s=seconds(limit, "image_pull_timeout"),
+            tell=preparing.tell,
+            quiet=quiet,
+        )
+
+    async def _fetch(self, name: str, header: str) -> AsyncIterator[dict[str, Any]]:
+        present = {str(image["Id"]) for image in await self._engine.images()}
+        async for message in self._engine.pull(name, header):
+            yield message
+        found = await self._engine.image(name)
+        if found is not None:
+            self._note_pulled(str(found["Id"]), name, present)
+
+    # -- what was pulled -----------------------------------------------------------------------
+
+    def _note_pulled(self, image: str, name: str, present: set[str]) -> None:
+        assert self._pulled is not None
+        known = self._pulled.get(image)
+        if known is None and image in present:
+            # Somebody else brought it.
+            return
+        names = known.names if known else []
+        self._pulled[image] = Pulled(names=sorted({*names, name}))
+        self._save()
+
+    def _note(self, image: str, *, unused: bool) -> None:
+        known = (self._pulled or {}).get(image)
+        if known is None or bool(known.unused_since_ns) == unused:
+            return
+        assert self._pulled is not None
+        since_ns = self._clock.now_ns() if unused else 0
+        self._pulled[image] = msgspec.structs.replace(known, unused_since_ns=since_ns)
+        self._save()
+
+    def _save(self) -> None:
+        """Write the file aside and put it in its place: a few hundred bytes, without a sync."""
+        self._changed.set()
+        if self._path is None:
+            return
+        beside = self._path.with_suffix(".new")
+        try:
+            beside.touch(mode=0o600)
+            beside.write_bytes(msgspec.json.encode(self._pulled))
+            beside.replace(self._path)
+        except OSError as error:
+            log.warning("pulled images not written down", path=self._path, error=str(error))
+
+    # -- removing ------------------------------------------------------------------------------
+
+    async def _collect_for_ever(self) -> None:
+        while True:
+            self._changed.clear()
+            try:
+                async with asyncio.timeout(self._due_in_s()):
+                    await self._changed.wait()
+            except TimeoutError:
+                await self._collect()
+
+    def _due_in_s(self) -> float | None:
+        """Seconds until the next image may go; None while all are used."""
+        assert self._pulled is not None
+        for image in self._pulled:
+            # What an earlier agent wrote down may have changed while none ran.
+            self._note(image, unused=image not in self._uses)
+        since_ns = [p.unused_since_ns for p in self._pulled.values() if p.unused_since_ns]
+        if not since_ns:
+            return None
+        return max(0.0, (min(since_ns) + self._delay_ns - self._clock.now_ns()) / _SECOND)
+
+    async def _collect(self) -> None:
+        assert self._pulled is not None
+        now_ns = self._clock.now_ns()
+        for image, pulled in list(self._pulled.items()):
+            if not pulled.unused_since_ns or now_ns < pulled.unused_since_ns + self._delay_ns:
+                continue
+            try:
+                async with self._guard:
+                    if image in self._uses:
+                        continue
+                    gone = await self._remove(image, pulled.names)
+            except DriverError as error:
+                log.info("image not removed", image=pulled.names, reason=error.message)
+                gone = False
+            if gone:
+                log.info("unused image removed", image=pulled.names)
+                del self._pulled[image]
+            else:
+                # After another delay it is looked at again.
+                later = msgspec.structs.replace(pulled, unused_since_ns=self._clock.now_ns())
+                self._pulled[image] = later
+            self._save()
+
+    async def _remove(self, image: str, names: list[str]) -> bool:
+        """Take away the names that we gave it, and the image when it has no other. False while a container uses it."""
+        if await self._engine.containers_of(image):
+            return False
+        for name in names:
+            found = await self._engine.image(name)
+            # The name may have moved on to a newer image.
+            if found is not None and found["Id"] == image:
+                await self._engine.remove_image(name)
+        left = await self._engine.image(image)
+        if left is not None and not left.get("RepoTags"):
+            await self._engine.remove_image(image)
+        return True
+
+
+def image_name(image: str) -> str:
+    """The reference without a scheme; without tag and digest it means `latest`, never every tag."""
+    for scheme in ("docker://", "https://", "http://"):
+        image = image.removeprefix(scheme)
+    if "@" in image or ":" in image.rsplit("/", 1)[-1]:
+        return image
+    return f"{image}:latest"
+
+
+def is_latest(name: str) -> bool:
+    """Whether what `image_name` gave stands for another image now and then, by common understanding."""
+    return "@" not in name and name.endswith(":latest")
+
+
+def _load_ledger(path: Path | None) -> dict[str, Pulled]:
+    """What earlier agents pulled. Without the file nothing of theirs is removed, which costs room only."""
+    if path is None:
+        return {}
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=dict[str, Pulled])
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError) as error:
+        log.warning("list of pulled images is unreadable", path=path, error=str(error))
+        return {}

@@ -1,0 +1,180 @@
+"""Have a container join a network namespace that Docker did not make.
+
+Docker starts containers in a namespace of its own, in the host's, or in that of another container. So a helper container
+beside the task's enters the namespace, and the task's container shares the helper's. The helper is made of the task's own
+image, holds nothing but a program of two hundred bytes, and lives as long as the task's container.
+
+| Part | What it is |
+|---|---|
+| name | `<task>-<allocation>-network` |
+| program | opens `/nomadpy-netns`, enters it and waits for ever; exits with the error's number when it cannot |
+| rights | CAP_SYS_ADMIN, which entering needs, and no network |
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import platform
+import struct
+from typing import Any
+
+from nomadpy.agent.drivers.base import DriverError, TaskConfig
+from nomadpy.agent.drivers.docker.config import (
+    container_labels,
+    container_name,
+    is_of,
+    name_options,
+)
+from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
+from nomadpy.agent.drivers.docker.policy import DockerTaskConfig
+
+ENTER_TIMEOUT_S = 10.0
+SUFFIX = "-network"
+_POLL_S = 0.01
+PROGRAM = "/nomadpy-join"
+"""Where the helper's container has its program, a file beside those of its allocation."""
+_NAMESPACE = "/nomadpy-netns"
+_LOAD_ADDRESS = 0x400000
+_HEADERS = 64 + 56
+
+# fd = open("/nomadpy-netns", O_RDONLY); error = setns(fd, CLONE_NEWNET); if (error) exit(-error); for (;;) pause();
+_CODE = {
+    "x86_64": (
+        62,
+        "b802000000488d3d2a00000031f60f0589c7be00000040b8340100000f0585c0740bf7d889c7b83c0000000f05"
+        "b8220000000f05ebf7",
+    ),
+    # The same with openat and ppoll, as this machine has no open and no pause.
+    "aarch64": (
+        183,
+        "600c809241020010020080d2080780d2010000d40100a8d2882180d2010000d4800000b4e00300cba80b80d2010000d4"
+        "000080d2010080d2020080d2030080d2280980d2010000d4faffff17",
+    ),
+}
+
+
+def helper_name(task: TaskConfig) -> str:
+    """The container that holds the network of a task's container."""
+    return f"{container_name(task)}{SUFFIX}"
+
+
+def program(machine: str) -> bytes:
+    """The helper's program, an ELF file for this kind of machine. Raises DriverError for an unknown kind."""
+    if machine not in _CODE:
+        raise DriverError(
+            f"containers cannot join the group's network on {machine}: known are {', '.join(_CODE)}"
+        )
+    number, code = _CODE[machine]
+    text = bytes.fromhex(code) + _NAMESPACE.encode() + b"\0"
+    size = _HEADERS + len(text)
+    ident = b"\x7fELF" + bytes((2, 1, 1)) + bytes(9)
+    executable, version, entry = 2, 1, _LOAD_ADDRESS + _HEADERS
+    header = struct.pack(
+        "<HHIQQQIHHHHHH", executable, number, version, entry, 64, 0, 0, 64, 56, 1, 0, 0, 0
+    )
+    load, read_and_run = 1, 5
+    segment = struct.pack(
+        "<IIQQQQQQ", load, read_and_run, 0, _LOAD_ADDRESS, _LOAD_ADDRESS, size, size, 0x1000
+    )
+    return ident + header + segment + text
+
+
+async def open_network(
+    engine: DockerEngine, task: TaskConfig, config: DockerTaskConfig, image: str
+) -> str:
+    """Start the helper in `task.network_namespace`; returns its id. Raises DriverError; then there is none."""
+    name = helper_name(task)
+    await close_network(engine, task)
+    # A mount, as Docker's call that puts files into a container mounts the namespace on the host for a moment.
+    path = await asyncio.to_thread(_write_program, task)
+    container = await engine.create(name, _body(task, config, image, path))
+    try:
+        await engine.start(container)
+        async with asyncio.timeout(ENTER_TIMEOUT_S):
+            await _entered(engine, container, task.network_namespace)
+    except BaseException as error:
+        await engine.remove(container)
+        if isinstance(error, TimeoutError):
+            raise DriverError(
+                f"container {name} did not enter the group's network within {ENTER_TIMEOUT_S:.0f} s",
+                recoverable=True,
+            ) from error
+        raise
+    return container
+
+
+async def close_network(engine: DockerEngine, task: TaskConfig) -> None:
+    """Remove the helper of a task; one that is not there is fine."""
+    try:
+        facts = await engine.inspect(helper_name(task))
+    except EngineError as error:
+        if error.answer_status == 404:
+            return
+        raise
+    if not is_of(facts["Config"]["Labels"], task.alloc_id):
+        raise DriverError(f"container name {helper_name(task)} is used by one that is not ours")
+    await engine.remove(str(facts["Id"]))
+
+
+async def _entered(engine: DockerEngine, container: str, namespace: str) -> None:
+    """Return when the helper's process is in the namespace."""
+    wanted = await asyncio.to_thread(os.stat, namespace)
+    while True:
+        state = (await engine.inspect(container))["State"]
+        if not state["Running"]:
+            reason = state.get("Error") or os.strerror(int(state.get("ExitCode", 0)))
+            raise DriverError(f"a container cannot enter the group's network: {reason}")
+        try:
+            found = await asyncio.to_thread(os.stat, f"/proc/{state['Pid']}/ns/net")
+        except FileNotFoundError:
+            found = None
+        if found is not None and found.st_ino == wanted.st_ino:
+            return
+        await asyncio.sleep(_POLL_S)
+
+
+def _body(task: TaskConfig, config: DockerTaskConfig, image: str, path: str) -> dict[str, Any]:
+    return {
+        "Image": image,
+        "Entrypoint": [PROGRAM],
+        "Cmd": [],
+        "User": "0:0",
+        "WorkingDir": "/",
+        "Hostname": config.hostname or task.hostname,
+        "Labels": container_labels(task, []),
+        "Healthcheck": {"Test": ["NONE"]},
+        # As a first process it does not hear any other signal, and a daemon that stops would wait for it.
+        "StopSignal": "SIGKILL",
+        "HostConfig": {
+            "NetworkMode": "none",
+            "Mounts": [
+                {
+                    "Type": "bind",
+                    "Source": task.network_namespace,
+                    "Target": _NAMESPACE,
+                    "ReadOnly": True,
+                },
+                {"Type": "bind", "Source": path, "Target": PROGRAM, "ReadOnly": True},
+            ],
+            "CapDrop": ["ALL"],
+            "CapAdd": ["SYS_ADMIN"],
+            "SecurityOpt": ["no-new-privileges"],
+            "LogConfig": {"Type": "none", "Config": {}},
+            "RestartPolicy": {"Name": ""},
+            **name_options(config),
+        },
+    }
+
+
+def _write_program(task: TaskConfig) -> str:
+    """Put the program beside the allocation's files, once for each task; returns its path."""
+    folder = os.path.join(os.path.dirname(task.paths.alloc.rstrip("/")), ".nomadpy")
+    os.makedirs(folder, exist_ok=True)
+    path = os.path.join(folder, f"{task.task}.join")
+    if not os.path.exists(path):
+        with open(f"{path}.new", "wb") as file:
+            file.write(program(platform.machine()))
+        os.chmod(f"{path}.new", 0o500)
+        os.rename(f"{path}.new", path)
+    return path

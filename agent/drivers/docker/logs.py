@@ -1,0 +1,289 @@
+"""Copy a container's log to the task's rotated files, each line once, across restarts of the agent.
+
+The position file says up to which message of each stream the files hold everything, and how long the files were
+then. It may lag behind the files: what they hold beyond it is skipped byte for byte when the messages come again, so
+an agent may be killed between any two writes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import bisect
+import os
+from array import array
+from typing import Any
+
+import msgspec
+
+from nomadpy import logs
+from nomadpy.agent.drivers.docker.engine import (
+    DockerEngine,
+    EngineError,
+    EngineUnreachableError,
+    LogFrame,
+)
+from nomadpy.agent.drivers.supervisor.rotation import RotatingLog, indexes
+from nomadpy.clock import Clock
+
+log = logs.get(__name__)
+
+PERSIST_S = 1.0
+RETRY_S = 1.0
+_NOT_IMPLEMENTED = 501
+# The daemon stamps a message before it stores it, so the streams may be stored a little out of order.
+OVERLAP_NS = 60 * 10**9
+LAST_OVERLAP_NS = 10**9
+STREAMS = ("stdout", "stderr")
+_STAMPS = 8192
+"""How many messages back a repetition is recognized: Docker repeats up to a few thousand when it rotates its own files."""
+
+
+class StreamPosition(msgspec.Struct, kw_only=True):
+    """Messages up to number `count` of those stamped `timestamp_ns` are in the files, which end at (index, size)."""
+
+    timestamp_ns: int = 0
+    count: int = 0
+    index: int = 0
+    size: int = 0
+
+
+class _Stamps:
+    """The times of the last messages, which are ascending unless the host's clock is set back."""
+
+    def __init__(self) -> None:
+        self._kept = array("q")
+
+    def add(self, stamp: int) -> None:
+        """Another message was taken."""
+        kept = self._kept
+        if kept and stamp < kept[-1]:
+            del kept[:]
+        if not kept or stamp > kept[-1]:
+            kept.append(stamp)
+        if len(kept) >= 2 * _STAMPS:
+            del kept[:_STAMPS]
+
+    def __contains__(self, stamp: int) -> bool:
+        at = bisect.bisect_left(self._kept, stamp)
+        return at < len(self._kept) and self._kept[at] == stamp
+
+
+class _Stream:
+    """One of a container's two outputs on its way to its files."""
+
+    def __init__(self, prefix: str, max_files: int, max_bytes: int, at: StreamPosition) -> None:
+        self._prefix = prefix
+        self._log = RotatingLog(prefix, max_files=max_files, max_bytes=max_bytes)
+        self.position = at
+        self.rotated = False
+        self.skip = self._beyond(at)
+        self._taken = (at.timestamp_ns, at.count)
+        self._seen = (0, 0)
+        self._replaying = True
+        self._stamps = _Stamps()
+
+    @property
+    def newest(self) -> tuple[int, int]:
+        """The time of the last message that was taken, and how many of that time were."""
+        return self._taken
+
+    def rewind(self) -> None:
+        """Messages come again from some point at or before the last that was taken."""
+        self._seen = (0, 0)
+        self._replaying = True
+
+    def take(self, frames: list[LogFrame]) -> None:
+        """Write what is new of a batch; blocking."""
+        data = bytearray()
+        for frame in frames:
+            if frame.timestamp_ns == self._seen[0]:
+                self._seen = (frame.timestamp_ns, self._seen[1] + 1)
+            else:
+                self._seen = (frame.timestamp_ns, 1)
+                if frame.timestamp_ns < self._taken[0] and frame.timestamp_ns in self._stamps:
+                    self._replaying = True
+            if self._replaying and frame.timestamp_ns:
+                if self._seen <= self._taken:
+                    continue
+                self._replaying = False
+            self._taken = self._seen
+            self._stamps.add(frame.timestamp_ns)
+            data += frame.data
+        skipped = min(self.skip, len(data))
+        self.skip -= skipped
+        if len(data) > skipped:
+            self._log.write(bytes(data[skipped:]))
+        if data:
+            self._advance()
+
+    def retry(self) -> None:
+        """Try again to write what the disk refused."""
+        if self._log.has_pending:
+            self._log.write(b"")
+            self._advance()
+
+    def close(self) -> None:
+        """No more comes."""
+        self._log.close()
+
+    def _advance(self) -> None:
+        # Until the skipped bytes are all seen again, or while some are not on disk, the old position is the true one.
+        if self.skip or self._log.has_pending:
+            return
+        self.rotated = self.rotated or self._log.index != self.position.index
+        stamp, count = self._taken
+        self.position = StreamPosition(
+            timestamp_ns=stamp, count=count, index=self._log.index, size=self._log.size
+        )
+
+    def _beyond(self, at: StreamPosition) -> int:
+        total = 0
+        for index in indexes(self._prefix):
+            if index >= at.index:
+                total += os.path.getsize(f"{self._prefix}.{index}")
+        return max(0, total - at.size) if total else 0
+
+
+class LogFollower:
+    """Follows one container. prefix: path of the log files up to `.stdout`. position_path: its position file."""
+
+    def __init__(
+        self,
+        engine: DockerEngine,
+        clock: Clock,
+        *,
+        container: str,
+        tty: bool,
+        prefix: str,
+        max_files: int,
+        max_bytes: int,
+        position_path: str,
+    ) -> None:
+        self._engine = engine
+        self._clock = clock
+        self._container = container
+        self._tty = tty
+        self._prefix = prefix
+        self._max_files = max_files
+        self._max_bytes = max_bytes
+        self._position_path = position_path
+        self._persisted_at = 0.0
+        self.batches = 0
+        """How many batches of messages came so far: it stands still when nothing comes."""
+
+    @staticmethod
+    def begin(prefix: str, position_path: str) -> None:
+        """Before a new container starts: what the files hold now is not its own. Blocking; raises OSError."""
+        positions = {}
+        for name in STREAMS:
+            found = indexes(f"{prefix}.{name}")
+            index = found[-1] if found else 0
+            size = os.path.getsize(f"{prefix}.{name}.{index}") if found else 0
+            positions[name] = StreamPosition(index=index, size=size)
+        _save(position_path, positions)
+
+    async def run(self) -> None:
+        """Follow until the container has ended and all it said is written; survives daemon restarts."""
+        streams = await asyncio.to_thread(self._open)
+        try:
+            while True:
+                try:
+                    if await self._follow_to_end(streams):
+                        return
+                except EngineUnreachableError as error:
+                    log.info("log of a container waits for docker", reason=error.message)
+                except EngineError as error:
+                    if error.answer_status == 404:
+                        return
+                    if error.answer_status == _NOT_IMPLEMENTED:
+                        log.warning("a container's log cannot be read back", reason=error.message)
+                        return
+                    log.warning("log of a container cannot be read", reason=error.message)
+                await asyncio.sleep(RETRY_S)
+                for stream in streams.values():
+                    stream.rewind()
+        finally:
+            # Short and without a wait, so that a cancelled follower is quick too.
+            self._persist(streams, force=True)
+            for stream in streams.values():
+                stream.close()
+
+    async def _follow_to_end(self, streams: dict[str, _Stream]) -> bool:
+        """Whether the container has ended, and everything is written.
+
+        Docker may end the stream early when it rotates its own files, so the log of an ended container is read until nothing
+        new comes."""
+        await self._follow(streams, OVERLAP_NS)
+        while not await self._is_running():
+            before = [stream.newest for stream in streams.values()]
+            if not any(stamp for stamp, _ in before):
+                # Nothing came, or nothing with a time by which a repetition could be told.
+                return True
+            for stream in streams.values():
+                stream.rewind()
+            await self._follow(streams, LAST_OVERLAP_NS)
+            if before == [stream.newest for stream in streams.values()]:
+                return True
+        return False
+
+    async def _follow(self, streams: dict[str, _Stream], overlap_ns: int) -> None:
+        newest = max(stream.position.timestamp_ns for stream in streams.values())
+        async for frames in self._engine.logs(
+            self._container, since_ns=max(0, newest - overlap_ns), tty=self._tty
+        ):
+            await asyncio.to_thread(self._take, streams, frames)
+
+    def _take(self, streams: dict[str, _Stream], frames: list[LogFrame]) -> None:
+        self.batches += 1
+        for name, stream in streams.items():
+            stream.retry()
+            stream.take([frame for frame in frames if frame.stream == name])
+        self._persist(streams)
+
+    def _persist(self, streams: dict[str, _Stream], *, force: bool = False) -> None:
+        now = self._clock.monotonic()
+        rotated = any(stream.rotated for stream in streams.values())
+        if not (force or rotated or now - self._persisted_at >= PERSIST_S):
+            return
+        try:
+            _save(self._position_path, {n: s.position for n, s in streams.items()})
+        except OSError as error:
+            log.warning("log position not saved", path=self._position_path, error=str(error))
+            return
+        self._persisted_at = now
+        for stream in streams.values():
+            stream.rotated = False
+
+    async def _is_running(self) -> bool:
+        state = (await self._engine.inspect(self._container))["State"]
+        return bool(state.get("Running") or state.get("Restarting"))
+
+    def _open(self) -> dict[str, _Stream]:
+        positions = _load(self._position_path)
+        return {
+            name: _Stream(
+                f"{self._prefix}.{name}", self._max_files, self._max_bytes, positions[name]
+            )
+            for name in STREAMS
+        }
+
+
+def _load(path: str) -> dict[str, StreamPosition]:
+    """The saved positions. Without any, everything comes again: twice is better than never."""
+    saved: dict[str, StreamPosition] = {}
+    try:
+        with open(path, "rb") as file:
+            saved = msgspec.json.decode(file.read(), type=dict[str, StreamPosition])
+    except FileNotFoundError:
+        log.info("no position of a container's log", path=path)
+    except (OSError, ValueError) as error:
+        log.warning("position of a container's log is unreadable", path=path, error=str(error))
+    # No file is as long as the default says, so nothing is skipped.
+    return {name: saved.get(name) or StreamPosition(size=1 << 62) for name in STREAMS}
+
+
+def _save(path: str, positions: dict[str, Any]) -> None:
+    os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
+    with open(f"{path}.new", "wb") as file:
+        file.write(msgspec.json.encode(positions))
+    os.replace(f"{path}.new", path)

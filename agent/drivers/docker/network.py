@@ -1,0 +1,43 @@
+"""Read a container's address and port mappings. Pure."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.agent.drivers.base import DriverNetwork
+from nomadpy.agent.drivers.config_schema import decode
+from nomadpy.agent.drivers.docker.policy import DockerTaskConfig
+
+_SHARED = ("host", "none")
+
+
+def driver_network(
+    config: DockerTaskConfig, facts: dict[str, Any], ports: dict[str, int]
+) -> DriverNetwork | None:
+    """The container's network; None without an address of its own. facts: what the daemon says of the container.
+
+    Its address is the one to advertise in a network other than Docker's bridge, and when an IPv6 address is asked for.
+    """
+    key = "GlobalIPv6Address" if config.advertise_ipv6_address else "IPAddress"
+    advertise = config.advertise_ipv6_address or config.network_mode not in (
+        "",
+        "bridge",
+        "default",
+    )
+    networks = (facts.get("NetworkSettings") or {}).get("Networks") or {}
+    for network in networks.values():
+        if network.get(key):
+            return DriverNetwork(ip=str(network[key]), auto_advertise=advertise, ports=ports)
+    return None
+
+
+def port_map(config: dict[str, Any]) -> dict[str, int]:
+    """The ports inside by label that a task's config names, as far as it can be read; {} where the host's ports count."""
+    if not config.get("port_map"):
+        return {}
+    try:
+        found = decode(config, DockerTaskConfig)
+    except ValueError:
+        return {}
+    shares = found.network_mode in _SHARED or found.network_mode.startswith("container:")
+    return {} if shares else found.port_map

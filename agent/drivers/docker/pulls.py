@@ -1,0 +1,183 @@
+"""Pull each image once at a time, for all tasks that wait for it.
+
+A pull goes on while somebody waits for it, and ends when its last task is stopped or out of time. What fails with one task's
+credentials is tried again with another's.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+from nomadpy import logs
+from nomadpy.agent.drivers.base import DriverError
+from nomadpy.agent.drivers.docker.engine import EngineError
+from nomadpy.agent.drivers.docker.progress import PullProgress
+from nomadpy.jobspec.durations import SECOND, format_duration
+
+log = logs.get(__name__)
+
+PROGRESS_S = 10.0
+"""When users first hear how far a pull is. Each pause after that is three times as long: a task keeps ten events."""
+_LONGER = 3
+
+Tell = Callable[[str], None]
+"""Takes a sentence for a task's users."""
+
+Fetch = Callable[[str, str], AsyncIterator[dict[str, Any]]]
+"""Pulls an image by name and credentials, yielding the daemon's messages."""
+
+
+class Pulls:
+    """The pulls of one daemon. idle_s: how long one may stand still."""
+
+    def __init__(self, fetch: Fetch, idle_s: float) -> None:
+        self._fetch = fetch
+        self._idle_s = idle_s
+        self._running: dict[str, _Pull] = {}
+
+    async def pull(
+        self, name: str, header: str, *, limit_s: float, tell: Tell, quiet: bool = False
+    ) -> None:
+        """Return when the image was pulled. header: the credentials as the daemon wants them, "" for none.
+
+        quiet: the image is here already, so there is nothing to tell until something is downloaded. Raises DriverError.
+        """
+        pull = None
+        try:
+            async with asyncio.timeout(limit_s):
+                while True:
+                    pull = self._running.get(name)
+                    if pull is None:
+                        pull = _Pull(name, header, self._fetch, self._idle_s)
+                        self._running[name] = pull
+                    error = await self._outcome(pull, _Listener(tell, quiet=quiet))
+                    if error is None:
+                        return
+                    if pull.header == header:
+                        raise error
+        except TimeoutError as cause:
+            progress = f" ({pull.progress_text()})" if pull else ""
+            raise DriverError(
+                f"Failed to pull `{name}`: not done within image_pull_timeout of"
+                f" {format_duration(round(limit_s * SECOND))}{progress}."
+                " Set a longer one in the task's config or in the docker plugin",
+                recoverable=True,
+            ) from cause
+
+    async def close(self) -> None:
+        """End all of them."""
+        for pull in list(self._running.values()):
+            await pull.cancel()
+        self._running.clear()
+
+    async def _outcome(self, pull: _Pull, listener: _Listener) -> DriverError | None:
+        """Wait for a pull that others may wait for too; returns why it failed."""
+        try:
+            return await pull.wait(listener)
+        finally:
+            if self._running.get(pull.name) is pull and not pull.is_wanted:
+                # Whoever comes next begins anew, and does not meet a pull that is being cancelled.
+                del self._running[pull.name]
+                await pull.cancel()
+
+
+class _Listener:
+    """A task that waits. Its users hear first what is pulled, then how far it is."""
+
+    def __init__(self, tell: Tell, *, quiet: bool) -> None:
+        self._tell = tell
+        self._quiet = quiet
+        self._began_s = self._due_s = 0.0
+        self._pause_s = PROGRESS_S
+
+    def begin(self, name: str, now_s: float) -> None:
+        self._began_s, self._due_s = now_s, now_s + PROGRESS_S
+        if not self._quiet:
+            self._tell(f"Downloading image {name}")
+
+    def hear(self, name: str, progress: PullProgress, now_s: float) -> None:
+        if self._quiet and progress.downloads:
+            self._quiet = False
+            self._tell(f"Downloading image {name}")
+        elif now_s >= self._due_s:
+            self._quiet = False
+            self._pause_s *= _LONGER
+            self._due_s = now_s + self._pause_s
+            self._tell(f"Downloading image {name}: {progress.text(now_s)}")
+
+    def end(self, name: str, now_s: float) -> None:
+        if now_s - self._began_s >= PROGRESS_S:
+            took = format_duration(round(now_s - self._began_s) * SECOND)
+            self._tell(f"Downloaded image {name} in {took}")
+
+
+class _Pull:
+    """One pull and who waits for it."""
+
+    def __init__(self, name: str, header: str, fetch: Fetch, idle_s: float) -> None:
+        self.name = name
+        self.header = header
+        self._fetch = fetch
+        self._idle_s = idle_s
+        self._loop = asyncio.get_running_loop()
+        self._progress = PullProgress(self._loop.time())
+        self._listeners: list[_Listener] = []
+        # It ends with its last listener, which no task group of one call can express.
+        self._task = self._loop.create_task(self._run(), name=f"docker-pull {name}")
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether it goes on, and somebody waits for it."""
+        return bool(self._listeners) and not self._task.done()
+
+    def progress_text(self) -> str:
+        """How far it is."""
+        return self._progress.text(self._loop.time())
+
+    async def wait(self, listener: _Listener) -> DriverError | None:
+        """Return at its end, with the reason when it failed."""
+        self._listeners.append(listener)
+        listener.begin(self.name, self._loop.time())
+        try:
+            # Unlike awaiting the task itself, this leaves it alone when only this listener is cancelled.
+            await asyncio.wait([self._task])
+        finally:
+            self._listeners.remove(listener)
+        if self._task.cancelled():
+            return DriverError(f"Failed to pull `{self.name}`: the agent stops", recoverable=True)
+        error = self._task.exception()
+        if error is None:
+            listener.end(self.name, self._loop.time())
+            return None
+        if isinstance(error, DriverError):
+            return error
+        raise error
+
+    async def cancel(self) -> None:
+        """End it; the daemon stops downloading when nobody else wants the image."""
+        self._task.cancel()
+        await asyncio.wait([self._task])
+
+    async def _run(self) -> None:
+        log.info("pulling image", image=self.name)
+        try:
+            async with asyncio.timeout(self._idle_s) as activity:
+                async for message in self._fetch(self.name, self.header):
+                    now_s = self._loop.time()
+                    activity.reschedule(now_s + self._idle_s)
+                    self._progress.take(message)
+                    for listener in self._listeners:
+                        listener.hear(self.name, self._progress, now_s)
+        except TimeoutError as cause:
+            idle = format_duration(round(self._idle_s * SECOND))
+            raise DriverError(
+                f"Failed to pull `{self.name}`: the download stalled. Nothing came for pull_activity_timeout of {idle}"
+                f" ({self.progress_text()}). Look at the connection to the registry",
+                recoverable=True,
+            ) from cause
+        except EngineError as cause:
+            raise DriverError(
+                f"Failed to pull `{self.name}`: {cause.message}", recoverable=True
+            ) from cause

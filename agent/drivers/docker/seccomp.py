@@ -1,0 +1,69 @@
+"""Read the seccomp profiles that a task names in `security_opt`: the daemon takes their content, not a path."""
+
+from __future__ import annotations
+
+import json
+import os
+import posixpath
+
+import msgspec
+
+from nomadpy.agent.drivers.base import DriverError, TaskConfig, translated
+from nomadpy.agent.drivers.config_schema import decode
+from nomadpy.agent.drivers.docker.config import SEEN
+from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
+
+MOST_BYTES = 1 << 20
+_PREFIXES = ("seccomp=", "seccomp:")
+_REFUSING = ("SCMP_ACT_ERRNO", "SCMP_ACT_KILL", "SCMP_ACT_KILL_PROCESS", "SCMP_ACT_KILL_THREAD")
+
+
+def with_profiles(task: TaskConfig, policy: DockerPolicy) -> TaskConfig:
+    """The task with the content of its profiles; blocking. Its config has no faults.
+
+    Raises DriverError for a file that is not there, is no profile, or lies where the task may not mount from.
+    """
+    options = decode(task.config, DockerTaskConfig).security_opt
+    read = [_read(option, task, policy) for option in options]
+    if read == options:
+        return task
+    return msgspec.structs.replace(task, config={**task.config, "security_opt": read})
+
+
+def _read(option: str, task: TaskConfig, policy: DockerPolicy) -> str:
+    value = option[len(_PREFIXES[0]) :]
+    if not option.startswith(_PREFIXES) or value == "unconfined":
+        return option
+    text = value if value.lstrip().startswith("{") else _file(value, task, policy)
+    try:
+        profile = json.loads(text)
+        default = profile["defaultAction"]
+    except (ValueError, TypeError, KeyError) as error:
+        raise DriverError(f"security_opt: {value[:100]!r} is no seccomp profile") from error
+    if default not in _REFUSING and not policy.allow_privileged:
+        raise DriverError(
+            f"security_opt: a seccomp profile whose defaultAction is {default!r} allows what it does not name,"
+            " which needs allow_privileged in the docker plugin"
+        )
+    return f"{_PREFIXES[0]}{json.dumps(profile)}"
+
+
+def _file(name: str, task: TaskConfig, policy: DockerPolicy) -> str:
+    inside = translated(name, SEEN, task.paths)
+    path = os.path.realpath(posixpath.join(task.paths.task, inside))
+    root = os.path.realpath(posixpath.dirname(task.paths.alloc))
+    if not policy.volumes.enabled and not path.startswith(f"{root}/"):
+        raise DriverError(
+            f"security_opt: the seccomp profile {name!r} is outside the allocation, which needs volumes"
+            " enabled in the docker plugin. Bring it with an artifact, or write it in place of its path"
+        )
+    try:
+        with open(path, encoding="utf-8") as file:
+            text = file.read(MOST_BYTES + 1)
+    except (OSError, ValueError) as error:
+        raise DriverError(
+            f"security_opt: the seccomp profile {name!r} cannot be read: {error}"
+        ) from error
+    if len(text) > MOST_BYTES:
+        raise DriverError(f"security_opt: the seccomp profile {name!r} has more than 1 MiB")
+    return text

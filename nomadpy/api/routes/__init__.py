@@ -1,0 +1,1 @@
+"""The routes of the API, by subject. api/app.py joins their `ROUTES`."""

@@ -1,0 +1,164 @@
+"""`acl auth-method ...`: whom logins trust, and what tokens they give."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.cli.client import escaped
+from nomadpy.cli.command import JSON, Call, command
+from nomadpy.cli.errors import UsageError
+from nomadpy.cli.files.text_input import read_file, read_json, with_numbers
+from nomadpy.cli.flags import Flag, text
+from nomadpy.cli.output import pairs, parse_duration, say, section, table
+
+TYPES = ("OIDC", "JWT")
+
+_FIELDS = (
+    text(
+        "type", "OIDC for people with a browser, JWT for programs that have a signed token.", "type"
+    ),
+    text("max-token-ttl", "How long the tokens of a login are good, such as 8h.", "duration"),
+    text(
+        "token-locality", "local or global: whether the tokens are for one region or all.", "kind"
+    ),
+    text(
+        "token-name-format",
+        "The tokens' names; ${value.NAME} is a mapped claim. ${auth_method_type}-${auth_method_name} without it.",
+        "format",
+    ),
+    Flag("default", "Use this method when `nomadpy login` names none."),
+    text("config", "The configuration in JSON; @FILE reads a file, - standard input.", "json"),
+)
+
+
+@command(
+    "acl auth-method create [options]",
+    """Make an auth method. Binding rules then say what a login by it gets: `nomadpy acl binding-rule create`.""",
+    flags=(text("name", "Letters, digits and dashes.", "name"), *_FIELDS, JSON),
+)
+def create(call: Call) -> int:
+    """Make."""
+    needed = ("name", "type", "max-token-ttl", "token-locality", "config")
+    missing = [f"-{name}" for name in needed if not call.options.text(name)]
+    if missing:
+        raise UsageError(f"An auth method needs {', '.join(missing)}")
+    method = {"Name": call.options.text("name"), **_given(call)}
+    made = call.client.put("/v1/acl/auth-method", method, doing="creating ACL auth method")
+    return _shown(call, made)
+
+
+@command(
+    "acl auth-method update [options] <name>",
+    "Change an auth method. What is not given stays; -config replaces the whole configuration.",
+    flags=(*_FIELDS, JSON),
+    operands=(1, 1),
+)
+def update(call: Call) -> int:
+    """Change."""
+    changes = _given(call)
+    if not changes:
+        raise UsageError("Please provide at least one flag to update the ACL auth method")
+    before = call.client.get(_path(call), doing="reading ACL auth method")
+    made = call.client.put(_path(call), {**before, **changes}, doing="updating ACL auth method")
+    return _shown(call, made)
+
+
+@command(
+    "acl auth-method info [options] <name>",
+    "Show an auth method, without its secrets.",
+    flags=(JSON,),
+    operands=(1, 1),
+)
+def info(call: Call) -> int:
+    """Show."""
+    return _shown(call, call.client.get(_path(call), doing="reading ACL auth method"))
+
+
+@command("acl auth-method list [options]", "List the auth methods.", flags=(JSON,))
+def list_(call: Call) -> int:
+    """List."""
+    methods = call.client.get("/v1/acl/auth-methods", doing="listing ACL auth methods")
+    if call.formatted(methods):
+        return 0
+    if not methods:
+        say("No ACL auth methods found")
+    else:
+        say(table("Name|Type|Default", [[m["Name"], m["Type"], m["Default"]] for m in methods]))
+    return 0
+
+
+@command(
+    "acl auth-method delete [options] <name>",
+    "Delete an auth method. Tokens that it gave stay good until they expire.",
+    operands=(1, 1),
+)
+def delete(call: Call) -> int:
+    """Delete."""
+    call.client.delete(_path(call), doing="deleting ACL auth method")
+    say(f"ACL auth method {call.operand()} successfully deleted")
+    return 0
+
+
+def _path(call: Call) -> str:
+    return f"/v1/acl/auth-method/{escaped(call.operand())}"
+
+
+def _given(call: Call) -> dict[str, Any]:
+    """The fields that the line names."""
+    options = call.options
+    fields: dict[str, Any] = {}
+    kind, locality = options.text("type").upper(), options.text("token-locality")
+    if kind:
+        if kind not in TYPES:
+            raise UsageError("ACL auth method type must be set to 'OIDC' or 'JWT'")
+        fields["Type"] = kind
+    if locality:
+        if locality not in ("local", "global"):
+            raise UsageError("Token locality must be set to either 'local' or 'global'")
+        fields["TokenLocality"] = locality
+    if options.text("max-token-ttl"):
+        if not parse_duration(options.text("max-token-ttl")):
+            raise UsageError("-max-token-ttl is a duration such as 8h or 90m")
+        fields["MaxTokenTTL"] = options.text("max-token-ttl")
+    if "token-name-format" in options.given:
+        fields["TokenNameFormat"] = options.text("token-name-format")
+    if "default" in options.given:
+        fields["Default"] = options.on("default")
+    if options.text("config"):
+        fields["Config"] = _config(options.text("config"))
+    return fields
+
+
+def _config(said: str) -> dict[str, Any]:
+    if said == "-":
+        return dict(with_numbers(read_json(read_file("-"), "standard input")))
+    if said.startswith("@"):
+        return dict(with_numbers(read_json(read_file(said[1:]), said[1:])))
+    return dict(with_numbers(read_json(said, "-config")))
+
+
+def _shown(call: Call, method: dict[str, Any]) -> int:
+    if call.formatted(method):
+        return 0
+    rows = [
+        ("Name", method["Name"]),
+        ("Type", method["Type"]),
+        ("Locality", method["TokenLocality"]),
+        ("Max Token TTL", method["MaxTokenTTL"]),
+        ("Token Name Format", method["TokenNameFormat"]),
+        ("Default", method["Default"]),
+        ("Create Index", method["CreateIndex"]),
+        ("Modify Index", method["ModifyIndex"]),
+    ]
+    say(pairs(rows))
+    config = method.get("Config") or {}
+    section("Auth Method Config", pairs([(n, _line(v)) for n, v in config.items() if v]))
+    return 0
+
+
+def _line(value: Any) -> str:
+    if isinstance(value, list):
+        return ", ".join(map(str, value))
+    if isinstance(value, dict):
+        return "; ".join(f"{name}: {_line(one)}" for name, one in value.items() if one)
+    return "true" if value is True else str(value)

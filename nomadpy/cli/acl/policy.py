@@ -1,0 +1,174 @@
+"""`acl policy ...`: the rules that tokens and roles refer to by name."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.cli.client import Client, escaped
+from nomadpy.cli.command import JSON, Call, command
+from nomadpy.cli.errors import ApiError, CliError
+from nomadpy.cli.files.text_input import read_file
+from nomadpy.cli.flags import text
+from nomadpy.cli.output import pairs, say, section, table, warn
+
+
+@command(
+    "acl policy apply [options] <name> <path>",
+    """Make a policy, or replace the one of this name, by the rules in a file or on standard input (-).
+
+With -job, or with -namespace alone, the tasks of that job or namespace have the policy without a token.""",
+    flags=(
+        text("description", "What the policy is for.", "text"),
+        text("job", "The job, in -namespace, whose tasks have the policy.", "id"),
+        text("group", "Only the tasks of this group of the job.", "name"),
+        text("task", "Only this task of the group.", "name"),
+    ),
+    operands=(2, 2),
+)
+def apply(call: Call) -> int:
+    """Write."""
+    name, path = call.operands
+    rules = read_file(path)
+    policy = {
+        "Name": name,
+        "Description": call.options.text("description"),
+        "Rules": rules,
+        "JobACL": _workload(call),
+    }
+    doing = "writing ACL policy"
+    try:
+        call.client.put(_path(call), policy, doing=doing)
+    except ApiError as error:
+        if error.code == 400:
+            _show_mistakes(rules, "standard input" if path == "-" else path, doing)
+        raise
+    say(f'Successfully wrote "{name}" ACL policy!')
+    return 0
+
+
+@command("acl policy info [options] <name>", "Show a policy.", flags=(JSON,), operands=(1, 1))
+def info(call: Call) -> int:
+    """Show."""
+    policy = call.client.get(_path(call), doing="reading ACL policy")
+    if call.formatted(policy):
+        return 0
+    rows = [
+        ("Name", policy["Name"]),
+        ("Description", policy["Description"]),
+        ("Create Index", policy["CreateIndex"]),
+        ("Modify Index", policy["ModifyIndex"]),
+    ]
+    say(pairs(rows))
+    workload = policy.get("JobACL")
+    if workload:
+        names = ("Namespace", "JobID", "Group", "Task")
+        section("Associated Workload", pairs([(name, workload[name]) for name in names]))
+    section("Rules", policy["Rules"].rstrip())
+    return 0
+
+
+@command("acl policy list [options]", "List policies.", flags=(JSON,))
+def list_(call: Call) -> int:
+    """List."""
+    policies = call.client.get("/v1/acl/policies", doing="listing ACL policies")
+    if call.formatted(policies):
+        return 0
+    if not policies:
+        say("No policies found")
+    else:
+        say(table("Name|Description", [[p["Name"], p["Description"]] for p in policies]))
+    return 0
+
+
+@command(
+    "acl policy self [options]",
+    "List the policies of the token that NOMAD_TOKEN or -token names.",
+    flags=(JSON,),
+)
+def self_(call: Call) -> int:
+    """List the own ones."""
+    if not call.wants_data and _is_management(call.client):
+        say("This is a management token: it may do everything, and has no policies.")
+        return 0
+    policies = call.client.get("/v1/acl/policy/self", doing="reading ACL policies")
+    if call.formatted(policies):
+        return 0
+    if not policies:
+        say("No policies found")
+    else:
+        say(table("Name|Job ID|Group Name|Task Name", map(_own_row, policies)))
+    return 0
+
+
+@command(
+    "acl policy delete [options] <name>",
+    "Delete a policy. Tokens and roles that have it lose its rights at once.",
+    operands=(1, 1),
+)
+def delete(call: Call) -> int:
+    """Delete."""
+    call.client.delete(_path(call), doing="deleting ACL policy")
+    say(f"Successfully deleted {call.operand()} policy!")
+    roles = _roles_with(call.client, call.operand())
+    if roles:
+        warn(
+            f"These roles still name it, and grant nothing by it: {', '.join(roles)}.\n"
+            "Change them with `nomadpy acl role update -no-merge`, or make a policy of this name again."
+        )
+    return 0
+
+
+def _roles_with(client: Client, policy: str) -> list[str]:
+    """The names of the roles that have a policy, as far as the caller may see them."""
+    try:
+        roles = client.get("/v1/acl/roles")
+    except ApiError:
+        return []
+    return sorted(
+        role["Name"]
+        for role in roles
+        if any(link["Name"] == policy for link in role["Policies"] or [])
+    )
+
+
+def _is_management(client: Client) -> bool:
+    """Whether the caller's token may do everything. A task has an identity and no token."""
+    try:
+        token = client.get("/v1/acl/token/self", doing="reading token")
+    except ApiError as error:
+        if error.code == 404:
+            return False
+        raise
+    return bool(token["Type"] == "management")
+
+
+def _show_mistakes(rules: str, name: str, doing: str) -> None:
+    """Raise CliError with the mistakes in rules that the server has refused; it does not know the file's name."""
+    from nomadpy.acl.policy import check_rules
+    from nomadpy.errors import InvalidRequestError
+    from nomadpy.hcl.faults import HclFaultsError
+
+    try:
+        check_rules(rules, name=name)
+    except HclFaultsError as fault:
+        raise CliError(f"Error {doing}: its rules have mistakes.\n{fault.message}") from fault
+    except InvalidRequestError as fault:
+        raise CliError(f"Error {doing}: {name}: {fault.message}") from fault
+
+
+def _path(call: Call) -> str:
+    return f"/v1/acl/policy/{escaped(call.operand())}"
+
+
+def _workload(call: Call) -> dict[str, str] | None:
+    """Whose tasks have the policy. NOMAD_NAMESPACE alone binds it to nobody."""
+    names = {"JobID": "job", "Group": "group", "Task": "task"}
+    given = {wire: call.options.text(flag) for wire, flag in names.items()}
+    if not any(given.values()) and "namespace" not in call.options.given:
+        return None
+    return {"Namespace": call.client.settings.namespace or "default", **given}
+
+
+def _own_row(policy: dict[str, Any]) -> list[str]:
+    bound = policy.get("JobACL") or {}
+    return [policy["Name"], *(bound.get(name, "") for name in ("JobID", "Group", "Task"))]

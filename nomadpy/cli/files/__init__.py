@@ -1,0 +1,1 @@
+"""Read the files that users name: jobs and specifications."""

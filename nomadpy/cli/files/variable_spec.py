@@ -1,0 +1,161 @@
+"""Variable specifications: JSON and HCL text to a variable, and a variable to JSON, HCL or a table."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from nomadpy.cli.errors import CliError
+from nomadpy.cli.files.text_input import read_json, with_numbers
+from nomadpy.cli.output import pairs, stamp
+from nomadpy.printable import one_line
+
+if TYPE_CHECKING:
+    from nomadpy.hcl.lenient import Document, Entry, Part
+
+_FIELDS = {
+    "namespace": "Namespace",
+    "path": "Path",
+    "create_index": "CreateIndex",
+    "modify_index": "ModifyIndex",
+    "create_time": "CreateTime",
+    "modify_time": "ModifyTime",
+}
+_IDENTIFIER = re.compile(r"[A-Za-z_][A-Za-z0-9_-]*")
+
+EXAMPLE = {
+    "Path": "path/to/variable",
+    "Items": {"key1": "value 1", "key2": "value 2"},
+}
+
+
+def read_spec(text: str, form: str, *, name: str) -> dict[str, Any]:
+    """The variable that a specification describes, in wire case. form: hcl or json; name: for errors."""
+    found = _from_json(text, name) if form == "json" else _from_hcl(text, name)
+    items = found.get("Items")
+    if items is not None and not (
+        isinstance(items, dict) and all(isinstance(v, str) for v in items.values())
+    ):
+        raise CliError(f"{name}: Items must be a map whose values are text")
+    return found
+
+
+def form_of(path: str, default: str) -> str:
+    """hcl or json, by a file's name."""
+    suffix = Path(path).suffix.lower()
+    return {".json": "json", ".hcl": "hcl"}.get(suffix, default)
+
+
+def _from_json(text: str, name: str) -> dict[str, Any]:
+    raw = read_json(text, name)
+    wanted = {wire.lower(): wire for wire in (*_FIELDS.values(), "Items", "Lock")}
+    for key in raw:
+        if key.lower() not in wanted and not key.startswith(("_", "$", "//")):
+            from nomadpy.hcl.suggest import did_you_mean
+
+            hint = did_you_mean(key, wanted) or f"It has {', '.join(wanted.values())}."
+            raise CliError(f'{name}: a variable has no "{key}". {hint}')
+    found = {wanted[k.lower()]: v for k, v in raw.items() if k.lower() in wanted}
+    items = found.pop("Items", None)
+    found = {key: with_numbers(value) for key, value in found.items()}
+    if isinstance(items, dict):
+        # The values are text, so a number is what was typed.
+        items = {
+            key: str(value).lower() if isinstance(value, bool) else value
+            for key, value in items.items()
+        }
+    return found if items is None else {**found, "Items": items}
+
+
+def _from_hcl(text: str, name: str) -> dict[str, Any]:
+    from nomadpy.hcl.faults import HclFaultsError
+    from nomadpy.hcl.lenient import Part, read
+
+    found: dict[str, Any] = {}
+    try:
+        document = read(text, name=name)
+        for entry in document.body.entries:
+            if entry.name == "items" and not entry.labels:
+                if not isinstance(entry.value, Part):
+                    raise CliError(f"{name}: items must be a map")
+                found["Items"] = _items(document, entry.value)
+            elif entry.name in _FIELDS and not isinstance(entry.value, Part):
+                found[_FIELDS[entry.name]] = _scalar(document, entry)
+            elif entry.name != "lock":
+                raise CliError(
+                    f"{name}: a variable has no {entry.name!r}; it has {', '.join(_FIELDS)}, items"
+                )
+    except HclFaultsError as error:
+        raise CliError(error.message) from error
+    return found
+
+
+def _items(document: Document, part: Part) -> dict[str, str]:
+    """The items of a variable; numbers are the text that was typed."""
+    found: dict[str, str] = {}
+    for entry in part.entries:
+        if entry.name in found:
+            raise CliError(f'{document.text.name}: "{entry.name}" is given twice; keep one of them')
+        value = _scalar(document, entry)
+        found[entry.name] = value if isinstance(value, str) else document.typed(entry.value)
+    return found
+
+
+def _scalar(document: Document, entry: Entry) -> Any:
+    from nomadpy.hcl.expressions import Literal
+
+    if isinstance(entry.value, Literal) and entry.value.value is not None:
+        return entry.value.value
+    raise CliError(f"{document.text.name}: {entry.name} must be text")
+
+
+def as_table(variable: dict[str, Any]) -> str:
+    """A variable as it is shown on a terminal."""
+    rows: list[tuple[str, object]] = [
+        ("Namespace", variable["Namespace"]),
+        ("Path", variable["Path"]),
+        ("Create Time", stamp(variable["CreateTime"])),
+    ]
+    if variable["CreateTime"] != variable["ModifyTime"]:
+        rows.append(("Modify Time", stamp(variable["ModifyTime"])))
+    rows.append(("Check Index", variable["ModifyIndex"]))
+    lock = variable.get("Lock")
+    if lock:
+        rows += [("Lock TTL", lock.get("TTL", "")), ("Lock Delay", lock.get("LockDelay", ""))]
+    text = pairs(rows)
+    items = variable.get("Items") or {}
+    if not items:
+        return text
+    width = max(map(len, items))
+    # A value of several lines, such as a certificate, stays one.
+    shown = [f"{one_line(key).ljust(width)} = {items[key] or '<none>'}" for key in sorted(items)]
+    return "\n".join([text, "", "Items", *shown])
+
+
+def as_json(variable: dict[str, Any]) -> str:
+    """A variable as the API has it, indented."""
+    return json.dumps(variable, indent=2, ensure_ascii=False, sort_keys=True)
+
+
+def as_hcl(variable: dict[str, Any]) -> str:
+    """A variable as a specification that `var put` reads again."""
+    known = {name: variable[wire] for name, wire in _FIELDS.items() if variable.get(wire)}
+    width = max((len(name) for name in known), default=0)
+    lines = [f"{name.ljust(width)} = {_quoted(value)}" for name, value in known.items()]
+    items = variable.get("Items") or {}
+    plain = all(_IDENTIFIER.fullmatch(key) for key in items)
+    keys = {key: key if plain else _quoted(key) for key in sorted(items)}
+    width = max(map(len, keys.values()), default=0)
+    lines += ["", "items {" if plain else "items = {"]
+    lines += [f"  {keys[key].ljust(width)} = {_quoted(items[key])}" for key in keys]
+    return "\n".join([*lines, "}"])
+
+
+def _quoted(value: Any) -> str:
+    if not isinstance(value, str):
+        return str(value)
+    text = json.dumps(value, ensure_ascii=False)
+    # What begins an interpolation in HCL is doubled to stand for itself.
+    return text.replace("${", "$${").replace("%{", "%%{")

@@ -1,0 +1,129 @@
+"""`job dispatch` and `job periodic force`: launch a job that another one stands for."""
+
+from __future__ import annotations
+
+import base64
+from typing import Any
+
+from nomadpy.cli.client import escaped
+from nomadpy.cli.command import DETACH, VERBOSE, Call, command
+from nomadpy.cli.errors import CliError, UsageError
+from nomadpy.cli.files.text_input import read_bytes
+from nomadpy.cli.flags import Flag, many, number, text
+from nomadpy.cli.hints import proposed
+from nomadpy.cli.lookup import find_job, in_namespace
+from nomadpy.cli.output import pairs, say
+from nomadpy.cli.progress.follow import Follower
+from nomadpy.cli.web import UI, job_page, open_page
+
+MAX_PAYLOAD = 16 * 1024
+
+
+@command(
+    "job dispatch [options] <job> [<file>]",
+    "Run a parameterized job once. The payload is that of a file, or of standard input for -.\n"
+    "Exit code 0: dispatched, with -wait also ended well; 1: an error; 2: it could not be placed.",
+    flags=(
+        many("meta", "Metadata of this run; may be given several times.", "key=value"),
+        text(
+            "idempotency-token",
+            "A second dispatch with this token answers with the first.",
+            "token",
+        ),
+        text("id-prefix-template", "Stands in the job's id, before the time.", "prefix"),
+        number("priority", "The priority of this run (1 to 100) instead of the job's."),
+        UI,
+        Flag("wait", "Wait until the job has ended; exit with 1 when something in it failed."),
+        DETACH,
+        VERBOSE,
+    ),
+    operands=(1, 2),
+)
+def dispatch(call: Call) -> int:
+    """Dispatch and follow."""
+    stub = find_job(call.client, call.operand())
+    options = call.options
+    body: dict[str, Any] = {
+        "JobID": stub["ID"],
+        "Payload": _payload(call.operand(1)) if len(call.operands) == 2 else None,
+        "Meta": _meta(options.many("meta")),
+        "IdPrefixTemplate": options.text("id-prefix-template"),
+        "Priority": options.number("priority") or 0,
+    }
+    query = {**in_namespace(stub), "idempotency_token": options.text("idempotency-token") or None}
+    path = f"/v1/job/{escaped(stub['ID'])}/dispatch"
+    answer = call.client.put(path, body, query, doing="dispatching job")
+    job_id, eval_id = answer["DispatchedJobID"], answer["EvalID"]
+    say(pairs([("Dispatched Job ID", job_id), ("Evaluation ID", eval_id[: call.id_length])]))
+    if not eval_id:
+        say("This token was used before: it is the job of that dispatch.")
+    open_page(call, job_page({"ID": job_id, "Namespace": stub["Namespace"]}))
+    if options.on("detach"):
+        return 0
+    if eval_id:
+        say()
+        status = Follower.of(call).evaluation(eval_id)
+        if status:
+            return status
+    return _wait(call, stub, job_id) if options.on("wait") else 0
+
+
+@command(
+    "job periodic force [options] <job>",
+    "Launch a periodic job now, whatever its schedule says.",
+    flags=(DETACH, VERBOSE),
+    operands=(1, 1),
+)
+def force(call: Call) -> int:
+    """Launch and follow."""
+    stub = find_job(call.client, call.operand())
+    path = f"/v1/job/{escaped(stub['ID'])}/periodic/force"
+    answer = call.client.put(path, None, in_namespace(stub), doing="forcing periodic job")
+    eval_id = answer["EvalID"]
+    if call.options.on("detach"):
+        say(f"Force periodic successful\nEvaluation ID: {eval_id}")
+        return 0
+    return Follower.of(call).evaluation(eval_id)
+
+
+def _payload(path: str) -> str:
+    try:
+        data = read_bytes(path)
+    except OSError as cause:
+        raise CliError(f"{path} cannot be read: {cause.strerror}") from cause
+    if len(data) > MAX_PAYLOAD:
+        raise CliError(f"{path} has {len(data)} bytes; a payload has at most {MAX_PAYLOAD}")
+    return base64.b64encode(data).decode()
+
+
+def _meta(given: list[str]) -> dict[str, str]:
+    found: dict[str, str] = {}
+    for one in given:
+        key, sign, value = one.partition("=")
+        if not sign or not key:
+            raise UsageError(f'-meta "{one}" is not key=value')
+        found[key] = value
+    return found
+
+
+def _wait(call: Call, parent: dict[str, Any], job_id: str) -> int:
+    """Wait until a dispatched job has ended. Raises CliError when the user ends that."""
+    try:
+        return _until_ended(call, parent, job_id)
+    except KeyboardInterrupt as cause:
+        see = proposed(call.client.settings, "job status", [job_id], namespace=parent["Namespace"])
+        raise CliError(f"Waiting ended; the job goes on. See it with: {see}", status=130) from cause
+
+
+def _until_ended(call: Call, parent: dict[str, Any], job_id: str) -> int:
+    path, index = f"/v1/job/{escaped(job_id)}", 0
+    while True:
+        query = {**in_namespace(parent), "index": index, "wait": "60s"}
+        job = call.client.get(path, query, doing="waiting for the job")
+        if job["Status"] == "dead":
+            break
+        index = job["ModifyIndex"]
+    groups = call.client.get(f"{path}/summary", in_namespace(parent), doing="reading its summary")
+    failed = sum(group["Failed"] + group["Lost"] for group in groups["Summary"].values())
+    say(f"Job {job_id} has ended" + (f"; {failed} allocations failed" if failed else ""))
+    return 1 if failed else 0

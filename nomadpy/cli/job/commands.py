@@ -1,0 +1,248 @@
+"""`job run`, `stop`, `scale`, `revert`, `eval`: commands that change a job and follow the evaluation."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from typing import Any
+
+from nomadpy.cli.client import escaped
+from nomadpy.cli.command import DETACH, VERBOSE, Call, command
+from nomadpy.cli.errors import ApiError, CliError, UsageError
+from nomadpy.cli.files import job_file
+from nomadpy.cli.files.hcl_job import VARIABLES, as_given, variables
+from nomadpy.cli.files.text_input import agreed
+from nomadpy.cli.flags import Flag, number
+from nomadpy.cli.hints import proposed
+from nomadpy.cli.job.parent import next_launch
+from nomadpy.cli.job.preserved import PRESERVE, preserved, repeated
+from nomadpy.cli.job.regions import is_spread
+from nomadpy.cli.lookup import find_job, in_namespace
+from nomadpy.cli.output import say, warn
+from nomadpy.cli.progress.follow import INTERRUPTED, Follower
+from nomadpy.cli.web import UI, job_page, open_page
+
+_PRIORITY = number(
+    "eval-priority", "The priority of the evaluation (1 to 100) instead of the job's.", "priority"
+)
+_YES = Flag("yes", "Do not ask.")
+
+
+@command(
+    "job run [options] <path>",
+    "Run the job of a file in HCL, JSON or YAML (- is standard input), or change the one that runs.\n"
+    "Exit code 0: placed and deployed; 1: an error, or the deployment failed; 2: not everything could be placed.",
+    flags=(
+        number(
+            "check-index",
+            "Change the job only if its modify index is still this (from `job plan`); 0: it must not exist.",
+            "index",
+        ),
+        DETACH,
+        _PRIORITY,
+        Flag("json", "The file is JSON (also found out without the flag)."),
+        Flag("output", "Print the job as JSON and do nothing."),
+        Flag("policy-override", "Override soft policies."),
+        *PRESERVE,
+        UI,
+        *VARIABLES,
+        VERBOSE,
+    ),
+    operands=(1, 1),
+)
+def run(call: Call) -> int:
+    """Register and follow."""
+    options = call.options
+    file = job_file.read(call.operand(), variables(options))
+    if options.on("output"):
+        say(job_file.as_json(file.job))
+        return 0
+    body: dict[str, Any] = {
+        "Job": file.job,
+        "Submission": file.submission,
+        "PolicyOverride": options.on("policy-override"),
+        **preserved(options),
+        "EvalPriority": options.number("eval-priority") or 0,
+    }
+    index = options.number("check-index")
+    if index is not None:
+        body |= {"EnforceIndex": True, "JobModifyIndex": index}
+    mine = call.client.settings
+    query = job_file.place(file.job, mine.namespace, mine.region)
+    try:
+        answer = call.client.put("/v1/jobs", body, query, doing="submitting job")
+    except ApiError as error:
+        if error.body.startswith("Enforcing job modify index"):
+            words = [*repeated(options), *as_given(options), call.operand()]
+            again = proposed(mine, "job plan", words, usual=str(file.job.get("Namespace") or ""))
+            raise CliError(
+                f"{error.body}\n\nThe job was changed since it was planned. Plan it again: {again}"
+            ) from error
+        raise
+    _show_warnings(answer)
+    job_file.ask_its_region(call.client, file.job, answer)
+    where = query.get("namespace") or mine.namespace
+    open_page(call, job_page({"ID": file.job["ID"], "Namespace": where}))
+    if not answer.get("EvalID"):
+        say("Job registration successful")
+        if file.job.get("Periodic"):
+            # The job is registered, also when the token may not read it.
+            with contextlib.suppress(ApiError):
+                path = f"/v1/job/{escaped(file.job['ID'])}"
+                launch = next_launch(call.client.get(path, query, doing="querying job"))
+                say(f"Approximate next launch time: {launch}")
+        return 0
+    if options.on("detach"):
+        say(f"Job registration successful\nEvaluation ID: {answer['EvalID']}")
+        return 0
+    return Follower.of(call).evaluation(answer["EvalID"])
+
+
+@command(
+    "job stop [options] <job>...",
+    "Stop jobs. The job's id may be shortened where it stays unique.",
+    flags=(
+        DETACH,
+        _PRIORITY,
+        Flag("global", "In all regions of the job."),
+        Flag("no-shutdown-delay", "Do not wait for the shutdown delay of groups and tasks."),
+        Flag("purge", "Forget the job at once instead of when garbage is collected."),
+        _YES,
+        VERBOSE,
+    ),
+    operands=(1, None),
+)
+def stop(call: Call) -> int:
+    """Deregister and follow."""
+    status = 0
+    for name in call.operands:
+        try:
+            status = max(status, _stop_one(call, name))
+        except CliError as error:
+            if len(call.operands) == 1 or error.status == INTERRUPTED:
+                raise
+            # One job that cannot be stopped keeps none of the others running.
+            warn(str(error))
+            status = max(status, error.status)
+    return status
+
+
+def _stop_one(call: Call, name: str) -> int:
+    """Deregister one job and follow."""
+    stub = find_job(call.client, name)
+    sure = stub["ID"] == name or call.options.on("yes")
+    if not sure and not agreed(f'Are you sure you want to stop job "{stub["ID"]}"?'):
+        say("Cancelling job stop")
+        return 0
+    query: dict[str, Any] = {
+        **in_namespace(stub),
+        "purge": call.options.on("purge"),
+        "global": call.options.on("global"),
+        "no_shutdown_delay": call.options.on("no-shutdown-delay"),
+        "eval_priority": call.options.number("eval-priority"),
+    }
+    answer = call.client.delete(f"/v1/job/{escaped(stub['ID'])}", query, doing="deregistering job")
+    if is_spread(stub) and not call.options.on("global"):
+        warn("The job is stopped in this region only; -global stops it in all of its regions.")
+    return _follow(call, answer.get("EvalID", ""), "Job stopped")
+
+
+@command(
+    "job scale [options] <job> [<group>] <count>",
+    "Change the count of a task group. The group may be left out when there is only one.",
+    flags=(
+        number("check-index", "Only if the job's modify index is still this.", "index"),
+        DETACH,
+        Flag("policy-override", "Override soft policies."),
+        VERBOSE,
+    ),
+    operands=(2, 3),
+)
+def scale(call: Call) -> int:
+    """Scale and follow."""
+    stub = find_job(call.client, call.operand())
+    count = call.operands[-1]
+    if not re.fullmatch(r"\d{1,9}", count):
+        raise UsageError(f'The count "{count}" is not a whole number')
+    path = f"/v1/job/{escaped(stub['ID'])}/scale"
+    group = call.operand(1) if len(call.operands) == 3 else ""
+    if not group:
+        groups = call.client.get(path, in_namespace(stub), doing="querying job")["TaskGroups"] or {}
+        if len(groups) != 1:
+            raise UsageError(f"The job has several groups ({', '.join(sorted(groups))}); name one")
+        group = next(iter(groups))
+    body: dict[str, Any] = {
+        "Count": int(count),
+        "Target": {"Namespace": stub["Namespace"], "Job": stub["ID"], "Group": group},
+        "Message": "submitted using the command line",
+    }
+    if index := call.options.number("check-index"):
+        body["JobModifyIndex"] = index
+    if call.options.on("policy-override"):
+        body["PolicyOverride"] = True
+    answer = call.client.put(path, body, in_namespace(stub), doing="submitting scaling request")
+    _show_warnings(answer)
+    return _follow(call, answer.get("EvalID", ""), "Job scaled")
+
+
+@command(
+    "job revert [options] <job> <version>",
+    "Run an earlier version of a job again, as a new version. `job history` lists them.",
+    flags=(DETACH, VERBOSE),
+    operands=(2, 2),
+)
+def revert(call: Call) -> int:
+    """Revert and follow."""
+    stub = find_job(call.client, call.operand())
+    version = call.operand(1)
+    body: dict[str, Any] = {"JobID": stub["ID"], "JobVersion": 0}
+    if version.isdecimal():
+        body["JobVersion"] = int(version)
+    else:
+        body["TaggedVersion"] = version
+    path = f"/v1/job/{escaped(stub['ID'])}/revert"
+    try:
+        answer = call.client.put(path, body, in_namespace(stub), doing="reverting job")
+    except ApiError as error:
+        if "not found" not in error.body:
+            raise
+        see = proposed(
+            call.client.settings, "job history", [stub["ID"]], namespace=stub["Namespace"]
+        )
+        raise CliError(f"{error}\nSee its versions with: {see}") from error
+    _show_warnings(answer)
+    return _follow(call, answer.get("EvalID", ""), "Job reverted")
+
+
+@command(
+    "job eval [options] <job>",
+    "Have the scheduler look at a job again.",
+    flags=(Flag("force-reschedule", "Also replace failed allocations that wait."), DETACH, VERBOSE),
+    operands=(1, 1),
+)
+def evaluate(call: Call) -> int:
+    """Evaluate and follow."""
+    stub = find_job(call.client, call.operand())
+    body = {
+        "JobID": stub["ID"],
+        "EvalOptions": {"ForceReschedule": call.options.on("force-reschedule")},
+    }
+    answer = call.client.put(
+        f"/v1/job/{escaped(stub['ID'])}/evaluate", body, in_namespace(stub), doing="evaluating job"
+    )
+    return _follow(call, answer.get("EvalID", ""), "Job evaluated")
+
+
+def _show_warnings(answer: dict[str, Any]) -> None:
+    if answer.get("Warnings"):
+        warn(f"Job Warnings:\n{answer['Warnings']}\n")
+
+
+def _follow(call: Call, evaluation: str, done: str) -> int:
+    if not evaluation:
+        say(done)
+        return 0
+    if call.options.on("detach"):
+        say(evaluation)
+        return 0
+    return Follower.of(call).evaluation(evaluation)

@@ -1,0 +1,1 @@
+"""Commands of nodes and node pools."""

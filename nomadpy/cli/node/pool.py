@@ -1,0 +1,246 @@
+"""`node pool ...`: create, change, show and delete node pools, and list what is in them."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from nomadpy.cli.client import Client, escaped
+from nomadpy.cli.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.errors import CliError, UsageError
+from nomadpy.cli.files.spec_file import Field, Part, Schema, read_spec, truth
+from nomadpy.cli.files.spec_file import pairs as map_of_texts
+from nomadpy.cli.files.spec_file import text as a_text
+from nomadpy.cli.files.text_input import write_new
+from nomadpy.cli.flags import Flag, number, text
+from nomadpy.cli.job.rows import jobs_table
+from nomadpy.cli.node.status import nodes_table
+from nomadpy.cli.output import duration, pairs, say, section, stamp, table
+
+Row = dict[str, Any]
+
+SCHEMA: Schema = {
+    "node_pool": Part(
+        "NodePool",
+        {
+            "description": Field("Description", a_text),
+            "meta": Field("Meta", map_of_texts),
+            "node_identity_ttl": Field("NodeIdentityTTL", a_text),
+            "scheduler_config": Part(
+                "SchedulerConfiguration",
+                {
+                    "scheduler_algorithm": Field("SchedulerAlgorithm", a_text),
+                    "memory_oversubscription_enabled": Field(
+                        "MemoryOversubscriptionEnabled", truth
+                    ),
+                },
+            ),
+        },
+        label="Name",
+    )
+}
+_PAGES = (
+    text("filter", "Only what matches this expression.", "filter"),
+    JSON,
+    text("page-token", "Begin at this token.", "token"),
+    number("per-page", "How many."),
+)
+EXAMPLE = """# Nodes join the pool by `client { node_pool = "example" }` in their configuration.
+node_pool "example" {
+  description = "Nodes for examples"
+
+  # Shown with the pool, and free for your own use.
+  meta {
+    environment = "test"
+  }
+
+  # Without it the pool has the cluster's settings.
+  # scheduler_config {
+  #   scheduler_algorithm             = "spread"
+  #   memory_oversubscription_enabled = false
+  # }
+}
+"""
+EXAMPLE_JSON: Row = {
+    "Name": "example",
+    "Description": "Nodes for examples",
+    "Meta": {"environment": "test"},
+}
+
+
+@command(
+    "node pool apply [options] <input>",
+    "Create a node pool, or change one. The specification is HCL or JSON; - reads it from standard input.",
+    flags=(Flag("json", "The file is JSON (also found out without the flag)."),),
+    operands=(1, 1),
+)
+def apply(call: Call) -> int:
+    """Write it."""
+    spec = read_spec(call.operand(), SCHEMA)
+    pool = spec.get("NodePool", spec)
+    if not pool.get("Name"):
+        raise CliError(f'{call.operand()} has no node pool: write node_pool "name" {{ ... }}')
+    call.client.put("/v1/node/pools", pool, doing="applying node pool")
+    say(f'Successfully applied node pool "{pool["Name"]}"!')
+    return 0
+
+
+@command(
+    "node pool delete [options] <node-pool>",
+    "Delete a node pool that has no nodes and no jobs.",
+    operands=(1, 1),
+)
+def delete(call: Call) -> int:
+    """Delete it."""
+    name = call.operand()
+    call.client.delete(f"/v1/node/pool/{escaped(name)}", doing="deleting node pool")
+    say(f'Successfully deleted node pool "{name}"!')
+    return 0
+
+
+@command(
+    "node pool info [options] <node-pool>", "Show a node pool.", flags=(JSON,), operands=(1, 1)
+)
+def info(call: Call) -> int:
+    """Show it."""
+    pool = _find(call.client, call.operand())
+    if call.formatted(pool):
+        return 0
+    lifetime = duration(pool["NodeIdentityTTL"])
+    say(
+        pairs(
+            [
+                ("Name", pool["Name"]),
+                ("Description", pool["Description"]),
+                ("Node Identity TTL", lifetime),
+            ]
+        )
+    )
+    section("Metadata", pairs(sorted(pool["Meta"].items())) if pool["Meta"] else "No metadata")
+    own = pool["SchedulerConfiguration"]
+    if own:
+        memory = own["MemoryOversubscriptionEnabled"]
+        rows = [
+            ("Scheduler Algorithm", own["SchedulerAlgorithm"] or "the cluster's"),
+            ("Memory Oversubscription", "the cluster's" if memory is None else memory),
+        ]
+        section("Scheduler Configuration", pairs(rows))
+    else:
+        section("Scheduler Configuration", "The cluster's")
+    return 0
+
+
+@command(
+    "node pool init [options] [<filename>]",
+    "Write an example specification of a node pool, pool.nomad.hcl or pool.nomad.json without a name.",
+    flags=(
+        text("out", "The form of the file: hcl (the default) or json.", "form"),
+        Flag("quiet", "Without comments."),
+    ),
+    operands=(0, 1),
+    general=False,
+)
+def init(call: Call) -> int:
+    """Write a file that does not exist yet."""
+    form = call.options.text("out") or "hcl"
+    if form not in ("hcl", "json"):
+        raise UsageError(f'-out must be hcl or json, not "{form}"')
+    lines = EXAMPLE.splitlines(keepends=True)
+    if call.options.on("quiet"):
+        lines = [line for line in lines if not line.lstrip().startswith("#")]
+    content = json.dumps(EXAMPLE_JSON, indent=2) + "\n" if form == "json" else "".join(lines)
+    path = call.operand() or f"pool.nomad.{form}"
+    write_new(path, content)
+    say(f"Example node pool specification written to {path}")
+    return 0
+
+
+@command(
+    "node pool jobs [options] <node-pool>",
+    "List the jobs of a node pool.",
+    flags=_PAGES,
+    operands=(1, 1),
+)
+def jobs(call: Call) -> int:
+    """List."""
+    pool = _find(call.client, call.operand())
+    path = f"/v1/node/pool/{escaped(pool['Name'])}/jobs"
+    rows = call.client.get(path, _page(call), doing="querying jobs of the node pool")
+    if not call.formatted(rows):
+        everywhere = call.client.settings.namespace == "*"
+        say(jobs_table(rows, namespaces=everywhere) if rows else "No jobs")
+    return 0
+
+
+@command(
+    "node pool scaling [options] <node-pool>",
+    "Show which nodes the servers add to a pool and remove from it, and why.",
+    flags=(JSON,),
+    operands=(1, 1),
+)
+def scaling(call: Call) -> int:
+    """Show the requests under way and the last events."""
+    found = call.client.get(
+        f"/v1/node/pool/{escaped(call.operand())}/scaling", doing="querying node pool scaling"
+    )
+    if call.formatted(found):
+        return 0
+    rows = [(name, found[name]) for name in ("Pool", "Nodes", "Min", "Max")]
+    for kind, what in (("Addition", "Count"), ("Removal", "NodeName")):
+        if request := found[kind]:
+            rows.append((kind, f"{request[what]} ({request['Phase']}), request {request['ID']}"))
+    say(pairs(rows))
+    if events := [[stamp(one["Time"]), one["Error"], one["Message"]] for one in found["Events"]]:
+        section("Events", table("Time|Error|Message", events))
+    return 0
+
+
+@command("node pool list [options]", "List node pools.", flags=_PAGES)
+def list_(call: Call) -> int:
+    """List."""
+    rows = call.client.get("/v1/node/pools", _page(call), doing="querying node pools")
+    if not call.formatted(rows):
+        say(_table(rows))
+    return 0
+
+
+@command(
+    "node pool nodes [options] <node-pool>",
+    "List the nodes of a node pool.",
+    flags=(*_PAGES, VERBOSE),
+    operands=(1, 1),
+)
+def nodes(call: Call) -> int:
+    """List."""
+    pool = _find(call.client, call.operand())
+    path = f"/v1/node/pool/{escaped(pool['Name'])}/nodes"
+    rows = call.client.get(path, _page(call), doing="querying nodes of the node pool")
+    if not call.formatted(rows):
+        say(nodes_table(call, rows) if rows else "No nodes")
+    return 0
+
+
+def _page(call: Call) -> Row:
+    options = call.options
+    return {
+        "filter": options.text("filter") or None,
+        "per_page": options.number("per-page"),
+        "next_token": options.text("page-token") or None,
+    }
+
+
+def _table(rows: list[Row]) -> str:
+    return table("Name|Description", [[row["Name"], row["Description"]] for row in rows])
+
+
+def _find(client: Client, wanted: str) -> Row:
+    """The one node pool of this name, or whose name begins so. Raises CliError."""
+    rows: list[Row] = client.get(
+        "/v1/node/pools", {"prefix": wanted}, doing="retrieving node pools"
+    )
+    found = [row for row in rows if row["Name"] == wanted] or rows
+    if not found:
+        raise CliError(f'No node pool "{wanted}". See them with: nomadpy node pool list')
+    if len(found) > 1:
+        raise CliError(f"Prefix matched multiple node pools\n\n{_table(found)}")
+    return found[0]

@@ -1,0 +1,1 @@
+"""Follow an evaluation and its deployment, and show their progress."""

@@ -1,0 +1,303 @@
+"""Follow an evaluation and its deployment until they are complete."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+from nomadpy.cli.client import Client, escaped
+from nomadpy.cli.command import Call
+from nomadpy.cli.errors import ApiError, CliError
+from nomadpy.cli.hints import proposed
+from nomadpy.cli.output import each_line, say, short, stamp
+from nomadpy.cli.progress.deployment_rows import deployed_table
+from nomadpy.cli.progress.live_view import LiveView
+from nomadpy.cli.progress.placement import advice, failures, waits
+from nomadpy.cli.progress.steady import SteadyReader
+from nomadpy.cli.progress.task_trouble import troubles
+from nomadpy.cli.terminal import is_terminal, wants_colour
+from nomadpy.models.statuses import EVAL_TERMINAL
+from nomadpy.printable import one_line
+
+DEPLOYED = ("successful", "failed", "cancelled")
+NOT_PLACED = 2
+INTERRUPTED = 130
+_WAIT = "2s"  # what a deployment waits for changes without the deployment
+_WAIT_LIVE = "1s"
+ROLLED_BACK = " - rolling back to job version "
+_ROLLBACK_TRIES = 10  # of _WAIT, until the scheduler has looked at the version that comes back
+_TRIES = 3  # an evaluation may be read from a server that has not heard of it yet
+
+
+class Follower:
+    """Tells what is new of an evaluation since it last looked.
+
+    On a terminal that is one block of phases, painted anew in place, and a summary. Elsewhere it is one line an event.
+    """
+
+    def __init__(
+        self, client: Client, *, length: int = 8, live: bool = False, colour: bool = False
+    ) -> None:
+        self._client = client
+        self._length = length
+        self._view = LiveView(client, colour=colour) if live else None
+        self._reader = SteadyReader(client, lambda text: self._event(text, keep=True))
+        self._seen: dict[str, str] = {}
+        self._deployment = ""
+        self._status = ""
+        self._job = ""
+        self._namespace = ""
+        self._told: set[str] = set()
+
+    @classmethod
+    def of(cls, call: Call) -> Follower:
+        """The follower of a command: live on a terminal, but for -verbose, which shows each event."""
+        return cls(
+            call.client,
+            length=call.id_length,
+            live=is_terminal(sys.stdout) and not call.options.on("verbose"),
+            colour=wants_colour(call.options, sys.stdout),
+        )
+
+    def evaluation(self, identity: str) -> int:
+        """Follow it and what comes of it. Returns 0, 1 (it or its deployment failed) or 2 (not all was placed).
+
+        Raises CliError when the user ends it, which ends nothing else.
+        """
+        with self._watched():
+            return self._evaluation(identity)
+
+    def deployment(self, identity: str) -> int:
+        """Follow a deployment. Returns 0 when it was successful, else 1. Raises CliError as `evaluation` does."""
+        self._deployment = identity
+        with self._watched():
+            return self._follow_deployment(identity)
+
+    @contextlib.contextmanager
+    def _watched(self) -> Iterator[None]:
+        try:
+            yield
+        except KeyboardInterrupt as cause:
+            self._close()
+            raise CliError(self._what_goes_on(), status=INTERRUPTED) from cause
+        finally:
+            self._close()
+
+    def _close(self) -> None:
+        if self._view is not None:
+            self._view.close()
+
+    def _what_goes_on(self) -> str:
+        lines = ["Monitoring ended; the job goes on."]
+        if self._job:
+            lines[0] += f" See it with: {self._for_job('job status')}"
+        if self._deployment:
+            again = proposed(
+                self._client.settings,
+                "deployment status",
+                ["-monitor", self._short(self._deployment)],
+                namespace=self._namespace,
+            )
+            lines.append(f"Follow its deployment again with: {again}")
+        return "\n".join(lines)
+
+    def _evaluation(self, identity: str) -> int:
+        self._headline(f'Monitoring evaluation "{self._short(identity)}"')
+        last = self._until_decided(identity)
+        failed_groups = last.get("FailedTGAllocs")
+        self._headline(
+            f'Evaluation "{self._short(identity)}" finished with status "{last["Status"]}"'
+            + (" but failed to place all allocations:" if failed_groups else "")
+        )
+        if failed_groups:
+            self._close()
+            say(each_line(failures(self._client, failed_groups, "    ")))
+            for text in advice(self._client, last["JobID"], {"namespace": last["Namespace"]}):
+                self._event(f"What to do: {text}", keep=True)
+            if blocked := last.get("BlockedEval"):
+                self._event(
+                    f'Evaluation "{self._short(blocked)}" waiting for additional capacity to place remainder',
+                    keep=True,
+                )
+            if self._job:
+                self._event(f"See more with: {self._for_job('job explain')}", keep=True)
+            return NOT_PLACED
+        if last["Status"] != "complete":
+            self._close()
+            if reason := last.get("StatusDescription"):
+                self._event(f"Reason: {reason}", keep=True)
+            return 1
+        if last.get("WaitsFor"):
+            self._close()
+            self._event("The job waits, and is placed as soon as it may, for:", keep=True)
+            say(each_line(waits(last["WaitsFor"], "      ")))
+        if self._deployment:
+            return self._follow_deployment(self._deployment)
+        if self._view is not None:
+            self._close()
+            say(self._view.evaluated(last))
+        return 0
+
+    def _follow_deployment(self, identity: str) -> int:
+        self._headline(f'Monitoring deployment "{self._short(identity)}"')
+        index, shown = 0, ""
+        while True:
+            found, index = self._reader.get_indexed(
+                f"/v1/deployment/{identity}",
+                {"index": index, "wait": _WAIT if self._view is None else _WAIT_LIVE}
+                if index
+                else None,
+                doing="querying deployment",
+            )
+            self._job, self._namespace = found["JobID"], found["Namespace"]
+            text = _progress(found)
+            if text != shown:
+                self._event(text)
+                shown = text
+            self._look_at_allocations(identity, found)
+            if found["Status"] in DEPLOYED:
+                return self._deployed(found)
+
+    def _deployed(self, found: dict[str, Any]) -> int:
+        """Say how a deployment ended."""
+        identity = self._short(found["ID"])
+        self._close()
+        self._headline(f'Deployment "{identity}" finished with status "{found["Status"]}"')
+        successful = found["Status"] == "successful"
+        if self._view is None or not successful:
+            say(deployed_table(found, "    "))
+        if self._view is not None:
+            say(self._view.deployed(found))
+        if not successful:
+            why = proposed(
+                self._client.settings, "deployment status", [identity], namespace=found["Namespace"]
+            )
+            self._event(f"Reason: {found['StatusDescription']}", keep=True)
+            self._event(f"See why with: {why}", keep=True)
+        if ROLLED_BACK in found["StatusDescription"]:
+            self._rollback(found)
+        return 0 if successful else 1
+
+    def _rollback(self, failed: dict[str, Any]) -> None:
+        """Follow the deployment that brings a stable version back; how it ends changes nothing for who asked."""
+        path = f"/v1/job/{escaped(failed['JobID'])}/deployment"
+        query = {"namespace": failed["Namespace"]}
+        index = 0
+        for _ in range(_ROLLBACK_TRIES):
+            more = {"index": index, "wait": _WAIT} if index else {}
+            found, index = self._reader.get_indexed(
+                path, {**query, **more}, doing="querying deployment"
+            )
+            if found and found["JobVersion"] > failed["JobVersion"]:
+                self._event("The last stable version comes back:", keep=True)
+                self._deployment = found["ID"]
+                self._follow_deployment(found["ID"])
+                return
+
+    def _until_decided(self, identity: str) -> dict[str, Any]:
+        index, missing = 0, 0
+        while True:
+            try:
+                found, index = self._reader.get_indexed(
+                    f"/v1/evaluation/{identity}",
+                    {"index": index, "wait": "1s"} if index else None,
+                    doing="reading evaluation",
+                )
+            except ApiError as error:
+                missing += 1
+                if error.code != 404 or missing >= _TRIES:
+                    raise
+                continue
+            if not self._status:
+                self._job, self._namespace = found["JobID"], found["Namespace"]
+                self._event(_trigger(found))
+            if (deployment := found.get("DeploymentID")) and deployment != self._deployment:
+                self._deployment = deployment
+                self._event(f'Evaluation within deployment: "{self._short(deployment)}"')
+            self._allocations(identity, found)
+            if self._status and self._status != found["Status"]:
+                self._event(f'Evaluation status changed: "{self._status}" -> "{found["Status"]}"')
+            self._status = found["Status"]
+            if self._status in EVAL_TERMINAL or (self._status == "blocked"):
+                return found  # type: ignore[no-any-return]
+
+    def _look_at_allocations(self, identity: str, deployment: dict[str, Any]) -> None:
+        """Say once of each task why it fails; the deployment itself only counts."""
+        # The deployment is followed whether this can be told or not.
+        rows: list[dict[str, Any]] = []
+        with contextlib.suppress(CliError):
+            path = f"/v1/deployment/allocations/{identity}"
+            rows = self._client.get(path, doing="reading allocations") or []
+        if self._view is not None:
+            self._view.deployment(deployment, rows)
+        for line in troubles(row for row in rows if not _is_well(row)):
+            if line not in self._told:
+                self._told.add(line)
+                self._event(line, keep=True)
+
+    def _allocations(self, identity: str, evaluation: dict[str, Any]) -> None:
+        rows = self._reader.get(
+            f"/v1/evaluation/{identity}/allocations", doing="reading allocations"
+        )
+        if self._view is not None:
+            self._view.evaluation(evaluation, rows)
+            return
+        for row in sorted(rows, key=lambda r: (r["CreateIndex"], r["Name"])):
+            before = self._seen.get(row["ID"])
+            self._seen[row["ID"]] = row["ClientStatus"]
+            name = self._short(row["ID"])
+            if before is None:
+                made = "created" if row["CreateIndex"] > evaluation["CreateIndex"] else "modified"
+                self._event(
+                    f'Allocation "{name}" {made}: node "{self._short(row["NodeID"])}", group "{row["TaskGroup"]}"'
+                )
+            elif before != row["ClientStatus"]:
+                self._event(
+                    f'Allocation "{name}" status changed: "{before}" -> "{row["ClientStatus"]}"'
+                    + (f" ({row['ClientDescription']})" if row["ClientDescription"] else "")
+                )
+
+    def _for_job(self, command: str) -> str:
+        """A command for the job of the evaluation, to paste."""
+        return proposed(self._client.settings, command, [self._job], namespace=self._namespace)
+
+    def _short(self, identity: str) -> str:
+        return short(identity, self._length)
+
+    def _headline(self, text: str) -> None:
+        if self._view is None:
+            say(one_line(f"==> {stamp()}: {text}"))
+
+    def _event(self, text: str, *, keep: bool = False) -> None:
+        """keep: it is worth a line of its own above a live block as well."""
+        if self._view is None:
+            say(one_line(f"    {stamp()}: {text}"))
+        elif keep:
+            self._view.say(one_line(text))
+
+
+def _is_well(alloc: dict[str, Any]) -> bool:
+    """Whether an allocation has become healthy since its trouble at the start."""
+    states = (alloc.get("TaskStates") or {}).values()
+    healthy = (alloc.get("DeploymentStatus") or {}).get("Healthy")
+    return bool(healthy) and not any(state.get("Failed") for state in states)
+
+
+def _progress(deployment: dict[str, Any]) -> str:
+    waits = deployment.get("WaitsFor") or {}
+    parts = [
+        f'group "{name}" '
+        + waits.get(name, f"{g['HealthyAllocs']} of {g['DesiredTotal']} healthy")
+        + (f" ({g['UnhealthyAllocs']} unhealthy so far)" if g["UnhealthyAllocs"] else "")
+        for name, g in sorted((deployment.get("TaskGroups") or {}).items())
+    ]
+    return f"Deployment {deployment['Status']}: {'; '.join(parts)}"
+
+
+def _trigger(evaluation: dict[str, Any]) -> str:
+    kind = evaluation["TriggeredBy"]
+    if kind == "node-update" and evaluation.get("NodeID"):
+        return f'Evaluation triggered by node "{short(evaluation["NodeID"])}"'
+    return f'Evaluation triggered by job "{evaluation["JobID"]}" ({kind})'

@@ -1,0 +1,1 @@
+"""`top`: its figures, its table and its screen."""

@@ -1,0 +1,214 @@
+"""Measure what the running tasks of a node use, and show it for each task when /v1/metrics is read.
+
+In:      the agent's allocations; their drivers, which are asked only when somebody reads, at most once in MAX_AGE_S.
+Out:     gauges `nomad.client.allocs.*`, with the job, group, task and allocation as labels.
+Bounded: PARALLEL tasks are measured at a time, and all within LIMIT_S; a task that is late shows its last figures.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from typing import TYPE_CHECKING
+
+from nomadpy.clock import Clock
+from nomadpy.daemon.gauges.jobs import labels_of_child
+from nomadpy.errors import NomadError
+from nomadpy.metrics import Registry, prometheus_name
+from nomadpy.models.allocation import Allocation, TaskState
+from nomadpy.models.stats import CpuStats, MemoryStats, ResourceUsage
+
+if TYPE_CHECKING:
+    from nomadpy.agent.agent import Agent
+    from nomadpy.agent.runner.task_runner import TaskRunner
+
+MAX_AGE_S = 1.0
+PARALLEL = 16
+LIMIT_S = 5.0
+MIB = 1024 * 1024
+
+TaskKey = tuple[str, str]
+"""An allocation's id and a task's name."""
+
+_LIFE = ("running", "restart", "complete", "failed", "oom_killed")
+_RESERVED = ("cpu.allocated", "memory.allocated", "memory.max_allocated")
+_CPU = {
+    "total_percent": "percent",
+    "total_ticks": "total_ticks",
+    "system": "system_mode",
+    "user": "user_mode",
+    "throttled_time": "throttled_time",
+    "throttled_periods": "throttled_periods",
+}
+"""Gauges and the fields of CpuStats."""
+_MEMORY = {
+    "rss": "RSS",
+    "cache": "Cache",
+    "swap": "Swap",
+    "mapped_file": "Mapped File",
+    "max_usage": "Max Usage",
+    "kernel_usage": "Kernel Usage",
+    "kernel_max_usage": "Kernel Max Usage",
+}
+"""Gauges, which are fields of MemoryStats, and how its `measured` calls them."""
+_NAMES = (
+    *_LIFE,
+    *_RESERVED,
+    *(f"cpu.{name}" for name in _CPU),
+    *(f"memory.{name}" for name in _MEMORY),
+    "memory.usage",
+)
+
+
+class TaskGauges:
+    """The figures of the node's tasks. `refresh` measures, `collect` shows."""
+
+    def __init__(
+        self, agent: Agent, registry: Registry, clock: Clock, meta_keys: Collection[str] | None
+    ) -> None:
+        """meta_keys: metadata of tasks that become labels; none of them means all, None means no metadata."""
+        self._agent = agent
+        self._table = registry.table(*(f"nomad.client.allocs.{name}" for name in _NAMES))
+        self._clock = clock
+        self._meta_keys = meta_keys
+        self._lock = asyncio.Lock()
+        self._measured_s: float | None = None
+        self._usage: dict[TaskKey, ResourceUsage] = {}
+        self._past: dict[TaskKey, PastEvents] = {}
+
+    async def refresh(self) -> None:
+        """Measure the running tasks, unless that was done within MAX_AGE_S."""
+        async with self._lock:
+            now_s = self._clock.monotonic()
+            if self._measured_s is not None and now_s - self._measured_s < MAX_AGE_S:
+                return
+            running = {
+                (alloc_id, name): task
+                for alloc_id, runner in self._agent.sync.runners.items()
+                for name, task in runner.tasks.items()
+                if task.is_running
+            }
+            self._usage = {key: one for key, one in self._usage.items() if key in running}
+            places = asyncio.Semaphore(PARALLEL)
+
+            async def measure(key: TaskKey, task: TaskRunner) -> None:
+                async with places:
+                    try:
+                        found = await task.stats()
+                    except NomadError:
+                        return
+                    if found is not None and found.resource_usage is not None:
+                        self._usage[key] = found.resource_usage
+
+            try:
+                async with asyncio.timeout(LIMIT_S), asyncio.TaskGroup() as tasks:
+                    for key, task in running.items():
+                        tasks.create_task(measure(key, task), name=f"measure {key[1]}")
+            except TimeoutError:
+                pass
+            self._measured_s = self._clock.monotonic()
+
+    def collect(self, _registry: Registry) -> None:
+        """Set the gauges of all tasks that the agent holds."""
+        held = set()
+        for alloc_id, runner in self._agent.sync.runners.items():
+            for name, state in runner.states().items():
+                key = (alloc_id, name)
+                held.add(key)
+                past = self._past.setdefault(key, PastEvents())
+                past.look(state)
+                runs = state.state == "running"
+                values = [
+                    *_life(state, past),
+                    *(_reserved(runner.alloc, name) if runs else [None] * len(_RESERVED)),
+                    *_used(self._usage.get(key) if runs else None),
+                ]
+                self._table.put(key, self._labels(runner.alloc, name), values)
+        self._table.keep(held)
+        for key in [key for key in self._past if key not in held]:
+            del self._past[key]
+
+    def _labels(self, alloc: Allocation, task: str) -> dict[str, str]:
+        job = alloc.job
+        name = job.name if job is not None else alloc.job_id
+        return {
+            **self._meta(alloc, task),
+            "job": name,
+            "task_group": alloc.task_group,
+            "alloc_id": alloc.id,
+            "task": task,
+            "namespace": alloc.namespace,
+            **labels_of_child(name),
+        }
+
+    def _meta(self, alloc: Allocation, task: str) -> dict[str, str]:
+        job = alloc.job
+        if self._meta_keys is None or job is None:
+            return {}
+        meta = dict(job.meta or {})
+        for group in job.task_groups or ():
+            if group.name == alloc.task_group:
+                meta.update(group.meta or {})
+                for one in group.tasks or ():
+                    if one.name == task:
+                        meta.update(one.meta or {})
+        # Keys that differ in such characters alone would be the same label twice, and Prometheus would refuse it all.
+        return {
+            prometheus_name(key): value
+            for key, value in meta.items()
+            if not self._meta_keys or key in self._meta_keys
+        }
+
+
+class PastEvents:
+    """Counts events of a task, whose state keeps the last ones only.
+
+    starts: how often it began to run. kills: how often it was killed because it had no memory left.
+    """
+
+    def __init__(self) -> None:
+        self.starts = 0
+        self.kills = 0
+        self._seen_ns = 0
+
+    def look(self, state: TaskState) -> None:
+        """Count the events since the last look."""
+        events = [event for event in state.events or () if event.time > self._seen_ns]
+        for event in events:
+            self.starts += event.type == "Started"
+            self.kills += (event.details or {}).get("oom_killed") == "true"
+            self._seen_ns = max(self._seen_ns, event.time)
+
+
+def _life(state: TaskState, past: PastEvents) -> list[float | None]:
+    """Totals since the task came to this node. They begin with 0: Prometheus sees no increase in a series that is new."""
+    dead = state.state == "dead"
+    return [
+        past.starts,
+        state.restarts,
+        int(dead and not state.failed),
+        int(dead and state.failed),
+        past.kills,
+    ]
+
+
+def _reserved(alloc: Allocation, task: str) -> list[float | None]:
+    resources = alloc.allocated_resources
+    mine = (resources.tasks or {}).get(task) if resources is not None else None
+    if mine is None:
+        return [None] * len(_RESERVED)
+    most_mb = mine.memory.memory_max_mb
+    return [mine.cpu.cpu_shares, mine.memory.memory_mb * MIB, most_mb * MIB if most_mb else None]
+
+
+def _used(usage: ResourceUsage | None) -> list[float | None]:
+    if usage is None:
+        return [None] * (len(_CPU) + len(_MEMORY) + 1)
+    cpu, memory = usage.cpu_stats or CpuStats(), usage.memory_stats or MemoryStats()
+    measured = memory.measured or ()
+    parts = [
+        getattr(memory, field) if getattr(memory, field) or called in measured else None
+        for field, called in _MEMORY.items()
+    ]
+    # Drivers without a control group know the resident memory of the task's processes, which is what it uses.
+    return [*(getattr(cpu, field) for field in _CPU.values()), *parts, memory.usage or memory.rss]

@@ -1,0 +1,37 @@
+"""The base of all requests and replies, and those that many methods share."""
+
+from __future__ import annotations
+
+from nomadpy.models.envelope import QueryOptions, Shown, WriteOptions
+
+
+class Call(Shown, frozen=True, kw_only=True, omit_defaults=True):
+    """Base of all requests and replies."""
+
+
+class Read(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Read one object by `id`, or a list when the method lists. `flags` are the method's own query parameters."""
+
+    id: str = ""
+    options: QueryOptions = QueryOptions()
+    flags: dict[str, str] = {}
+
+
+class Write(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """A write that needs nothing but an `id` and the method's own query parameters in `flags`."""
+
+    id: str = ""
+    options: WriteOptions = WriteOptions()
+    flags: dict[str, str] = {}
+
+
+class IndexReply(Call, frozen=True, kw_only=True, omit_defaults=True):
+    index: int = 0
+
+
+class Empty(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Nothing."""
+
+
+class IndexRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Raft.ReadIndex: a server asks the leader for a linearizable index."""

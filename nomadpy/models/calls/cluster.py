@@ -1,0 +1,84 @@
+"""Requests of operators about nodes, pools, volumes, namespaces, quotas and settings."""
+
+from __future__ import annotations
+
+from nomadpy.models.calls.base import Call
+from nomadpy.models.envelope import WriteOptions
+from nomadpy.models.host_volume import HostVolume
+from nomadpy.models.job_policy import SentinelPolicy
+from nomadpy.models.namespace import Namespace
+from nomadpy.models.node import DrainSpec, NodePool
+from nomadpy.models.operator import AutopilotConfiguration, SchedulerConfiguration
+from nomadpy.models.quota import QuotaSpec
+from nomadpy.models.what_if import RebalanceRequest, WhatIfRequest
+
+
+class NodeDrainWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """spec None ends the drain."""
+
+    node_id: str
+    options: WriteOptions = WriteOptions()
+    spec: DrainSpec | None = None
+    mark_eligible: bool = False
+    meta: dict[str, str] | None = None
+
+
+class NodeEligibilityWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
+    node_id: str
+    eligibility: str
+    options: WriteOptions = WriteOptions()
+
+
+class HostVolumeWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """HostVolume.Create and HostVolume.Register. Answer: models.host_volume.HostVolumeWritten."""
+
+    volume: HostVolume
+    options: WriteOptions = WriteOptions()
+
+
+class NodePoolWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
+    pool: NodePool
+    options: WriteOptions = WriteOptions()
+
+
+class NamespaceWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
+    namespace: Namespace
+    options: WriteOptions = WriteOptions()
+
+
+class JobPolicyWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
+    policy: SentinelPolicy
+    options: WriteOptions = WriteOptions()
+
+
+class QuotaWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
+    quota: QuotaSpec
+    options: WriteOptions = WriteOptions()
+
+
+class WhatIf(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Scheduler.Simulate. Answer: models.what_if.WhatIfResponse."""
+
+    request: WhatIfRequest
+    options: WriteOptions = WriteOptions()
+
+
+class Rebalance(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Scheduler.Rebalance. Answer: models.what_if.RebalanceResponse."""
+
+    request: RebalanceRequest
+    options: WriteOptions = WriteOptions()
+
+
+class SchedulerConfigWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """cas None sets without a check; else the ModifyIndex that must be current."""
+
+    config: SchedulerConfiguration
+    options: WriteOptions = WriteOptions()
+    cas: int | None = None
+
+
+class AutopilotConfigWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
+    config: AutopilotConfiguration
+    options: WriteOptions = WriteOptions()
+    cas: int | None = None

@@ -1,0 +1,1 @@
+"""Decisions about deployments. Pure; leader/deployment_watcher.py carries them out."""

@@ -1,0 +1,200 @@
+"""Say what each group of an active deployment waits for, in one sentence. Pure: the state alone decides.
+
+The first of the reasons counts that keeps the group from its next step: an operator, room, a fetch, health.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from nomadpy.models import gotime
+from nomadpy.models.allocation import Allocation, AllocationMetric
+from nomadpy.models.deployment import Deployment, DeploymentState
+from nomadpy.models.fetching import IMAGE, fetch_of
+from nomadpy.models.job import Job, find_group
+from nomadpy.models.statuses import DEPLOYMENT_ACTIVE, DEPLOYMENT_WAITING
+from nomadpy.models.terminal import server_terminal, stopping, terminal
+from nomadpy.server.deployments.progress import (
+    grouped,
+    healthy_canaries,
+    is_healthy,
+    open_deadline,
+    waits_for_canaries,
+)
+from nomadpy.state.snapshot import Snapshot
+
+SHORT = 8
+"""Characters of an id that people are shown."""
+
+
+def with_waits(snapshot: Snapshot, deployment: Deployment | None) -> Deployment | None:
+    """Return the deployment as clients are shown it, with what it waits for."""
+    if deployment is None or deployment.status not in DEPLOYMENT_ACTIVE:
+        return deployment
+    return msgspec.structs.replace(deployment, waits_for=waits_for(snapshot, deployment) or None)
+
+
+def waits_for(snapshot: Snapshot, deployment: Deployment) -> dict[str, str]:
+    """Return a sentence for each group of an active deployment."""
+    by_group = grouped(snapshot.allocs_by_deployment(deployment.id))
+    key = (deployment.namespace, deployment.job_id)
+    job = snapshot.job(*key)
+    return {
+        name: _sentence(snapshot, deployment, name, state, by_group, job)
+        for name, state in sorted((deployment.task_groups or {}).items())
+    }
+
+
+def _sentence(
+    snapshot: Snapshot,
+    deployment: Deployment,
+    name: str,
+    state: DeploymentState,
+    by_group: dict[str, list[Allocation]],
+    job: Job | None,
+) -> str:
+    allocs = by_group.get(name, [])
+    if waits_for_canaries(state):
+        healthy = healthy_canaries(state, allocs)
+        count = f"{healthy} of {state.desired_canaries} canaries healthy"
+        done = healthy >= state.desired_canaries
+    else:
+        healthy = sum(is_healthy(alloc) and not terminal(alloc) for alloc in allocs)
+        count = f"{healthy} of {state.desired_total} healthy"
+        done = healthy >= state.desired_total
+    if deployment.status in DEPLOYMENT_WAITING:
+        return f"{count}; {deployment.status_description.removeprefix('Deployment ')}"
+    if deployment.status == "paused":
+        return f"{count}; the deployment is paused, and goes on when somebody resumes it"
+    if done and not waits_for_canaries(state):
+        return count
+    if done:
+        return f"{count}; {_promotion(deployment, name, by_group)}"
+    reason = (
+        _no_room(snapshot, deployment, name)
+        or _of_allocs(snapshot, state, allocs, job, name)
+        or "waits for the next step of the scheduler"
+    )
+    return f"{count}; {reason}"
+
+
+def _promotion(deployment: Deployment, name: str, by_group: dict[str, list[Allocation]]) -> str:
+    """What canaries wait for that are healthy."""
+    states = {
+        group: state
+        for group, state in (deployment.task_groups or {}).items()
+        if state.desired_canaries > 0
+    }
+    if not all(state.auto_promote for state in states.values()):
+        return "waits for promotion"
+    late = [
+        group
+        for group, state in sorted(states.items())
+        if group != name
+        and not state.promoted
+        and healthy_canaries(state, by_group.get(group, [])) < state.desired_canaries
+    ]
+    if late:
+        return f'is promoted when the canaries of group "{late[0]}" are healthy, too'
+    return "is being promoted"
+
+
+def _no_room(snapshot: Snapshot, deployment: Deployment, group: str) -> str:
+    """Why the scheduler found no node for the group's last allocations."""
+    found = [
+        evaluation
+        for evaluation in snapshot.evals_by_job(deployment.namespace, deployment.job_id)
+        if evaluation.status == "blocked" and group in (evaluation.failed_tg_allocs or {})
+    ]
+    if not found:
+        return ""
+    newest = max(found, key=lambda one: (one.create_index, one.id))
+    return f"no node fits: {no_room_text((newest.failed_tg_allocs or {})[group])}"
+
+
+def no_room_text(metrics: AllocationMetric) -> str:
+    """Return the reasons of a failed placement in one line."""
+    reasons = [
+        f"{nodes} without enough {what}"
+        for what, nodes in sorted((metrics.dimension_exhausted or {}).items())
+    ]
+    reasons += [
+        f"{nodes} excluded by {what}"
+        for what, nodes in sorted((metrics.constraint_filtered or {}).items())
+    ]
+    reasons += [f"quota limit hit: {limit}" for limit in metrics.quota_exhausted or []]
+    if reasons:
+        return ", ".join(reasons)
+    if not metrics.nodes_evaluated:
+        return "none is ready in the job's datacenters and node pool"
+    return f"{metrics.nodes_exhausted or metrics.nodes_filtered} of {metrics.nodes_evaluated} were refused"
+
+
+def _of_allocs(
+    snapshot: Snapshot,
+    state: DeploymentState,
+    allocs: Sequence[Allocation],
+    job: Job | None,
+    group: str,
+) -> str:
+    """What the allocations that are not healthy yet are doing."""
+    open_ = sorted(
+        (a for a in allocs if not server_terminal(a) and not is_healthy(a)),
+        key=lambda a: (a.create_index, a.id),
+    )
+    fetching = [alloc for alloc in open_ if fetch_of(alloc)[0]]
+    if fetching:
+        what = fetch_of(fetching[0])[1]
+        verb = ("pulls", "pull") if what == IMAGE else ("fetches", "fetch")
+        return _named(fetching, f"{verb[0]} {what}", f"{verb[1]} {what.replace('its', 'their', 1)}")
+    away = [alloc for alloc in open_ if alloc.client_status == "unknown"]
+    if away:
+        return _named(away, "is on a node that cannot be reached", "are on unreachable nodes")
+    failed = [a for a in open_ if a.client_status == "failed" and not a.next_allocation]
+    if failed:
+        follow_up = snapshot.eval(failed[0].followup_eval_id)
+        when = gotime.to_ns(follow_up.wait_until) if follow_up is not None else 0
+        # Fetches are dealt with above, so the deadline does not move with the clock.
+        deadline = open_deadline(state, list(allocs), 0)
+        if deadline and when > deadline:
+            return (
+                f"{_named(failed, 'failed', 'failed')}; the deployment fails at {clock_text(deadline)}, before the next "
+                f"attempt at {clock_text(when)}"
+            )
+        then = f"replaced at {clock_text(when)}" if when else "to be replaced"
+        return _named(failed, f"failed, and is {then}", f"failed, and are {then}")
+    live = [alloc for alloc in open_ if not terminal(alloc)]
+    if not live:
+        return ""
+    task_group = find_group(job, group)
+    update = task_group.update if task_group is not None else None
+    running = [alloc for alloc in live if alloc.client_status == "running"]
+    if running and update is not None and update.health_check == "manual":
+        return _named(
+            running,
+            "waits until somebody says that it is healthy",
+            "wait until somebody says that they are healthy",
+        )
+    deadline = open_deadline(state, list(allocs), 0)
+    limit = f" until {clock_text(deadline)}, then the deployment fails" if deadline else ""
+    if running:
+        return _named(running, f"waits for health{limit}", f"wait for health{limit}")
+    before = snapshot.alloc(live[0].previous_allocation)
+    if before is not None and stopping(before):
+        return f"allocation {live[0].id[:SHORT]} starts when {before.id[:SHORT]} has stopped"
+    by = f", and has to be healthy by {clock_text(deadline)}" if deadline else ""
+    return _named(live, f"is being started{by}", f"are being started{by.replace('has', 'have')}")
+
+
+def _named(allocs: Sequence[Allocation], one: str, several: str) -> str:
+    first = f"allocation {allocs[0].id[:SHORT]}"
+    if len(allocs) == 1:
+        return f"{first} {one}"
+    return f"{first} and {len(allocs) - 1} more {several}"
+
+
+def clock_text(moment_ns: int) -> str:
+    """Return the time of day, as `12:31:07 UTC`."""
+    return f"{gotime.from_ns(moment_ns)[11:19]} UTC"

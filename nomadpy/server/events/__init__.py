@@ -1,0 +1,1 @@
+"""The event stream: changes become events, which readers share and filter."""

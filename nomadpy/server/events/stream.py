@@ -1,0 +1,239 @@
+"""The newest events of a server, bounded, and how many readers share them.
+
+A reader is a position in the log's order, and nothing else: it holds no events, and no event knows its readers. So one
+that does not read costs what waits in its connection; when the buffer has moved past its position it is told so.
+Because every server applies the same log, a reader can go on from its position on any of them.
+
+Readers are woken in small groups, and then left alone for as long as that took: however many there are, other work gets
+at least half of the event loop's time, and what has happened meanwhile is sent together.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_left
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import NamedTuple
+
+import msgspec
+
+from nomadpy import logs
+from nomadpy.errors import EventsGoneError
+from nomadpy.server.events.from_changes import EntryEvents, PendingEvent, events_of
+from nomadpy.state.changes import ChangeSet
+from nomadpy.state.schema import ACL_POLICIES, ACL_ROLES, ACL_TOKENS
+from nomadpy.state.snapshot import Snapshot
+
+log = logs.get(__name__)
+
+MAX_BYTES = 64 << 20
+CHUNK_BYTES = 64 << 10
+"""About as much is sent at once. A frame may take several chunks."""
+EVENTS_A_STEP = 64
+"""So many events are encoded, or passed over, before others have a turn."""
+KEPT_CHUNKS = 64
+WOKEN_TOGETHER = 16
+MAX_PAUSE_S = 1.0
+
+_RIGHTS = frozenset((ACL_TOKENS.name, ACL_POLICIES.name, ACL_ROLES.name))
+
+
+class Position(NamedTuple):
+    """The next event that a reader wants: number `event` of the entry at index `entry`, or of the first one after it.
+
+    begun: whether the frame of that entry has been begun.
+    """
+
+    entry: int
+    event: int = 0
+    begun: bool = False
+
+
+class Chunk(NamedTuple):
+    """data: whole or partial lines of JSON, maybe none. after: the position behind it. last: nothing is left to send."""
+
+    data: bytes
+    after: Position
+    last: bool
+
+
+class View(msgspec.Struct, frozen=True):
+    """Which events a reader gets. Readers with equal views share their chunks.
+
+    name: equal for equal views. shows: decides about one event.
+    """
+
+    name: tuple[object, ...]
+    shows: Callable[[PendingEvent], bool]
+
+
+class EventStream:
+    """The events that one server has applied. `run` lasts as long as the server."""
+
+    def __init__(self, begin: int, *, max_events: int, max_bytes: int = MAX_BYTES) -> None:
+        """begin: the index of the state at this moment. max_events: 0 keeps none, and there is nothing to read."""
+        self._max_events = max_events
+        self._max_bytes = max_bytes
+        self._indexes: list[int] = []
+        self._entries: list[EntryEvents] = []
+        self._start = 0  # what is before it in both lists is gone
+        self._chunks: OrderedDict[tuple[object, ...], Chunk] = OrderedDict()
+        self._waiting: dict[asyncio.Future[None], None] = {}
+        self._fresh = asyncio.Event()
+        self.events = 0
+        self.bytes = 0
+        self.gone = begin
+        """Events up to this index may be missing here."""
+        self.replaced = 0
+        """At this index the state was last replaced by a snapshot: what was read before tells nothing about it."""
+        self.rights_changed = 0
+        """At this index a token, a policy or a role changed last."""
+        self.lives = 0
+        """How often the events began anew. A reader of an earlier life has missed some."""
+
+    @property
+    def enabled(self) -> bool:
+        """Whether events are kept at all."""
+        return self._max_events > 0
+
+    # -- writing ----------------------------------------------------------------------------------------
+
+    def note(self, changes: ChangeSet, snapshot: Snapshot) -> None:
+        """Take up one log entry. snapshot: the state after it."""
+        if not self.enabled:
+            return
+        if changes.restored:
+            self._begin_anew(changes)
+        elif not changes.changes:
+            return
+        elif not _RIGHTS.isdisjoint(change.table for change in changes.changes):
+            self.rights_changed = changes.index
+        try:
+            found = events_of(changes, snapshot)
+        except Exception:
+            # A defect. Readers must not take the next event for all that happened.
+            log.exception("events cannot be made", index=changes.index, command=changes.command)
+            self._clear(changes.index)
+            found = None
+        if found:
+            self._indexes.append(changes.index)
+            self._entries.append(found)
+            self.events += len(found)
+            self.bytes += found.size
+            self._trim()
+        if self._waiting:
+            self._fresh.set()
+
+    def _begin_anew(self, changes: ChangeSet) -> None:
+        self.rights_changed = changes.index
+        if changes.command:
+            # An operator's restore: an entry of the log, with an event of its own.
+            self._clear(changes.index - 1)
+            self.replaced = changes.index
+        else:
+            self._clear(changes.index)
+
+    def _clear(self, gone: int) -> None:
+        self._indexes, self._entries, self._start = [], [], 0
+        self._chunks.clear()
+        self.events = self.bytes = 0
+        self.lives += 1
+        self.gone = gone
+
+    def _trim(self) -> None:
+        newest = len(self._entries) - 1
+        while self._start < newest and (
+            self.events > self._max_events or self.bytes > self._max_bytes
+        ):
+            entry = self._entries[self._start]
+            self.gone = self._indexes[self._start]
+            self.events -= len(entry)
+            self.bytes -= entry.size
+            self._entries[self._start] = _NONE
+            self._start += 1
+        if self._start > 1024 and self._start * 2 > len(self._entries):
+            del self._entries[: self._start]
+            del self._indexes[: self._start]
+            self._start = 0
+
+    # -- reading ----------------------------------------------------------------------------------------
+
+    def has_all_from(self, index: int) -> bool:
+        """Whether nothing is missing from this index on. Index 0 asks for what there is."""
+        return index == 0 or index > max(self.gone, self.replaced)
+
+    def begin(self, index: int) -> Position:
+        """Where a reader begins who asks for this index: there, or at the oldest event."""
+        return Position(max(index, self.gone + 1))
+
+    def take(self, view: View, at: Position) -> Chunk:
+        """What follows at a position, for readers with this view.
+
+        Raises EventsGoneError when it is not there any more.
+        """
+        if at.entry <= self.gone:
+            raise EventsGoneError(
+                f"this reader fell behind: events up to index {self.gone} are gone here; read the state anew, or go on with "
+                f"index={at.entry} at another server"
+            )
+        newest = self._indexes[-1] if self._indexes else 0
+        key = (view.name, at, newest)
+        chunk = self._chunks.get(key)
+        if chunk is None:
+            chunk = self._chunks[key] = self._joined(view, at)
+            if len(self._chunks) > KEPT_CHUNKS:
+                self._chunks.popitem(last=False)
+        return chunk
+
+    def _joined(self, view: View, at: Position) -> Chunk:
+        pieces: list[bytes] = []
+        size = seen = 0
+        place = bisect_left(self._indexes, at.entry, lo=self._start)
+        while place < len(self._entries):
+            index, entry = self._indexes[place], self._entries[place]
+            number, begun = (at.event, at.begun) if at.entry == index else (0, False)
+            while number < len(entry):
+                if size >= CHUNK_BYTES or seen >= EVENTS_A_STEP:
+                    return Chunk(b"".join(pieces), Position(index, number, begun), last=False)
+                event = entry.event(number)
+                number, seen = number + 1, seen + 1
+                if not view.shows(event):
+                    continue
+                before = entry.size
+                body = entry.encoded(event)
+                self.bytes += entry.size - before
+                pieces += (b"," if begun else b'{"Index":%d,"Events":[' % index, body)
+                size += len(body)
+                begun = True
+            if begun:
+                pieces.append(b"]}\n")
+            at = Position(index + 1)
+            place += 1
+        return Chunk(b"".join(pieces), at, last=True)
+
+    async def changed(self) -> None:
+        """Return soon after the next change. A reader who does not await between `take` and this misses nothing."""
+        woken = asyncio.get_running_loop().create_future()
+        self._waiting[woken] = None
+        try:
+            await woken
+        finally:
+            self._waiting.pop(woken, None)
+
+    async def run(self) -> None:
+        """Wake readers until cancelled."""
+        loop = asyncio.get_running_loop()
+        while True:
+            await self._fresh.wait()
+            self._fresh.clear()
+            began = loop.time()
+            for number, reader in enumerate(list(self._waiting)):
+                if not reader.done():
+                    reader.set_result(None)
+                if number % WOKEN_TOGETHER == WOKEN_TOGETHER - 1:
+                    await asyncio.sleep(0)
+            await asyncio.sleep(min(loop.time() - began, MAX_PAUSE_S))
+
+
+_NONE = EntryEvents(0, "")

@@ -1,0 +1,1 @@
+"""Who a caller is: tokens, and the identities of tasks and nodes."""

@@ -1,0 +1,173 @@
+"""Say whose a token is, and what that may do, from the state of this server.
+
+A principal is kept until a token, a policy or a role changes.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Protocol
+
+from nomadpy.acl.principal import NOBODY, Principal
+from nomadpy.acl.rights import EVERYTHING, Rights
+from nomadpy.acl.shared_rights import SharedRights
+from nomadpy.models.acl import ANONYMOUS, MANAGEMENT, Token
+from nomadpy.models.node import Node
+from nomadpy.pki.keyring import Keyring
+from nomadpy.pki.roles import Identity
+from nomadpy.rpc.guard import Identified
+from nomadpy.server.core import Core
+from nomadpy.server.identity.workloads import Workloads, policies_of_task
+from nomadpy.state.snapshot import Snapshot
+
+MOST_KNOWN = 10_000
+"""Tokens whose principals are kept."""
+
+_TABLES = ("acl_tokens", "acl_policies", "acl_roles")
+_OF_NODES = 'namespace "*" { capabilities = ["list-jobs", "read-job"] }\nnode { policy = "read" }'
+"""What the secret of a node permits."""
+
+
+class Consistent(Protocol):
+    """What this needs of query.Queries."""
+
+    async def consistent(self) -> None:
+        """Return when this server knows what was acknowledged before the call."""
+        ...
+
+
+class Authenticator:
+    """The Authority (rpc/guard.py) of a server."""
+
+    def __init__(self, core: Core, queries: Consistent, keyring: Keyring) -> None:
+        self._core = core
+        self.required = core.settings.acl_enabled
+        self._queries = queries
+        self._rights = SharedRights()
+        self._workloads = Workloads(core, keyring, self._rights)
+        self._index = -1
+        self._tables: tuple[Any, ...] = ()
+        self._known: dict[str, Principal] = {}
+
+    def trusts(self, _peer: Identity) -> bool:
+        """Nobody: a call that another server sends on is checked here again, by the token that it carries."""
+        return False
+
+    async def identify(self, token: str, *, newest: bool, live: bool) -> Identified:
+        """See Authority."""
+        if newest or (live and self._is_cut_off()):
+            await self._queries.consistent()
+        found = self.look_up(token)
+        expired = found is None and self._core.snapshot().acl_token_by_secret(token) is not None
+        return Identified(found, newest, expired)
+
+    def known(self, token: str, *, live: bool) -> Principal | None:
+        """See Authority."""
+        return None if live and self._is_cut_off() else self.look_up(token)
+
+    def _is_cut_off(self) -> bool:
+        core = self._core
+        return core.raft.last_contact_s > core.settings.acl_token_ttl_s
+
+    def look_up(self, token: str) -> Principal | None:
+        """Who shows this token, as far as this server knows; None for one that is unknown or has expired."""
+        snapshot = self._core.snapshot()
+        if snapshot.index != self._index:
+            self._compare(snapshot)
+        known = self._known.get(token) or self._identified(snapshot, token)
+        if known is None or 0 < known.expires_ns <= self._core.clock.now_ns():
+            return None
+        return known
+
+    def _compare(self, snapshot: Snapshot) -> None:
+        """Forget all principals when one of the tables that they follow from has changed."""
+        self._index = snapshot.index
+        tables = tuple([snapshot.tables[name] for name in _TABLES])
+        if not self._tables or not all(map(_same, tables, self._tables)):
+            self._tables = tables
+            self._known.clear()
+
+    def _identified(self, snapshot: Snapshot, token: str) -> Principal | None:
+        found = self._identify(snapshot, token)
+        if found is not None and found.kind not in ("node", "workload"):
+            # A node or an allocation may be gone tomorrow without a change of these tables.
+            if len(self._known) >= MOST_KNOWN:
+                self._known.clear()
+            self._known[token] = found
+        return found
+
+    def rules(self, principal: Principal) -> list[str]:
+        """The texts that the rights of a principal follow from; of a management token none."""
+        snapshot = self._core.snapshot()
+        if principal.kind == "node":
+            return [_OF_NODES]
+        if principal.kind == "workload":
+            return [policy.rules for policy in policies_of_task(snapshot, principal)]
+        if principal.token is not None:
+            return _rules(snapshot, policies_of(snapshot, principal.token))
+        return _rules(snapshot, [ANONYMOUS]) if principal.kind == "anonymous" else []
+
+    def _identify(self, snapshot: Snapshot, token: str) -> Principal | None:
+        if not token:
+            return self._anonymous(snapshot)
+        if token.count(".") == 2:
+            return self._signed(snapshot, token)
+        found = snapshot.acl_token_by_secret(token)
+        if found is not None:
+            return self._of_token(snapshot, found)
+        node = snapshot.node_by_secret(token)
+        return None if node is None else self._of_node(node)
+
+    def _signed(self, snapshot: Snapshot, token: str) -> Principal | None:
+        """Who shows a signed identity: a node, or a task."""
+        claims = self._workloads.verified(snapshot, token)
+        if claims is None:
+            return None
+        if not str(claims.get("sub", "")).startswith("node:"):
+            return self._workloads.identify(snapshot, claims)
+        node = snapshot.node(str(claims.get("nomad_node_id")))
+        return None if node is None else self._of_node(node)
+
+    def _anonymous(self, snapshot: Snapshot) -> Principal:
+        rules = _rules(snapshot, [ANONYMOUS])
+        if not rules:
+            return NOBODY
+        return Principal(
+            kind="anonymous", rights=self._rights.of(rules), accessor_id=ANONYMOUS, name=ANONYMOUS
+        )
+
+    def _of_token(self, snapshot: Snapshot, token: Token) -> Principal:
+        rights: Rights = EVERYTHING
+        if token.type != MANAGEMENT:
+            rights = self._rights.of(_rules(snapshot, policies_of(snapshot, token)))
+        return Principal(
+            kind="token",
+            rights=rights,
+            accessor_id=token.accessor_id,
+            name=token.name,
+            token=token,
+            expires_ns=token.expires_ns,
+        )
+
+    def _of_node(self, node: Node) -> Principal:
+        return Principal(
+            kind="node", rights=self._rights.of([_OF_NODES]), accessor_id=node.id, name=node.name
+        )
+
+
+def policies_of(snapshot: Snapshot, token: Token) -> list[str]:
+    """The names of a token's policies, those of its roles included."""
+    names = list(token.policies)
+    for role_id in token.roles:
+        role = snapshot.acl_role(role_id)
+        names += [link.name for link in (role.policies if role is not None else None) or []]
+    return names
+
+
+def _rules(snapshot: Snapshot, names: list[str]) -> list[str]:
+    """The rules of the policies that exist."""
+    found = (snapshot.acl_policy(name) for name in names)
+    return [policy.rules for policy in found if policy is not None]
+
+
+def _same(one: object, other: object) -> bool:
+    return one is other

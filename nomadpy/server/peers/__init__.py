@@ -1,0 +1,1 @@
+"""The other servers of this region: their addresses, log formats and checksums."""

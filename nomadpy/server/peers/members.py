@@ -1,0 +1,343 @@
+"""Track the servers of the cluster: each sends a hello to the others every second, and silence means failure.
+
+Each address is greeted by a task of its own, so a host that does not answer delays no other. An incoming hello is a
+sign of life; where its sender can be reached is decided by a dial (address_claims.py).
+
+The first cluster forms when exactly `bootstrap_expect` servers know exactly each other and expect the same number:
+all of them then start raft from the same list. So two halves cannot form two clusters, and with more servers than
+expected none is formed. A server that comes later finds the others initialized and waits. Their leader adds it
+(leader/autopilot.py), or sends it the log if it is on the list already.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Protocol
+
+import msgspec
+
+from nomadpy import logs
+from nomadpy.clock import Clock
+from nomadpy.errors import AddressError, NomadError
+from nomadpy.models.calls import ServerAddress, ServerHello, ServerHelloReply, StateSums
+from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.methods import servers
+from nomadpy.rpc.tasks import OneForEach
+from nomadpy.server.core import Core
+from nomadpy.server.peers.address_claims import AddressClaims
+from nomadpy.server.settings import ServerSettings
+
+log = logs.get(__name__)
+
+HELLO_INTERVAL_S = 1.0
+HELLO_TIMEOUT_S = 3.0
+"""With the dial, when there is no connection."""
+FAILED_AFTER_S = 5.0
+"""Above the two together: one lost hello is no failure."""
+GOODBYE = "left"
+
+
+class Outgoing(Protocol):
+    """What members needs of rpc.pool.Pool."""
+
+    async def call(
+        self, address: str, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
+    ) -> R: ...
+
+
+Bootstrap = Callable[[list[ServerAddress]], Awaitable[None]]
+"""Starts raft from a list of servers; see Server."""
+
+
+class Member(msgspec.Struct):
+    """A server as last heard of. seen: monotonic seconds. status: alive | failed | left."""
+
+    hello: ServerHello
+    seen: float
+    status: str = "alive"
+
+
+class Members:
+    """This server's view of all servers."""
+
+    def __init__(
+        self,
+        core: Core,
+        outgoing: Outgoing,
+        bootstrap: Bootstrap,
+        configuration: Callable[[], list[ServerAddress]],
+        *,
+        clock: Clock,
+    ) -> None:
+        self._core = core
+        self._settings: ServerSettings = core.settings
+        self._outgoing = outgoing
+        self._bootstrap = bootstrap
+        self._clock = clock
+        self._members: dict[str, Member] = {}
+        self._configuration = configuration
+        self._warned_of: frozenset[str] = frozenset()
+        self._leaving = False
+        self._removed = False
+        self._refused = ""
+        self._claims = AddressClaims()
+        self._differing: set[str] = set()
+        """Servers that were named for their acl.enabled."""
+        self._silent: dict[str, bool] = {}  # address: whether it can never be used
+        self.foreign: set[str] = set()  # addresses in other regions, set by regions/peers.py
+        self.checked: StateSums | None = None  # sent with each hello, set by state_check.py
+        self.found: Callable[[str, str], None] = lambda _id, _address: None
+        """Told at which address a server has answered."""
+        self.too_old: Callable[[ServerHello], str] = lambda _hello: ""  # set by log_format.py
+
+    @property
+    def configuration(self) -> list[ServerAddress]:
+        """The servers of raft's configuration, [] before there is one."""
+        return self._configuration()
+
+    def me(self) -> ServerHello:
+        """What this server says about itself now."""
+        settings, raft = self._settings, self._core.raft
+        leader = raft.leader
+        return ServerHello(
+            id=settings.id,
+            name=settings.name,
+            region=settings.region,
+            datacenter=settings.datacenter,
+            rpc=settings.rpc_address,
+            http=settings.http_address,
+            version=settings.version,
+            expect=settings.bootstrap_expect,
+            initialized=raft.initialized,
+            leader_id=leader.id if leader else "",
+            raft_index=raft.last_index,
+            raft_term=raft.term,
+            known=sorted({settings.id, *self._members}),
+            configuration=self.configuration,
+            leaving=self._leaving,
+            formats=settings.log_formats,
+            build=settings.build,
+            checked=self.checked,
+            access_control=settings.acl_enabled,
+        )
+
+    def leave(self) -> None:
+        """Tell the others from now on that this server goes, so that they do not add it again."""
+        self._leaving = True
+
+    def heard(self, hello: ServerHello) -> ServerHelloReply:
+        """Answer another server's hello, and remember it."""
+        refusal = self._note(hello)
+        return ServerHelloReply(
+            me=self.me(),
+            members=[m.hello for m in self.all()],
+            removed=hello.id in self._core.raft.removed,
+            # Whatever the field is called, the other side takes it as the reason why it cannot take part.
+            too_old=refusal or self.too_old(hello),
+        )
+
+    def all(self) -> list[Member]:
+        """Every member, this server included, by name."""
+        now = self._clock.monotonic()
+        for member in self._members.values():
+            if member.status != GOODBYE:
+                silent = now - member.seen > FAILED_AFTER_S
+                member.status = "failed" if silent else "alive"
+        me = Member(self.me(), now)
+        return sorted([me, *self._members.values()], key=lambda m: (m.hello.name, m.hello.id))
+
+    def by_id(self, server_id: str) -> Member | None:
+        """One member, or None."""
+        return next((m for m in self.all() if m.hello.id == server_id), None)
+
+    def addresses(self) -> list[ServerAddress]:
+        """Live servers for agents to talk to, the leader first."""
+        leader = self._core.raft.leader
+        live = [m.hello for m in self.all() if m.status == "alive"]
+        live.sort(key=lambda h: (leader is None or h.id != leader.id, h.name, h.id))
+        return [ServerAddress(name=h.name, rpc=h.rpc, id=h.id) for h in live]
+
+    def answering(self) -> dict[str, str]:
+        """The ids of the other live servers by the addresses at which they answered when dialed."""
+        return {
+            m.hello.rpc: m.hello.id
+            for m in self.all()
+            if m.status == "alive" and self._claims.found_at(m.hello.rpc) == m.hello.id
+        }
+
+    def other_addresses(self) -> list[str]:
+        """The rpc addresses of the other live servers."""
+        mine = self._settings.rpc_address
+        return [server.rpc for server in self.addresses() if server.rpc != mine]
+
+    async def run(self) -> None:
+        """Say hello to everyone until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            greetings = OneForEach(group, self._greet, name="hello")
+            while True:
+                if self._core.raft.initialized:
+                    greetings.start(self._targets())
+                    await asyncio.sleep(HELLO_INTERVAL_S)
+                else:
+                    # All have their say first: a cluster that exists already must not be overlooked.
+                    await self.greet_all()
+                    await self._maybe_bootstrap()
+                    await asyncio.sleep(0.25)
+
+    async def greet_all(self) -> None:
+        """Say hello to everyone once, and wait for their answers."""
+        async with asyncio.TaskGroup() as group:
+            OneForEach(group, self._greet, name="hello").start(self._targets())
+
+    def _targets(self) -> list[str]:
+        known = {m.hello.rpc for m in self._members.values() if m.status != GOODBYE}
+        known.update(server.rpc for server in self.configuration)
+        if not self._core.raft.initialized or not self.other_addresses():
+            # All may have got other addresses since the last start, and the names here lead to those.
+            known.update(set(self._settings.retry_join) - self.foreign)
+        known.discard(self._settings.rpc_address)
+        return sorted(known)
+
+    def force_leave(self, name: str, *, prune: bool) -> None:
+        """Treat a member as gone until its next hello; prune deletes it. An unknown name changes nothing."""
+        for member in list(self._members.values()):
+            hello = member.hello
+            if name in (hello.name, f"{hello.name}.{hello.region}"):
+                member.status = GOODBYE
+                if prune:
+                    del self._members[hello.id]
+
+    async def _greet(self, address: str) -> None:
+        try:
+            await self.greet(address)
+        except NomadError as error:
+            # Once: it is tried again every second.
+            tell = log.debug if address in self._silent else log.warning
+            self._silent[address] = isinstance(error, AddressError)
+            tell("server does not answer", address=address, error=error.message)
+        else:
+            self._silent.pop(address, None)
+
+    async def greet(self, address: str) -> None:
+        """Say hello to one address and learn what it knows. Raises NomadError when it does not answer."""
+        reply = await self._outgoing.call(
+            address, servers.HELLO, self.me(), timeout_s=HELLO_TIMEOUT_S
+        )
+        self._note(reply.me, found_at=address)
+        if reply.removed and not self._removed:
+            self._removed = True
+            log.error(
+                "this server was removed from the cluster and takes no part in it: to let it join as a new one, stop it, "
+                "empty its raft directory and start it again",
+                told_by=reply.me.name,
+            )
+        if reply.too_old and reply.too_old != self._refused:
+            log.error(
+                "this server takes no part in the cluster",
+                reason=reply.too_old,
+                told_by=reply.me.name,
+            )
+        self._refused = reply.too_old
+        taken = {m.hello.rpc for m in self._members.values()} | {self._settings.rpc_address}
+        for hello in reply.members:
+            if hello.id not in self._members and hello.rpc not in taken:
+                # Only heard of: it counts once it has answered itself, but its address is worth a try.
+                self._members[hello.id] = Member(hello, self._clock.monotonic())
+
+    def _note(self, hello: ServerHello, *, found_at: str = "") -> str:
+        """Remember a hello. found_at: the address that was dialed for it. Return why its sender is refused, or ""."""
+        if hello.id == self._settings.id:
+            return ""
+        if hello.region != self._settings.region:
+            log.warning("hello from another region", name=hello.name, region=hello.region)
+            return ""
+        known = self._members.get(hello.id)
+        if hello.rpc == found_at:
+            self._claims.answered(hello)
+            self.found(hello.id, hello.rpc)
+            for other in self._others_at(hello):
+                # Its place was taken: that host lost its data, and came back as another server.
+                del self._members[other]
+        elif hello.rpc == self._settings.rpc_address or (
+            self._claims.found_at(hello.rpc) != hello.id and self._others_at(hello)
+        ):
+            mine = hello.rpc == self._settings.rpc_address
+            refusal = self._claims.contest(hello, holder=self._settings.name if mine else "")
+            if known is None:
+                return refusal
+            # It lives, and is looked for where it was.
+            hello = msgspec.structs.replace(hello, rpc=known.hello.rpc)
+        if known is None:
+            log.info("server joined", name=hello.name, address=hello.rpc, id=hello.id)
+        self._compare_access_control(hello)
+        status = GOODBYE if hello.leaving else "alive"
+        self._members[hello.id] = Member(hello, self._clock.monotonic(), status)
+        return ""
+
+    def _compare_access_control(self, hello: ServerHello) -> None:
+        mine = self._settings.acl_enabled
+        if hello.access_control == mine or not self._core.raft.is_leader:
+            self._differing.discard(hello.id)
+        elif hello.id not in self._differing:
+            self._differing.add(hello.id)
+            log.warning(
+                "acl.enabled of this server differs from the leader's: give all servers the same",
+                name=hello.name,
+                id=hello.id,
+                enabled=hello.access_control,
+                enabled_on_leader=mine,
+            )
+
+    def _others_at(self, hello: ServerHello) -> list[str]:
+        """The ids of other servers that are known at the address that this one names."""
+        return [
+            m.hello.id
+            for m in self._members.values()
+            if m.hello.rpc == hello.rpc and m.hello.id != hello.id and m.status != GOODBYE
+        ]
+
+    async def _maybe_bootstrap(self) -> None:
+        if self._core.raft.initialized:
+            return
+        mine = self._settings.id
+        if any(member.hello.initialized for member in self._members.values()):
+            return
+        expect = self._settings.bootstrap_expect
+        if expect == 0:
+            return
+        if expect == 1 and any(self._silent.values()):
+            # It was meant to join a cluster whose address is mistyped: after forming its own it never could.
+            return
+        together = {mine, *self._members}
+        if len(together) > expect:
+            self._warn_of(
+                frozenset(together),
+                "more servers than bootstrap_expect, so no cluster is formed: start exactly that many",
+                expect=expect,
+                found=len(together),
+            )
+            return
+        if len(together) < expect:
+            return
+        for member in self._members.values():
+            hello = member.hello
+            if hello.expect != expect or set(hello.known) != together:
+                return
+        listed = [
+            ServerAddress(name=h.name, rpc=h.rpc, id=h.id)
+            for h in sorted(
+                [self.me(), *(m.hello for m in self._members.values())], key=lambda h: h.id
+            )
+        ]
+        try:
+            await self._bootstrap(listed)
+        except NomadError as error:
+            # A leader may have sent us the others' list in this very moment.
+            log.warning("this server did not start the cluster", error=error.message)
+
+    def _warn_of(self, ids: frozenset[str], text: str, **fields: object) -> None:
+        """Once for each set of servers."""
+        if ids != self._warned_of:
+            self._warned_of = ids
+            log.error(text, **fields)

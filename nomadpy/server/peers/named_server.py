@@ -1,0 +1,31 @@
+"""Find a server by what operators call it."""
+
+from __future__ import annotations
+
+from nomadpy.errors import InvalidRequestError, NoLeaderError
+from nomadpy.server.core import Core
+from nomadpy.server.peers.members import Members
+
+LEADER = "leader"
+
+
+def address_of(core: Core, members: Members, name: str) -> str:
+    """The rpc address of a server: by its id, its name, its member name, or as `leader`; "" is this one.
+
+    Raises InvalidRequestError for a server that nobody knows, NoLeaderError.
+    """
+    mine = core.settings
+    if name in ("", mine.id, mine.name, mine.member_name):
+        return mine.rpc_address
+    if name == LEADER:
+        leader = core.raft.leader
+        if leader is None:
+            raise NoLeaderError
+        return leader.address
+    for member in members.all():
+        hello = member.hello
+        if name in (hello.id, hello.name, f"{hello.name}.{hello.region}"):
+            return hello.rpc
+    raise InvalidRequestError(
+        f"unknown Nomad server {name}: use a name of /v1/agent/members, or {LEADER}"
+    )

@@ -1,0 +1,1 @@
+"""Answer reads: consistency, blocking, filters, pages and visibility."""

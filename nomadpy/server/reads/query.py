@@ -1,0 +1,302 @@
+"""Answer reads: consistent or stale, immediately or after a change, filtered and in pages.
+
+A default read is linearizable on any server: the leader confirms its leadership by a round of messages
+(raft.read_index), a follower asks the leader for that index and waits until it has applied it. `stale` answers from
+what is here.
+
+Nomad's default reads may be answered by a leader that was deposed and does not know it yet. Here one round of messages
+excludes that and serves all reads that wait at that moment; no clocks are involved. A blocking query confirms once, at
+its start: applied entries, which answer it later, never go back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+from collections.abc import Callable
+from typing import Any, Protocol, TypeVar
+
+import msgspec
+
+from nomadpy.errors import (
+    ConnectionLostError,
+    DeadlineError,
+    InvalidRequestError,
+    NoLeaderError,
+    NotFoundError,
+    NotLeaderError,
+    UnreachableError,
+)
+from nomadpy.models.calls import IndexRequest, Read
+from nomadpy.models.envelope import Answer, QueryOptions
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.methods import servers
+from nomadpy.server.core import Core
+from nomadpy.server.reads.encoded import Body, EncodedRows, SharedBodies
+from nomadpy.server.reads.listing import ALL_ROWS, Listing
+from nomadpy.server.turns import Turns
+from nomadpy.state.changes import ChangeSet
+from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.table import IndexKey, TableSpec, selected
+from nomadpy.state.watch import Key
+
+DEFAULT_WAIT_S = 300.0
+MAX_WAIT_S = 300.0
+CONSISTENT_TIMEOUT_S = 5.0
+ASK_TIMEOUT_S = 2.0
+RETRY_S = 0.1
+
+T = TypeVar("T")
+
+_NO_ANSWER = (NotLeaderError, NoLeaderError, UnreachableError, ConnectionLostError, DeadlineError)
+_encoder = msgspec.json.Encoder(order=None)
+
+
+class Found(msgspec.Struct, frozen=True, kw_only=True):
+    """What a read found. index: of the tables or the object. missing: the 404's text when there is nothing.
+
+    value is encoded only when it is sent; bytes are sent as they are.
+    """
+
+    index: int
+    value: Any = None
+    missing: str = ""
+
+
+class LeaderCalls(Protocol):
+    """Calls the leader's own rpc address."""
+
+    async def call_leader(
+        self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
+    ) -> R: ...
+
+
+class _JsonList:
+    """A JSON array that is joined while its rows are made: to join a hundred megabytes at the end would hold others up."""
+
+    def __init__(self) -> None:
+        # Its value is handed out without another copy.
+        self._text = io.BytesIO()
+        self._text.write(b"[")
+        self._joined = 0
+
+    def add(self, rows: list[bytes]) -> None:
+        """Join the rows that came since the last call."""
+        if len(rows) > self._joined:
+            if self._joined:
+                self._text.write(b",")
+            self._text.write(b",".join(rows[self._joined :]))
+            self._joined = len(rows)
+
+    def body(self, rows: list[bytes]) -> bytes:
+        """The whole array."""
+        self.add(rows)
+        self._text.write(b"]")
+        return self._text.getvalue()
+
+
+class Queries:
+    """Runs reads for the endpoints."""
+
+    def __init__(self, core: Core, leader: LeaderCalls) -> None:
+        self._core = core
+        self._leader = leader
+        self._turns = Turns()
+        self._bodies = SharedBodies()
+        self.rows = EncodedRows()
+        core.store.subscribe(self._changed)
+
+    def _changed(self, changes: ChangeSet) -> None:
+        if changes.restored:
+            self.rows.clear()
+
+    async def answer(
+        self, options: QueryOptions, watched: list[Key], read: Callable[[Snapshot], Found]
+    ) -> Answer:
+        """Run `read` by the rules of `options`. `watched` are the keys whose change may change the result."""
+        found = await self.find(options, watched, read)
+        if found.missing:
+            raise NotFoundError(found.missing, **self._headers(options, found.index))
+        value = found.value
+        return Answer(
+            body=value if type(value) is bytes else _encoder.encode(value),
+            index=max(found.index, 1),
+            **self._headers(options, 0, plain=True),
+        )
+
+    async def page(
+        self,
+        context: CallContext,
+        method: Method[Read, Answer],
+        request: Read,
+        tables: tuple[str, ...],
+        read: Callable[[Snapshot], Listing[Any]],
+        *,
+        body_of: Callable[[Listing[Any], int], bytes] | None = None,
+        watched: list[Key] | None = None,
+    ) -> Answer:
+        """Answer with one page of a list. tables: all that it depends on. watched: what of them; None is all.
+
+        body_of: makes the body of the page and its index; None sends the rows as a JSON array.
+
+        The page is made in steps, so that others are served meanwhile, and shared by all who ask for the same.
+        """
+        options = request.options
+        found = await self.find(
+            options,
+            [("table", name) for name in tables] if watched is None else watched,
+            lambda snapshot: Found(index=snapshot.table_index(*tables), value=snapshot),
+        )
+        snapshot: Snapshot = found.value
+
+        async def make() -> Body:
+            listing, array = read(snapshot), _JsonList()
+            for _ in listing.steps():
+                if body_of is None:
+                    array.add(listing.rows)
+                await asyncio.sleep(0)
+            if body_of is None:
+                return Body(array.body(listing.rows), listing.next_token)
+            return Body(body_of(listing, found.index), listing.next_token)
+
+        # Whose token it was does not matter to those who have the same rights.
+        asked = msgspec.structs.replace(
+            options, token="", min_index=0, wait_ns=0, allow_stale=False
+        )
+        rights = context.principal.rights
+        body = await self._bodies.get(
+            (method.name, rights, request.id, asked, tuple(sorted(request.flags.items()))),
+            tuple(snapshot.table_index(name) for name in tables),
+            make,
+        )
+        return Answer(
+            body=body.body,
+            # Never 0: who asks again with that would not wait.
+            index=max(found.index, 1),
+            next_token=body.next_token,
+            **self._headers(options, 0, plain=True),
+        )
+
+    async def members(
+        self,
+        context: CallContext,
+        method: Method[Read, Answer],
+        request: Read,
+        under: tuple[TableSpec[str, T], str, IndexKey],
+        row: Callable[[T], bytes],
+        *,
+        keep: Callable[[T], bool] = lambda _: True,
+    ) -> Answer:
+        """Answer with all rows under one key of a secondary index, made in steps as a page is.
+
+        under: the table, the index and its key. row: encodes one. keep: which of them the list has.
+        """
+        table, index, key = under
+
+        def read(snapshot: Snapshot) -> Listing[T]:
+            rows = selected(snapshot.rows(table), index, key).where(keep)
+            return Listing(rows, ALL_ROWS, token=lambda _: "", row=row)
+
+        watched: list[Key] = [("by", table.name, index, key)]
+        return await self.page(context, method, request, (table.name,), read, watched=watched)
+
+    async def find(
+        self, options: QueryOptions, watched: list[Key], read: Callable[[Snapshot], Found]
+    ) -> Found:
+        """The same, without encoding."""
+        if not options.allow_stale:
+            await self.consistent()
+        if options.min_index <= 0:
+            return read(self._core.snapshot())
+        self._core.metrics.count("nomad.nomad.rpc.query")
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._wait_s(options)
+        while True:
+            changed: asyncio.Future[None] = loop.create_future()
+
+            def wake(_index: int, changed: asyncio.Future[None] = changed) -> None:
+                self._turns.grant(changed)
+
+            handle = self._core.store.watch(watched, wake)
+            try:
+                found = read(self._core.snapshot())
+                if found.index > options.min_index:
+                    return found
+                # It may hold a whole state, which would stay in memory while the query waits.
+                del found
+                async with asyncio.timeout_at(deadline):
+                    await changed
+            except TimeoutError:
+                return read(self._core.snapshot())
+            finally:
+                handle.cancel()
+
+    async def consistent(self) -> None:
+        """Return when what is applied here is no older than what was acknowledged anywhere before the call.
+
+        Raises NoLeaderError when no leader confirms in time.
+        """
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + CONSISTENT_TIMEOUT_S
+        raft = self._core.raft
+        while True:
+            left = deadline - loop.time()
+            if left <= 0:
+                raise NoLeaderError
+            try:
+                if raft.is_leader:
+                    await raft.read_index(timeout_s=left)
+                else:
+                    reply = await self._leader.call_leader(
+                        servers.READ_INDEX, IndexRequest(), timeout_s=min(left, ASK_TIMEOUT_S)
+                    )
+                    await raft.wait_applied(reply.index, timeout_s=left)
+            except _NO_ANSWER:
+                # Asking changes nothing, so whatever became of the question it may be asked again.
+                await asyncio.sleep(RETRY_S)
+            else:
+                return
+
+    def _wait_s(self, options: QueryOptions) -> float:
+        wait = options.wait_ns / 1e9
+        wait = DEFAULT_WAIT_S if wait <= 0 else min(wait, MAX_WAIT_S)
+        # Readers that started together must not come back together.
+        return wait + self._core.entropy.uniform(0.0, wait / 16)
+
+    def _headers(self, options: QueryOptions, index: int, *, plain: bool = False) -> dict[str, Any]:
+        raft = self._core.raft
+        stale = options.allow_stale and not raft.is_leader
+        found: dict[str, Any] = {
+            "last_contact_ms": int(raft.last_contact_s * 1000) if stale else 0,
+            "known_leader": raft.leader is not None,
+        }
+        if not plain:
+            found["index"] = index
+        return found
+
+
+def check_uuid_prefix(prefix: str, what: str) -> None:
+    """Raise the wire's errors for a prefix that cannot begin a UUID: an odd number of digits, or not hexadecimal."""
+    digits = prefix.replace("-", "")
+    if len(digits) % 2:
+        raise _lookup_error(what, "Input (without hyphens) must be even length")
+    if len(prefix) > 36:
+        raise _lookup_error(what, f"Invalid UUID length: {len(prefix)}")
+    for character in digits:
+        if character not in "0123456789abcdefABCDEF":
+            raise _lookup_error(
+                what,
+                f"Invalid UUID: encoding/hex: invalid byte: U+{ord(character):04X} {character!r}",
+            )
+
+
+def check_uuid(identity: str, what: str) -> None:
+    """Raise the wire's error for an id that is not 36 characters long."""
+    if len(identity) != 36:
+        raise _lookup_error(what, "UUID must be 36 characters")
+
+
+def _lookup_error(what: str, reason: str) -> InvalidRequestError:
+    # The API answers these with 500, as it does every error of its index.
+    return InvalidRequestError(f"{what} lookup failed: index error: {reason}", status=500)
