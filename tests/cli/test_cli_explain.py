@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
+
+import pytest
+from faking import answering, run
 
 from nomadpy.cli.job.explain import lines
 
@@ -91,3 +95,29 @@ def test_an_evaluation_is_told_first() -> None:
     assert text[0] == (
         'Evaluation "01234567" (job-register) is complete. Its job as it stands now:'
     )
+
+
+@pytest.mark.parametrize(
+    ("plan", "status", "said"),
+    [
+        ({"FailedTGAllocs": None}, 0, "All allocations would be placed"),
+        ({"FailedTGAllocs": {"web": {}}}, 2, "Not all allocations would be placed"),
+        ((500, "refused by a policy"), 2, "refused by a policy"),
+    ],
+)
+def test_the_plan_decides_the_exit_code_for_a_file_of_which_one_allocation_fits(
+    plan: Any,
+    status: int,
+    said: str,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    file = Path(__file__).parents[2] / "docs/examples/counter.hcl"
+    routes = {
+        "PUT /v1/job/counter/explain": a_job(a_group(Suggestions=None)),
+        "PUT /v1/job/counter/plan": plan,
+    }
+    with answering(routes, monkeypatch):
+        code, out, err = run(capsys, "job", "explain", str(file))
+    assert code == status
+    assert said in out + err

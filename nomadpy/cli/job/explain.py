@@ -7,10 +7,11 @@ from typing import Any
 
 from nomadpy.cli.client import escaped
 from nomadpy.cli.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.errors import ApiError
 from nomadpy.cli.files import job_file
 from nomadpy.cli.flags import number
 from nomadpy.cli.lookup import find_eval, find_job, in_namespace
-from nomadpy.cli.output import each_line, say, short, table
+from nomadpy.cli.output import each_line, say, short, table, warn
 from nomadpy.cli.progress.placement import waits
 from nomadpy.cli.progress.task_trouble import troubles
 
@@ -24,7 +25,7 @@ UNPLACED = 2
     "job explain [options] <job>",
     "Say where a job's allocations are and why, and what keeps the others from being placed.\n"
     "With a job file: what would keep it from being placed, without running it.\n"
-    "Exit code 0: nothing is missing; 2: something is.",
+    "Exit code 0: everything is placed, or would be; 2: something is missing.",
     flags=(JSON, _NODES, VERBOSE),
     operands=(1, 1),
 )
@@ -32,19 +33,35 @@ def job(call: Call) -> int:
     """Explain a job that is registered, or a file."""
     operand = call.operand()
     if os.path.isfile(operand):
-        file = job_file.read(operand)
-        mine = call.client.settings
-        query = job_file.place(file.job, mine.namespace, mine.region)
-        path = f"/v1/job/{escaped(file.job['ID'])}/explain"
-        found = call.client.put(path, {"Job": file.job}, query, doing="explaining job")
-    else:
-        stub = find_job(call.client, operand)
-        path = f"/v1/job/{escaped(stub['ID'])}/explain"
-        query = {"namespace": stub["Namespace"], "nodes": str(_shown(call))}
-        found = call.client.get(path, query, doing="explaining job")
-        if not call.wants_data:
-            _show_troubles(call, stub)
+        return _explain_file(call, operand)
+    stub = find_job(call.client, operand)
+    path = f"/v1/job/{escaped(stub['ID'])}/explain"
+    query = {"namespace": stub["Namespace"], "nodes": str(_shown(call))}
+    found = call.client.get(path, query, doing="explaining job")
+    if not call.wants_data:
+        _show_troubles(call, stub)
     return _show(call, found)
+
+
+def _explain_file(call: Call, name: str) -> int:
+    wanted, mine = job_file.read(name).job, call.client.settings
+    query = job_file.place(wanted, mine.namespace, mine.region)
+    path, body = f"/v1/job/{escaped(wanted['ID'])}", {"Job": wanted}
+    found = call.client.put(f"{path}/explain", body, query, doing="explaining job")
+    status = _show(call, found)
+    stuck = any(group["Missing"] and group["Suggestions"] for group in found["Groups"] or [])
+    if status == 0 or stuck or found.get("WaitsFor") or found.get("Failure"):
+        return status
+    # An explanation says whether one more allocation fits. Only a plan says whether all do.
+    try:
+        failed = call.client.put(f"{path}/plan", body, query, doing="during plan")["FailedTGAllocs"]
+    except ApiError as error:
+        warn(str(error))
+        return UNPLACED
+    if not call.wants_data:
+        partly = "Not all allocations would be placed; `job plan` says how many are left over."
+        say("\n" + (partly if failed else "All allocations would be placed."))
+    return UNPLACED if failed else 0
 
 
 @command(
