@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import argparse
 import concurrent.futures
-import csv
 import random
 import time
 from collections.abc import Iterator
@@ -26,6 +25,7 @@ from nomadpy.entropy import SeededEntropy
 from nomadpy.models.constraint import Constraint
 from nomadpy.models.resources import RequestedDevice
 from nomadpy.simulator.nodes import simulated
+from nomadpy.simulator.trace_files import read_rows
 
 NODES = "openb_node_list_gpu_node.csv"
 JOBS = "openb_pod_list_default.csv"
@@ -76,17 +76,16 @@ class Run(NamedTuple):
 
 def read_jobs(path: Path) -> list[Ask]:
     """The jobs of a trace file, in its order."""
-    with path.open(newline="", encoding="utf-8") as file:
-        return [
-            Ask(
-                max(1, int(row["cpu_milli"])),
-                int(row["memory_mib"]),
-                int(row["num_gpu"]),
-                int(row["gpu_milli"]),
-                row.get("gpu_spec") or "",
-            )
-            for row in csv.DictReader(file)
-        ]
+    return [
+        Ask(
+            max(1, row.number("cpu_milli")),
+            row.number("memory_mib"),
+            row.number("num_gpu"),
+            row.number("gpu_milli"),
+            row.text("gpu_spec"),
+        )
+        for row in read_rows(path, ("cpu_milli", "memory_mib", "num_gpu", "gpu_milli"))
+    ]
 
 
 def arrivals(asks: list[Ask], seed: int) -> Iterator[Ask]:

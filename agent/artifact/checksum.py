@@ -9,6 +9,7 @@ import re
 import msgspec
 
 from nomadpy.agent.artifact.settings import ArtifactError
+from nomadpy.hcl.text_files import read_text
 
 _BY_LENGTH = {32: "md5", 40: "sha1", 64: "sha256", 128: "sha512"}
 _HEX = re.compile(r"[0-9a-fA-F]+")
@@ -49,6 +50,14 @@ def parse(text: str) -> Checksum | None:
             f"checksum {text!r} is not understood: write it as sha256:DIGEST, or md5, sha1, sha512"
         )
     return Checksum(kind, digest.lower())
+
+
+def list_text(data: bytes) -> str:
+    """The text of a list of checksums. The names of other files in it may have any encoding."""
+    try:
+        return read_text(data)
+    except ValueError:
+        return data.decode(errors="replace")
 
 
 def from_list(text: str, file_name: str) -> Checksum:

@@ -147,7 +147,7 @@ class Fetcher:
         small = ArtifactSettings(most_bytes=_MOST_SUMS_BYTES, denied=self._settings.denied)
         insecure = bool(artifact.getter_insecure)
         await web.download(listed.url, sums, small, headers={}, insecure=insecure)
-        return checksum.from_list(sums.read_text(errors="replace"), file.name)
+        return checksum.from_list(checksum.list_text(sums.read_bytes()), file.name)
 
     def _copy(self, found: Source, file: Path, counted: list[hashlib._Hash]) -> None:
         """From the host's own disk, where the operator allows it."""

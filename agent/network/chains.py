@@ -15,6 +15,7 @@ from typing import Any
 from nomadpy import logs
 from nomadpy.agent.network.plugins import SPEC_VERSION
 from nomadpy.agent.network.settings import NetworkSettings
+from nomadpy.hcl.text_files import read_text
 from nomadpy.models.allocation import AllocNetworkStatus
 from nomadpy.models.resources import DNSConfig, PortMapping
 
@@ -63,7 +64,7 @@ def load(folder: str) -> dict[str, Chain]:
             continue
         path = os.path.join(folder, file_name)
         try:
-            with open(path, encoding="utf-8") as file:
+            with open(path, "rb") as file:
                 chain = parse(file.read(MAX_FILE_BYTES + 1))
         except (OSError, ValueError) as error:
             log.warning("CNI network left out", file=path, error=str(error))
@@ -72,11 +73,11 @@ def load(folder: str) -> dict[str, Chain]:
     return found
 
 
-def parse(text: str) -> Chain:
+def parse(data: bytes) -> Chain:
     """A file of the operator as a chain; a single plugin is a chain of one. Raises ValueError."""
-    if len(text) > MAX_FILE_BYTES:
+    if len(data) > MAX_FILE_BYTES:
         raise ValueError(f"it is longer than {MAX_FILE_BYTES} bytes")
-    found = json.loads(text)
+    found = json.loads(read_text(data))
     if not isinstance(found, dict) or not isinstance(found.get("name"), str) or not found["name"]:
         raise ValueError("it has no name")
     version = found.get("cniVersion", SPEC_VERSION)

@@ -19,6 +19,7 @@ from nomadpy.agent.proxy.names import HANDSHAKE, MOST_BYTES, NoNameError, host_o
 from nomadpy.agent.proxy.relay import prepare
 from nomadpy.agent.proxy.services import Service, Surroundings
 from nomadpy.agent.proxy.table import Resident
+from nomadpy.pki.pem import load_certificate
 
 FIRST_BYTES_S = 10.0
 """How long a client may take to say which host it wants."""
@@ -120,7 +121,7 @@ class WebPort:
         key = (self.certificate, os.stat(self.certificate).st_mtime_ns)
         if self._certificate is None or self._certificate[0] != key:
             context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-            context.load_cert_chain(self.certificate)
+            load_certificate(context, self.certificate)
             context.set_alpn_protocols(["http/1.1"])
             self._certificate = (key, context)
         return self._certificate[1]

@@ -12,6 +12,8 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.pki.pem import client_context, load_certificate
+
 
 class NotDoneError(Exception):
     """It did not happen: nothing was sent, or the answer refused it."""
@@ -116,9 +118,9 @@ class NodeClient:
 
 def tls_context(ca: str, cert: str, key: str) -> ssl.SSLContext:
     """A context that checks the node by `ca`, by address or name, and shows our certificate."""
-    context = ssl.create_default_context(cafile=ca or None)
+    context = client_context(ca)
     if cert:
-        context.load_cert_chain(cert, key)
+        load_certificate(context, cert, key)
     return context
 
 

@@ -80,9 +80,10 @@ def one_of_each(order: list[str], requests: Requests) -> list[str]:
 def parse_schedule(text: str, names: Collection[str]) -> list[Step]:
     """Read `NAME@10s+5s, NAME@20s`: a fault's name, when it begins, and how long it lasts; in the order of beginnings.
 
+    Commas or line ends separate the entries.
     names: the faults that there are. Raises ValueError that names the entry and says what is wrong with it.
     """
-    entries = [entry.strip() for entry in text.split(",")]
+    entries = [entry.strip() for entry in re.split(r",\s*|[\r\n]+", text.removeprefix("\ufeff"))]
     if len(entries) > MOST_FAULTS:
         raise ValueError(f"the schedule has {len(entries)} faults, and may have {MOST_FAULTS}")
     steps = [_step(entry, names, place) for place, entry in enumerate(entries) if entry]

@@ -58,10 +58,13 @@ def settings_from(options: Options) -> Settings:
     """Flags first, then the environment. Raises CliError for a token that no header can carry."""
 
     def choose(flag: str, variable: str, default: str = "") -> str:
-        return options.text(flag) or os.environ.get(variable) or default
+        # A file of variables with Windows line ends leaves a carriage return in each.
+        return options.text(flag) or os.environ.get(variable, "").rstrip("\r") or default
 
-    skip = os.environ.get("NOMAD_SKIP_VERIFY", "").lower() in ("1", "t", "true")
-    token = choose("token", "NOMAD_TOKEN").strip()
+    skip = os.environ.get("NOMAD_SKIP_VERIFY", "").strip().lower() in ("1", "t", "true")
+    # `$(cat FILE)` keeps a byte-order mark; that of UTF-16 arrives as two undecodable bytes.
+    token = choose("token", "NOMAD_TOKEN")
+    token = token.removeprefix("\ufeff").removeprefix("\udcff\udcfe").strip()
     if not (token.isascii() and token.isprintable()):
         raise CliError("The token has characters that no token has. Correct NOMAD_TOKEN or -token.")
     return Settings(
@@ -254,22 +257,20 @@ class Client:
     def _tls_context(self) -> ssl.SSLContext:
         import ssl
 
+        from nomadpy.pki.pem import client_context, load_certificate
+
         mine = self.settings
         try:
-            context = ssl.create_default_context(
-                cafile=mine.ca_cert or None, capath=mine.ca_path or None
-            )
-            # As on the servers: the file may hold an intermediate authority without its issuer.
-            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+            context = client_context(mine.ca_cert, mine.ca_path)
             if mine.client_cert:
-                context.load_cert_chain(mine.client_cert, mine.client_key or None)
-        except (OSError, ssl.SSLError) as cause:
+                load_certificate(context, mine.client_cert, mine.client_key)
+        except OSError as cause:
             files = ", ".join(
                 f for f in (mine.ca_cert, mine.ca_path, mine.client_cert, mine.client_key) if f
             )
             raise CliError(
                 f"The TLS files cannot be used ({files}): {cause}.\n"
-                "Check NOMAD_CACERT, NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY."
+                "Check NOMAD_CACERT, NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY: each names a PEM file."
             ) from cause
         if mine.skip_verify:
             context.check_hostname = False

@@ -5,7 +5,6 @@ Files of an agent's configuration are checked together, as the agent reads them;
 
 from __future__ import annotations
 
-import json
 import os
 import re
 from collections.abc import Callable, Iterable
@@ -152,11 +151,13 @@ def _kind_of(path: str) -> Kind | None:
     if os.path.isdir(path):
         return None
     text = read_file(path)
-    if not text.lstrip().startswith("{"):
+    if not (path.lower().endswith(".json") or text.lstrip().startswith("{")):
         rules = re.search(r"^\s+(policy|capabilities)\s*=", text, re.MULTILINE)
         return kind_of(_top_level_names(text), labelled_rules=rules is not None)
+    from nomadpy.hcl.faults import HclFaultsError
+    from nomadpy.hcl.lenient import read_json
+
     try:
-        found = json.loads(text)
-    except (ValueError, RecursionError):
+        return kind_of(entry.name for entry in read_json(text, name=path).body.entries)
+    except HclFaultsError:
         return None
-    return kind_of(found) if isinstance(found, dict) else None

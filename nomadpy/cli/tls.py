@@ -143,8 +143,10 @@ def _show(call: Call) -> int:
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes
 
+    from nomadpy.pki.pem import plain_pem
+
     try:
-        certificate = x509.load_pem_x509_certificate(Path(path).read_bytes())
+        certificate = x509.load_pem_x509_certificate(plain_pem(Path(path).read_bytes()))
     except OSError as cause:
         raise CliError(f"Error reading {path}: {cause.strerror}") from cause
     except ValueError as cause:

@@ -7,6 +7,7 @@ from pathlib import Path
 import msgspec
 
 from nomadpy.errors import ConfigError
+from nomadpy.pki.pem import plain_pem
 from nomadpy.server.settings import ServerSettings
 
 
@@ -19,7 +20,7 @@ def with_authorities(settings: ServerSettings) -> ServerSettings:
     for name, source in apm.items():
         if source.ca_file:
             try:
-                text = Path(source.ca_file).read_text("ascii")
+                text = plain_pem(Path(source.ca_file).read_bytes()).decode("ascii")
             except (OSError, ValueError) as cause:
                 raise ConfigError(
                     f"server.autoscaler.apm.{name}: config.ca_cert cannot be read: {cause}"

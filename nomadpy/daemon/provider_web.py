@@ -14,6 +14,7 @@ from urllib.parse import urljoin, urlsplit
 import aiohttp
 
 from nomadpy.errors import ProviderError
+from nomadpy.pki.pem import plain_pem
 from nomadpy.server.login.providers import IDENTITY_PROVIDER, WebReply, host_of
 
 ANSWER_S = 10.0
@@ -86,6 +87,6 @@ def _is_tls(url: str) -> bool:
 def _trusting(ca_pem: str) -> ssl.SSLContext:
     """Trust the given authorities, or with "" those of the system. Raises ValueError for a PEM without any."""
     try:
-        return ssl.create_default_context(cadata=ca_pem or None)
-    except ssl.SSLError as cause:
+        return ssl.create_default_context(cadata=plain_pem(ca_pem.encode()).decode("ascii") or None)
+    except (ssl.SSLError, UnicodeError) as cause:
         raise ValueError("the CA of the auth method is no certificate in PEM") from cause

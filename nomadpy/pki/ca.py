@@ -31,6 +31,7 @@ from nomadpy.pki.authority import (
     signature_hash,
 )
 from nomadpy.pki.authority import create_ca as create_ca
+from nomadpy.pki.pem import plain_pem
 from nomadpy.pki.roles import DOMAIN, common_name
 from nomadpy.pki.workload import create_workload_ca as create_workload_ca
 from nomadpy.pki.workload import sign_task_certificate as sign_task_certificate
@@ -166,9 +167,9 @@ def write_certificate(
 
 
 def read_pem(path: Path) -> bytes:
-    """The bytes of a file. Raises ConfigError that says which file and why."""
+    """The PEM blocks of a file. Raises ConfigError that says which file and why."""
     try:
-        return path.read_bytes()
+        return plain_pem(path.read_bytes())
     except OSError as cause:
         raise ConfigError(f"{path}: cannot be read: {cause.strerror}") from cause
 

@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from nomadpy.entropy import Entropy
 from nomadpy.errors import ConfigError, CorruptionError
+from nomadpy.hcl.text_files import read_text
 from nomadpy.models.root_key import RootKey, WrappedSecrets
 from nomadpy.models.variable import Items, Sealed
 
@@ -218,7 +219,7 @@ def load_key_file(path: Path) -> bytes:
             f"the key-encryption key {path} is open to others (mode {mode:04o}): chmod 0600 {path}"
         )
     try:
-        key = base64.b64decode(text.strip(), validate=True)
+        key = base64.b64decode(read_text(text).strip(), validate=True)
     except ValueError:
         key = b""
     if len(key) != KEY_BYTES:

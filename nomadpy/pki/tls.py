@@ -21,6 +21,7 @@ from cryptography.x509.oid import NameOID
 from nomadpy.errors import ConfigError, PermissionDeniedError
 from nomadpy.pki.authority import certificate_pem, moment
 from nomadpy.pki.ca import read_pem
+from nomadpy.pki.pem import load_certificate
 from nomadpy.pki.roles import Identity, parse_common_name
 
 _VERSIONS = {"tls12": ssl.TLSVersion.TLSv1_2, "tls13": ssl.TLSVersion.TLSv1_3}
@@ -187,7 +188,7 @@ def _arm(context: ssl.SSLContext, material: TLSMaterial, minimum: str) -> None:
     # The CA file may hold an intermediate authority alone: what it names is trusted, without its issuer.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
-        context.load_cert_chain(material.certificate_file, material.key_file)
+        load_certificate(context, material.certificate_file, material.key_file)
     except (OSError, ssl.SSLError) as cause:
         raise ConfigError(
             f"{material.certificate_file} with {material.key_file}: {cause}"
@@ -209,8 +210,8 @@ def _certificates(path: Path, pem: bytes) -> list[x509.Certificate]:
 
 def _what_it_is(data: bytes) -> str:
     """What other tools make of such a file, and how to get PEM from it; "" when that is not to be seen."""
-    if data[:2] in (b"\xff\xfe", b"\xfe\xff"):
-        return "the file is UTF-16 text; save it as UTF-8"
+    if not data.strip():
+        return "the file is empty"
     if data[:1] == b"\x30":
         return (
             "the file is DER; convert it with `openssl x509 -inform der`, a key with `openssl pkey -inform der`, "

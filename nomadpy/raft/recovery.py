@@ -18,6 +18,7 @@ import msgspec
 
 from nomadpy import logs
 from nomadpy.errors import ConfigError, CorruptionError
+from nomadpy.hcl.text_files import read_text
 from nomadpy.raft import configuration as conf
 from nomadpy.raft.config import PeerSpec, RaftConfig
 from nomadpy.raft.files import Files, write_atomically
@@ -111,8 +112,8 @@ def _sorted(peers: list[_Peer]) -> list[_Peer]:
 
 def _parse(path: str, data: bytes) -> list[_Peer]:
     try:
-        peers = msgspec.json.decode(data, type=list[_Peer])
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        peers = msgspec.json.decode(read_text(data), type=list[_Peer])
+    except (msgspec.DecodeError, ValueError) as error:
         raise ConfigError(
             f'{path}: is not a list of {{"id": "...", "address": "host:port", "non_voter": false}}: {error}'
         ) from error

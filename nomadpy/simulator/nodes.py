@@ -7,7 +7,6 @@ nothing else; `live` ones also fetch their allocations and say that they run.
 from __future__ import annotations
 
 import asyncio
-import csv
 from bisect import bisect
 from collections.abc import Callable
 from itertools import accumulate, count, islice
@@ -39,6 +38,7 @@ from nomadpy.rpc.methods import nodes as node_methods
 from nomadpy.rpc.network import Network
 from nomadpy.rpc.pool import Pool
 from nomadpy.simulator.agents import SimAgent
+from nomadpy.simulator.trace_files import read_rows
 
 log = logs.get(__name__)
 
@@ -102,18 +102,17 @@ def shapes(name: str, number: int | None) -> list[Shape]:
 
 def _trace(path: Path) -> list[Shape]:
     try:
-        with path.open(newline="", encoding="utf-8") as file:
-            return [
-                Shape(
-                    int(row["cpu_milli"]),
-                    int(row["memory_mib"]),
-                    BIG.disk_mb,
-                    int(row["gpu"]),
-                    row["model"] or "",
-                )
-                for row in csv.DictReader(file)
-            ]
-    except (OSError, UnicodeDecodeError, KeyError, ValueError) as error:
+        return [
+            Shape(
+                row.number("cpu_milli"),
+                row.number("memory_mib"),
+                BIG.disk_mb,
+                row.number("gpu"),
+                row.text("model"),
+            )
+            for row in read_rows(path, ("cpu_milli", "memory_mib", "gpu", "model"))
+        ]
+    except (OSError, ValueError) as error:
         raise ConfigError(f"{path}: not a list of nodes: {error}") from error
 
 

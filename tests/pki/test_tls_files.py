@@ -104,7 +104,7 @@ def test_a_ca_file_is_read_however_it_was_saved(how: str, ca: Pair, tmp_path: Pa
 @pytest.mark.parametrize(
     ("data", "advice"),
     [
-        (lambda pem: pem.decode().encode("utf-16"), "save it as UTF-8"),
+        (lambda _: b"\n", "the file is empty"),
         (lambda pem: ssl.PEM_cert_to_DER_cert(pem.decode()), "openssl x509 -inform der"),
     ],
 )

@@ -8,12 +8,14 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+from pathlib import Path
 from typing import Any
 
 from nomadpy import logs
 from nomadpy.agent.drivers.base import DriverError, Preparing
 from nomadpy.agent.drivers.docker.policy import AuthPolicy, DockerTaskConfig, TaskAuth
 from nomadpy.errors import NomadError
+from nomadpy.hcl.text_files import read_text
 
 log = logs.get(__name__)
 
@@ -82,12 +84,20 @@ def registry_header(image: str, task_auth: TaskAuth | None, policy: AuthPolicy) 
         if policy.helper:
             config = auth.AuthConfig({"credsStore": policy.helper})
         else:
-            config = auth.load_config(config_path=policy.config)
+            config = auth.load_config(policy.config, _config_file(policy.config))
         registry, _ = auth.resolve_repository_name(image)
         found = auth.resolve_authconfig(config, registry)
     except (errors.DockerException, OSError, ValueError) as error:
         raise DriverError(f"failed to find docker auth for {image!r}: {error}") from error
     return _encode(found) if found else ""
+
+
+def _config_file(path: str) -> Any:
+    """Docker's library takes a file with a byte-order mark for one without credentials. None leaves the file to it."""
+    try:
+        return json.loads(read_text(Path(path).read_bytes()))
+    except (OSError, ValueError):
+        return None
 
 
 def _encode(credentials: dict[str, Any]) -> str:

@@ -22,6 +22,7 @@ import msgspec
 
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.docker.policy import TLSPolicy
+from nomadpy.pki.pem import client_context, load_certificate
 
 DEFAULT_ENDPOINT = "unix:///var/run/docker.sock"
 CALL_TIMEOUT_S = 60.0
@@ -351,10 +352,9 @@ class DockerEngine:
     def _ssl(self) -> ssl.SSLContext | None:
         if not (self._tls.cert or self._tls.ca):
             return None
-        context = ssl.create_default_context(cafile=self._tls.ca or None)
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        context = client_context(self._tls.ca)
         if self._tls.cert:
-            context.load_cert_chain(self._tls.cert, self._tls.key)
+            load_certificate(context, self._tls.cert, self._tls.key)
         return context
 
 

@@ -12,6 +12,7 @@ from nomadpy.agent.drivers.base import DriverError, TaskConfig, translated
 from nomadpy.agent.drivers.config_schema import decode
 from nomadpy.agent.drivers.docker.config import SEEN
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
+from nomadpy.hcl.text_files import read_text
 
 MOST_BYTES = 1 << 20
 _PREFIXES = ("seccomp=", "seccomp:")
@@ -58,12 +59,12 @@ def _file(name: str, task: TaskConfig, policy: DockerPolicy) -> str:
             " enabled in the docker plugin. Bring it with an artifact, or write it in place of its path"
         )
     try:
-        with open(path, encoding="utf-8") as file:
-            text = file.read(MOST_BYTES + 1)
+        with open(path, "rb") as file:
+            data = file.read(MOST_BYTES + 1)
+        if len(data) <= MOST_BYTES:
+            return read_text(data)
     except (OSError, ValueError) as error:
         raise DriverError(
             f"security_opt: the seccomp profile {name!r} cannot be read: {error}"
         ) from error
-    if len(text) > MOST_BYTES:
-        raise DriverError(f"security_opt: the seccomp profile {name!r} has more than 1 MiB")
-    return text
+    raise DriverError(f"security_opt: the seccomp profile {name!r} has more than 1 MiB")

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Any
 
 from nomadpy.cli.acl.token import show
 from nomadpy.cli.command import JSON, Call, command
 from nomadpy.cli.errors import CliError, UsageError
+from nomadpy.cli.files.text_input import read_file
 from nomadpy.cli.flags import text
 from nomadpy.cli.output import say, warn
 
@@ -45,7 +45,7 @@ def login(call: Call) -> int:
             raise UsageError(
                 f"The auth method {method['Name']} is of type JWT and needs -login-token"
             )
-        jwt = sys.stdin.read() if said == "-" else said
+        jwt = read_file(said) if said == "-" else said
         body = {"AuthMethodName": method["Name"], "LoginToken": jwt.strip()}
         token = call.client.put("/v1/acl/login", body, doing="logging in")
     elif said:

@@ -1,6 +1,7 @@
 """Read a specification file (of a namespace, quota or node pool): HCL by a schema, or JSON as the API takes it.
 
-What an HCL file holds is named by position when it is wrong. JSON begins with a brace and is sent as it is.
+What an HCL file holds is named by position when it is wrong. JSON begins with a brace. The API ignores its unknown keys, so
+each gets a warning: a misspelled limit would otherwise silently be no limit.
 """
 
 from __future__ import annotations
@@ -11,12 +12,18 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from nomadpy.cli.errors import CliError
 from nomadpy.cli.files.text_input import read_file, read_json, with_numbers
 from nomadpy.cli.files.volume_spec import size_in_bytes
+from nomadpy.cli.output import warn
+from nomadpy.printable import one_line
 
 if TYPE_CHECKING:
     from nomadpy.hcl.lenient import Document, Entry
     from nomadpy.hcl.lenient import Part as Braces
 
 Spec = dict[str, Any]
+_API_ONLY = frozenset(
+    {"createindex", "modifyindex", "hash", "requiredextraclaims", "optionalextraclaims"}
+)
+"""Keys of the API's answers that no HCL file has, in lower case."""
 
 
 class Field(NamedTuple):
@@ -42,7 +49,7 @@ def read_spec(path: str, schema: Schema) -> Spec:
     """What a file (`-`: standard input) describes, in wire case. Raises CliError that says where it is wrong."""
     text, name = read_file(path), "standard input" if path == "-" else path
     if text.lstrip().startswith("{"):
-        return dict(with_numbers(read_json(text, name)))
+        return _json_spec(with_numbers(read_json(text, name)), schema, name)
     from nomadpy.hcl.faults import HclFaultsError
     from nomadpy.hcl.lenient import read
 
@@ -100,6 +107,36 @@ def mebibytes(value: Any) -> int:
             raise ValueError('a number of MiB, or a size such as "10 GiB"')
         return -(-size // (1 << 20))
     return number(value)
+
+
+def _json_spec(raw: Spec, schema: Schema, name: str) -> Spec:
+    first, *others = schema.values()
+    # Where the HCL file is a single block, as for a node pool, JSON has its content.
+    if not others and isinstance(first, Part) and first.wire not in raw:
+        return _json_object(raw, first, name)
+    return _json_object(raw, Part("", schema), name)
+
+
+def _json_object(raw: Spec, part: Part, name: str) -> Spec:
+    """The object with known keys in the API's letter case. Warns of unknown keys that have a value."""
+    fields = [*part.fields.values(), *([Field(part.label, text)] if part.label else [])]
+    by_key = {field.wire.lower(): field for field in fields}
+    found: Spec = {}
+    for key, value in raw.items():
+        known = by_key.get(key.lower())
+        if known is None and value and key.lower() not in _API_ONLY:
+            names = ", ".join(field.wire for field in fields)
+            warn(one_line(f'{name}: the key "{key}" has no effect. Known here: {names}.'))
+        found[known.wire if known else key] = _json_value(value, known, name)
+    return found
+
+
+def _json_value(value: Any, known: Field | Part | None, name: str) -> Any:
+    if isinstance(known, Part) and isinstance(value, dict):
+        return _json_object(value, known, name)
+    if isinstance(known, Part) and isinstance(value, list):
+        return [_json_object(one, known, name) if isinstance(one, dict) else one for one in value]
+    return value
 
 
 def _written(value: str | float) -> str:

@@ -17,6 +17,7 @@ from nomadpy import logs
 from nomadpy.acl.missing import refusal
 from nomadpy.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
 from nomadpy.fsm import commands
+from nomadpy.hcl.text_files import read_text
 from nomadpy.models import calls
 from nomadpy.models.acl import OneTimeToken, Token
 from nomadpy.models.acl_wire import ACLToken, BootstrapWrite, OneTimeTokenExchange, TokenWrite
@@ -254,8 +255,8 @@ def _reset_index(data_dir: str) -> int:
         return 0
     path = Path(data_dir, RESET_FILE)
     try:
-        with path.open(encoding="ascii") as file:
-            return int(file.read(64))
+        with path.open("rb") as file:
+            return int(read_text(file.read(64)))
     except FileNotFoundError:
         return 0
     except (OSError, ValueError) as error:

@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from nomadpy.errors import InvalidRequestError
 from nomadpy.models.auth_method import AssertionKey, AuthMethodConfig, ClientAssertion
 from nomadpy.models.root_key import RootKey
+from nomadpy.pki.pem import plain_pem
 from nomadpy.server.login.providers import Discovery
 
 ASSERTION_TYPE = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
@@ -134,8 +135,8 @@ def _key_headers(private: AssertionKey) -> dict[str, str]:
 
 def _read(path: str, field: str) -> str:
     try:
-        with Path(path).open(encoding="ascii") as file:
-            return file.read(MAX_FILE)
+        with Path(path).open("rb") as file:
+            return plain_pem(file.read(MAX_FILE)).decode("ascii")
     except (OSError, ValueError) as cause:
         reason = cause.strerror if isinstance(cause, OSError) else "it is no text"
         raise InvalidRequestError(

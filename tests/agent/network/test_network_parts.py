@@ -75,7 +75,7 @@ def test_files_of_networks_are_read_and_one_with_a_fault_is_left_out(tmp_path: P
 )
 def test_a_network_with_a_fault_is_refused_with_the_reason(text: str, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
-        chains.parse(text)
+        chains.parse(text.encode())
 
 
 def test_the_status_has_the_first_interface_inside() -> None:

@@ -1,0 +1,66 @@
+"""Read PEM files as people save them: in UTF-16, indented, with any line ends, with text between the blocks."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import ssl
+from collections.abc import Iterator
+from pathlib import Path
+
+_BLOCK = re.compile(rb"(-----BEGIN [\w ]+-----)((?:(?!-----).)*)(-----END [\w ]+-----)", re.DOTALL)
+_LINE_LENGTH = 64
+
+
+def plain_pem(data: bytes) -> bytes:
+    """Return only the blocks, in the strict form of RFC 7468.
+
+    Data without blocks, or with an incomplete one, is returned unchanged, so that its reader reports the fault.
+    """
+    # Blocks are ASCII, which UTF-16 and UTF-32 only pad with zero bytes.
+    text = data.replace(b"\0", b"")
+    blocks = _BLOCK.findall(text)
+    if not blocks or len(blocks) != text.count(b"-----BEGIN "):
+        return data
+    return b"".join(b"\n".join([begin, *_lines(body), end, b""]) for begin, body, end in blocks)
+
+
+def _lines(body: bytes) -> list[bytes]:
+    if b":" in body:
+        # An encrypted key of the traditional form has headers, which an empty line ends.
+        return [line.strip() for line in body.strip().splitlines()]
+    joined = b"".join(body.split())
+    return [joined[at : at + _LINE_LENGTH] for at in range(0, len(joined), _LINE_LENGTH)]
+
+
+def client_context(ca_file: str, ca_folder: str = "") -> ssl.SSLContext:
+    """Return a context that trusts these authorities, or without both those of the system. Raises OSError."""
+    with _for_openssl(ca_file) as file:
+        context = ssl.create_default_context(cafile=file or None, capath=ca_folder or None)
+    # The file may hold an intermediate authority without its issuer.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
+
+
+def load_certificate(
+    context: ssl.SSLContext, certificate_file: str | Path, key_file: str | Path = ""
+) -> None:
+    """Give a context its certificate. Without `key_file`, the first file holds the key too. Raises OSError."""
+    with _for_openssl(certificate_file) as certificate, _for_openssl(key_file) as key:
+        context.load_cert_chain(certificate, key or None)
+
+
+@contextlib.contextmanager
+def _for_openssl(path: str | Path) -> Iterator[str | Path]:
+    """Yield a path with the file's plain form. A copy exists in memory only, because it may hold a key."""
+    # A pipe can be read only once, so it is left to OpenSSL.
+    data = Path(path).read_bytes() if Path(path).is_file() else b""
+    plain = plain_pem(data)
+    if plain == data or not hasattr(os, "memfd_create"):
+        yield path
+        return
+    with open(os.memfd_create("pem"), "wb") as copy:
+        copy.write(plain)
+        copy.flush()
+        yield f"/proc/self/fd/{copy.fileno()}"

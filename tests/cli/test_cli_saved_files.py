@@ -1,0 +1,57 @@
+"""Tokens, variables of the shell and JSON specifications as people save them."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+from faking import answering, run
+
+Capture = pytest.CaptureFixture[str]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_variables_from_files_of_windows_work(
+    encoding: str, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with answering({"GET /v1/jobs": []}, monkeypatch) as agent:
+        # A shell drops the zero bytes.
+        monkeypatch.setenv("NOMAD_TOKEN", os.fsdecode("abc\r".encode(encoding).replace(b"\0", b"")))
+        monkeypatch.setenv("NOMAD_NAMESPACE", "shop\r")
+        assert run(capsys, "job", "status")[0] == 0
+    assert (agent.tokens[0], agent.asked[0][1]["namespace"]) == ("abc", "shop")
+
+
+def test_a_misspelled_limit_in_json_gets_a_warning(
+    tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "quota.json"
+    file.write_text(
+        '{"name": "q", "ModifyIndex": 7, "Limits": [{"RegionLimit": {"cpu": 5, "Memory": 9, "NUMA": null}}]}'
+    )
+    with answering({"PUT /v1/quota": None}, monkeypatch):
+        status, out, err = run(capsys, "quota", "apply", str(file))
+    assert (status, err.count("has no effect")) == (0, 1)
+    assert '"Memory" has no effect. Known here: CPU, Cores, MemoryMB' in err
+    assert '"q"' in out
+
+
+def test_the_keys_of_a_node_pool_match_in_any_case(
+    tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "pool.json"
+    file.write_text('{"name": "gpu", "meta": {"name": "x"}}')
+    with answering({"PUT /v1/node/pools": None}, monkeypatch) as agent:
+        assert run(capsys, "node", "pool", "apply", str(file))[2] == ""
+    assert agent.asked[0][2] == {"Name": "gpu", "Meta": {"name": "x"}}
+
+
+def test_json_with_a_trailing_comma_is_not_taken_for_configuration(
+    tmp_path: Path, capsys: Capture
+) -> None:
+    file = tmp_path / "quota.json"
+    file.write_text('{"Name": "q", "Limits": [],}')
+    err = run(capsys, "config", "validate", str(file))[2]
+    assert "is not valid: a quota" in err
+    assert "is not JSON" in err

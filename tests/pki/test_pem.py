@@ -1,0 +1,67 @@
+"""PEM files as people save them are read like clean ones."""
+
+from __future__ import annotations
+
+import random
+import ssl
+import textwrap
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from nomadpy.clock import SystemClock
+from nomadpy.pki.ca import create_ca, issue_certificate
+from nomadpy.pki.pem import client_context, load_certificate, plain_pem
+from nomadpy.pki.tls import load_material, rpc_server_context
+
+NOW = SystemClock().now_ns()
+SAVED: dict[str, Callable[[str], bytes]] = {
+    "bom": lambda text: text.encode("utf-8-sig"),
+    "utf-16": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
+    "cr": lambda text: text.replace("\n", "\r").encode(),
+    "indented": lambda text: textwrap.indent(text, "  ").encode(),
+    "one line": lambda text: " ".join(text.split()).encode(),
+    "comment": lambda text: f"# Büro\n{text}".encode("latin-1"),
+}
+
+
+@pytest.mark.parametrize("way", SAVED)
+def test_nodes_and_clients_load_saved_and_concatenated_files(way: str, tmp_path: Path) -> None:
+    ca, other = create_ca("ours", now_ns=NOW), create_ca("other", now_ns=NOW)
+    certificate, key = issue_certificate(*ca, "server", "global", now_ns=NOW)
+
+    def saved(name: str, *parts: bytes) -> Path:
+        (tmp_path / name).write_bytes(b"".join(SAVED[way](part.decode()) for part in parts))
+        return tmp_path / name
+
+    bundle = saved("ca", other[0], ca[0])
+    material = load_material(bundle, saved("certificate", certificate), saved("key", key))
+    assert len(rpc_server_context(material).get_ca_certs()) == 2
+    client = client_context(str(bundle))
+    assert len(client.get_ca_certs()) == 2
+    load_certificate(client, saved("both", certificate, key))
+    with pytest.raises(ssl.SSLError, match="MISMATCH"):
+        load_certificate(client, saved("wrong", certificate, other[1]))
+
+
+def test_a_truncated_block_is_not_dropped() -> None:
+    whole = create_ca("ours", now_ns=NOW)[0]
+    assert plain_pem(whole + whole[:100]) == whole + whole[:100]
+
+
+def test_the_plain_form_of_any_data_is_its_own_plain_form() -> None:
+    pieces = [
+        b"-----BEGIN A-----",
+        b"-----END A-----",
+        b"\r",
+        b"\n",
+        b"\0",
+        b"\xff",
+        b": ",
+        b"A" * 50,
+    ]
+    chance = random.Random(1)
+    for _ in range(2000):
+        plain = plain_pem(b"".join(chance.choices(pieces, k=6)))
+        assert plain_pem(plain) == plain
