@@ -14,7 +14,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from doc_blocks import ROOT, Block, blocks_of, comments_of
+from doc_blocks import DOCUMENTS, ROOT, Block, blocks_of, comments_of
 
 from nomadpy.demo.leftovers import processes_of
 
@@ -59,7 +59,17 @@ def script_of(document: Path, *, section: str = "") -> str:
             waiting = waiting or own
         elif block.language == "hcl" and (named := re.match(r"# ([\w.-]+\.hcl)\n", block.text)):
             parts.append(f"cat > {named[1]} <<'END_OF_FILE'\n{block.text}END_OF_FILE\n")
+    if not section:
+        parts += [script_of(other) for other in DOCUMENTS if runs_after(other) == document]
     return "\n".join(parts)
+
+
+def runs_after(document: Path) -> Path | None:
+    """The document whose shell and cluster this one shares; None if it has its own."""
+    for comment in comments_of(document):
+        if comment.startswith("runs after:"):
+            return ROOT / comment.removeprefix("runs after:").strip()
+    return None
 
 
 def commands_of(block: Block) -> str:

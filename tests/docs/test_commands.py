@@ -8,13 +8,14 @@ from pathlib import Path
 
 import pytest
 from doc_blocks import DOCUMENTS, blocks_of, name_of
-from doc_shell import SHELL_LANGUAGES, commands_of, namespaces, run, script_of
+from doc_shell import SHELL_LANGUAGES, commands_of, namespaces, run, runs_after, script_of
 
 WITH_COMMANDS = [
     document
     for document in DOCUMENTS
     # These two are pasted whole by test_readme_pasted.py.
     if document.name not in ("README.md", "getting-started.md")
+    and runs_after(document) is None
     and any(
         block.language in SHELL_LANGUAGES and not block.mark.startswith("not run:")
         for block in blocks_of(document)
@@ -74,8 +75,12 @@ def test_few_blocks_are_left_out_and_each_says_why() -> None:
     assert left_out == NOT_RUN
 
 
+def test_a_document_that_shares_a_shell_names_one_that_is_run() -> None:
+    assert {runs_after(document) for document in DOCUMENTS} <= {None, *WITH_COMMANDS}
+
+
 def test_commands_hold_no_placeholders() -> None:
-    for document in WITH_COMMANDS:
+    for document in DOCUMENTS:
         for block in blocks_of(document):
             if block.language in SHELL_LANGUAGES:
                 text = commands_of(block)
