@@ -1,29 +1,23 @@
 """Answers and streams to responses: Content-Type, index headers, ?pretty, gzip when asked.
 
-The server side has built every body; here it is only dressed. Bodies below THREAD_BYTES are compressed on the event
-loop (it is cheaper than changing threads), larger ones in a thread. Streams are never compressed: a follower wants
-each line at once.
+The server side has built every body. Streams are never compressed: a follower wants each line at once.
 """
 
 from __future__ import annotations
 
 import asyncio
-import functools
-import zlib
 from typing import Any
 
 import msgspec
 from aiohttp import hdrs, web
 
+from nomadpy.api.body_forms import in_form
 from nomadpy.api.messages import Reply, Request
 from nomadpy.errors import NomadError
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.caller import Stream
 
 JSON = "application/json"
-THREAD_BYTES = 64 * 1024
-GZIP_LEVEL = 1
-KEPT_BYTES = 16 * 1024  # compressed once for all who ask while it is the same
 # Longer than a server waits for the connection of a node that comes back, so that its refusal has a status.
 PATIENCE_S = 2.5
 
@@ -85,14 +79,10 @@ async def body_response(
     if not body:
         return Reply(status, headers)
     headers["Content-Type"] = content_type
-    if _wants_pretty(request):
-        body = msgspec.json.format(body, indent=4) + b"\n"
-    if "gzip" in request.headers.get(hdrs.ACCEPT_ENCODING, ""):
+    gzip = "gzip" in request.headers.get(hdrs.ACCEPT_ENCODING, "")
+    if gzip:
         headers["Content-Encoding"] = "gzip"
-        if len(body) < THREAD_BYTES:
-            body = _small_gzip(body)
-        else:
-            body = await asyncio.to_thread(_gzip, body)
+    body = await in_form(body, pretty=_wants_pretty(request), gzip=gzip)
     return Reply(status, headers, body)
 
 
@@ -100,7 +90,7 @@ async def compressed(request: Request, reply: Reply) -> Reply:
     """Compress a finished small answer (an error) when the request accepts it."""
     if reply.body and "gzip" in request.headers.get(hdrs.ACCEPT_ENCODING, ""):
         reply.headers["Content-Encoding"] = "gzip"
-        reply.body = _small_gzip(reply.body)
+        reply.body = await in_form(reply.body, pretty=False, gzip=True)
     return reply
 
 
@@ -173,15 +163,3 @@ def _wants_pretty(request: Request) -> bool:
         return False
     value = request.query.get("pretty")
     return value is not None and value != "0"
-
-
-def _small_gzip(body: bytes) -> bytes:
-    return _kept_gzip(body) if len(body) <= KEPT_BYTES else _gzip(body)
-
-
-def _gzip(body: bytes) -> bytes:
-    packer = zlib.compressobj(GZIP_LEVEL, zlib.DEFLATED, 31)
-    return packer.compress(body) + packer.flush()
-
-
-_kept_gzip = functools.lru_cache(maxsize=512)(_gzip)

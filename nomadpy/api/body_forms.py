@@ -1,0 +1,67 @@
+"""Indent and compress the bodies of answers without holding up the event loop.
+
+Queries that wake together get the same body (server/encoded.py), so the work is done once for all of them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import zlib
+from collections.abc import Iterable, Iterator
+
+import msgspec
+
+THREAD_BYTES = 16 * 1024
+"""Smaller bodies are converted on the event loop, which is cheaper than changing threads."""
+GZIP_LEVEL = 1
+INDENTED_AT_ONCE = 256 * 1024
+"""msgspec holds the interpreter while it indents, so a long list is indented in pieces of about this size."""
+
+_under_way: dict[tuple[object, int, bool, bool], tuple[bytes, asyncio.Future[bytes]]] = {}
+"""By event loop, identity of the body, and form. The body is held so that no other gets its identity."""
+
+
+async def in_form(body: bytes, *, pretty: bool, gzip: bool) -> bytes:
+    """Return the body indented, compressed, both or neither. pretty: only for JSON."""
+    if not (pretty or gzip):
+        return body
+    if len(body) < THREAD_BYTES:
+        return _cached(body, pretty, gzip)
+    loop = asyncio.get_running_loop()
+    key = (loop, id(body), pretty, gzip)
+    if key not in _under_way:
+        work = loop.run_in_executor(None, _converted, body, pretty, gzip)
+        work.add_done_callback(lambda _: _under_way.pop(key))
+        _under_way[key] = (body, work)
+    return await asyncio.shield(_under_way[key][1])
+
+
+def _converted(body: bytes, pretty: bool, gzip: bool) -> bytes:
+    pieces: Iterable[bytes] = _indented(body) if pretty else [body]
+    if gzip:
+        packer = zlib.compressobj(GZIP_LEVEL, zlib.DEFLATED, 31)
+        pieces = [*map(packer.compress, pieces), packer.flush()]
+    return b"".join(pieces)
+
+
+_cached = functools.lru_cache(maxsize=512)(_converted)
+
+
+def _indented(body: bytes) -> Iterator[bytes]:
+    if not body.startswith(b'[{"'):
+        yield msgspec.json.format(body, indent=4) + b"\n"
+        return
+    # The rows of a list begin with the same key. A cut is between two rows when what lies before it is valid JSON.
+    between_rows = b"}," + body[1 : body.index(b":")]
+    start, size = 1, INDENTED_AT_ONCE
+    yield b"["
+    while (end := body.find(between_rows, start + size)) >= 0:
+        try:
+            rows = msgspec.json.format(b"[%b}]" % body[start:end], indent=4)
+        except msgspec.DecodeError:
+            size = 2 * (end - start)
+        else:
+            yield rows.removeprefix(b"[").removesuffix(b"\n]") + b","
+            start, size = end + len(b"},"), INDENTED_AT_ONCE
+    yield msgspec.json.format(b"[" + body[start:], indent=4).removeprefix(b"[") + b"\n"
