@@ -207,7 +207,7 @@ async def body_bytes(api: Api, request: Request) -> bytes:
         ) from cause
     except (web.RequestPayloadError, ConnectionError) as cause:
         raise InvalidRequestError(f"the request body could not be read: {cause}") from cause
-    body = b"".join(chunks)
+    body = await asyncio.to_thread(b"".join, chunks) if size > MEBIBYTE else b"".join(chunks)
     if _IDEMPOTENCY in request.query and isinstance(request, web.BaseRequest):
         request[_BODY_DIGEST] = hashlib.sha256(body).hexdigest()
     return body

@@ -21,6 +21,7 @@ from nomadpy.errors import InvalidRequestError
 from nomadpy.hcl.text_files import read_text
 from nomadpy.jobspec.durations import parse_duration
 from nomadpy.jobspec.json_errors import syntax_error
+from nomadpy.jobspec.json_size import check_values
 from nomadpy.models.task_blocks import LogConfig
 
 MAX_DEPTH = 100
@@ -55,6 +56,7 @@ def load_json(body: bytes) -> Any:
     """
     if not body:
         raise InvalidRequestError("Request body is empty")
+    check_values(body)
     try:
         return msgspec.json.decode(body)
     except RecursionError:
