@@ -15,7 +15,8 @@ from nomadpy import logs
 from nomadpy.api.connection import Connection, Connections
 from nomadpy.api.entry import ENTRY_KEY
 from nomadpy.errors import ConfigError
-from nomadpy.rpc.tls_network import ACCEPTED_AT_ONCE, BACKLOG
+from nomadpy.rpc.paced_socket import paced
+from nomadpy.rpc.tls_network import BACKLOG
 
 log = logs.get(__name__)
 
@@ -121,23 +122,36 @@ class ApiServer:
         host, _, port = address.rpartition(":")
         if not port.isdecimal() or int(port) > 65535:
             raise ConfigError(f"the HTTP address {address!r} is not host:port")
-        tls = self._config.tls
         server = await loop.create_server(
             self._protocol,
             host.strip("[]") or None,
             int(port),
-            ssl=tls,
-            ssl_handshake_timeout=self._config.handshake_timeout_s if tls else None,
-            # asyncio also takes this as the number to accept at once.
-            backlog=ACCEPTED_AT_ONCE if tls else BACKLOG,
+            backlog=BACKLOG,
             reuse_address=True,
+            start_serving=not self._config.tls,
         )
-        self._servers.append(server)
-        if tls:
-            _queue_handshakes(server)
         bound: tuple[str, int] = server.sockets[0].getsockname()[:2]
+        if self._config.tls:
+            # It has only resolved the host and bound the sockets.
+            with contextlib.closing(server):
+                for one in server.sockets:
+                    self._servers.append(await self._serve_tls(one.dup()))
+        else:
+            self._servers.append(server)
         shown = f"[{bound[0]}]" if ":" in bound[0] else bound[0]
         self.addresses.append(f"{shown}:{bound[1]}")
+
+    async def _serve_tls(self, listening: socket.socket) -> asyncio.Server:
+        """Let connections wait in the kernel until their first bytes have come and it is their turn."""
+        if hasattr(socket, "TCP_DEFER_ACCEPT"):
+            listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 1)
+        return await asyncio.get_running_loop().create_server(
+            self._protocol,
+            sock=paced(listening),
+            ssl=self._config.tls,
+            ssl_handshake_timeout=self._config.handshake_timeout_s,
+            backlog=BACKLOG,
+        )
 
     def _protocol(self) -> asyncio.Protocol:
         return Connection(self._connections)
@@ -147,15 +161,6 @@ class ApiServer:
         assert runner is not None
         assert runner.server is not None
         return runner.server()
-
-
-def _queue_handshakes(server: asyncio.Server) -> None:
-    """Let connections wait in the kernel until their first bytes have come and it is their turn."""
-    for bound in server.sockets:
-        with bound.dup() as listening:
-            listening.listen(BACKLOG)
-            if hasattr(socket, "TCP_DEFER_ACCEPT"):
-                listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 1)
 
 
 def _remove_dead_socket(path: str) -> None:

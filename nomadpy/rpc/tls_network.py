@@ -11,7 +11,6 @@ import asyncio
 import contextlib
 import functools
 import ipaddress
-import itertools
 import os
 import socket
 import ssl
@@ -37,6 +36,7 @@ from nomadpy.pki.tls import (
 from nomadpy.rpc.first_success import first_success
 from nomadpy.rpc.lookup import Addresses, Lookups
 from nomadpy.rpc.network import Accept
+from nomadpy.rpc.paced_socket import paced
 from nomadpy.rpc.refusals import Refusals
 from nomadpy.rpc.tasks import Tasks
 from nomadpy.rpc.tls_stream import TransportStream
@@ -48,8 +48,6 @@ HEAD_START_S = 0.25
 """How long an address of a host with several is tried alone before the next one is tried as well."""
 SHUTDOWN_TIMEOUT_S = 2.0
 BACKLOG = 1024
-ACCEPTED_AT_ONCE = 2
-"""In one iteration of the event loop. A handshake takes milliseconds, and a crowd of them would delay everything else."""
 
 # Handshakes under way, before anyone has proven anything: one host cannot take all places.
 MAX_HANDSHAKES = 512
@@ -348,12 +346,12 @@ class ListeningSocket:
     """An open port (rpc.network.Listening)."""
 
     def __init__(self, sock: socket.socket, prove: Prove, accept: Accept) -> None:
-        self._socket = sock
+        self._socket = paced(sock)
         self._prove = prove
         self._serve = accept
         self._streams = Tasks()
         self._newcomers = Tasks()
-        self.address = _address_text(sock.getsockname())
+        self.address = _address_text(self._socket.getsockname())
         self._newcomers.start(self._accept(), name=f"accept {self.address}")
 
     async def close(self) -> None:
@@ -363,9 +361,7 @@ class ListeningSocket:
 
     async def _accept(self) -> None:
         loop = asyncio.get_running_loop()
-        for number in itertools.count():
-            if number % ACCEPTED_AT_ONCE == 0:
-                await asyncio.sleep(0)
+        while True:
             try:
                 connection, peer = await loop.sock_accept(self._socket)
             except OSError as error:

@@ -1,0 +1,39 @@
+"""A listening socket that spreads a crowd of new TLS connections over many iterations of the event loop.
+
+A handshake takes milliseconds, and a linearizable read needs about ten iterations. With a handshake in each of them, every
+read would wait for ten. Iterations without other work take microseconds, so an idle server accepts as fast as it can.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from typing import Any
+
+ITERATIONS_BETWEEN = 12
+LONGEST_PAUSE_S = 0.025
+"""A busy server still accepts 40 connections a second, or one in each iteration."""
+
+
+class PacedSocket(socket.socket):
+    """For the running event loop only, which asks again in its next iteration while connections wait."""
+
+    _refusals_left = 0
+    _paused_until_s = 0.0
+
+    def accept(self) -> tuple[socket.socket, Any]:
+        """Raises BlockingIOError also while it is too early for the next connection."""
+        now_s = asyncio.get_running_loop().time()
+        if self._refusals_left and now_s < self._paused_until_s:
+            self._refusals_left -= 1
+            raise BlockingIOError
+        accepted = super().accept()
+        self._refusals_left, self._paused_until_s = ITERATIONS_BETWEEN, now_s + LONGEST_PAUSE_S
+        return accepted
+
+
+def paced(listening: socket.socket) -> PacedSocket:
+    """Take over a socket, which is closed afterwards."""
+    taken = PacedSocket(fileno=listening.detach())
+    taken.setblocking(False)
+    return taken
