@@ -20,7 +20,7 @@ from nomadpy.models.acl import OneTimeToken, Token
 from nomadpy.models.allocation import TaskState
 from nomadpy.models.calls import JobDeregister
 from nomadpy.rpc.methods import jobs, nodes, operator
-from nomadpy.server.leader.garbage import Collected, collect
+from nomadpy.server.leader.garbage import Collected, Garbage, collect
 
 HOUR_NS = 3_600 * 10**9
 
@@ -323,3 +323,21 @@ async def test_expired_tokens_go_when_they_are_old_and_others_stay() -> None:
         await sweep(world)
         assert [token.accessor_id for token in world.state.acl_tokens()] == ["ends", "kept"]
         assert not list(world.state.one_time_tokens())
+
+
+async def test_a_node_that_returns_during_a_sweep_stays() -> None:
+    async with running() as world:
+        node = await ran(world, job())
+        core = world.leader.server.core
+        await core.propose(NodeStatus(node_id=node.id, status="down"))
+        await world.write(nodes.EVALUATE, node.id)
+        await world.settled()
+
+        async def look_while_it_returns(look):
+            found = look()
+            assert found.nodes == [node.id]
+            await core.propose(NodeStatus(node_id=node.id, status="ready"))
+            return found
+
+        await Garbage(core, look_while_it_returns).sweep(force=True)
+        assert world.state.node(node.id).status == "ready"

@@ -43,7 +43,7 @@ from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
 
-IN_ONE_ENTRY = 200
+IN_ONE_ENTRY = 100
 PURGE_LOOK_S = 0.5
 JOIN_TOKEN_GC_S = 3600.0
 """An expired join token stays in the list, where its maker sees why it is refused."""
@@ -296,10 +296,18 @@ class Garbage(Duty):
         for eval_ids, alloc_ids in itertools.zip_longest(_pieces(evals), _pieces(allocs)):
             await self._core.propose(EvalDelete(eval_ids=eval_ids or [], alloc_ids=alloc_ids or []))
 
+    async def _deregister(self, node_ids: list[str], seen_at: int) -> None:
+        """Remove the nodes that have not changed since index `seen_at`: a sweep can take minutes, and nodes come back."""
+        nodes = map(self._core.snapshot().node, node_ids)
+        still_down = [node.id for node in nodes if node and node.modify_index <= seen_at]
+        if still_down:
+            await self._core.propose(NodeDeregister(node_ids=still_down, evaluations=[]))
+
     @counted
     async def sweep(self, *, force: bool) -> None:
         """Collect once; with force, whatever is over."""
         core = self._core
+        seen_at = core.snapshot().index
         look = functools.partial(
             collect, core.snapshot(), core.settings, now_ns=core.clock.now_ns(), force=force
         )
@@ -317,7 +325,7 @@ class Garbage(Duty):
         for deployments in _pieces(found.deployments):
             await core.propose(DeploymentDelete(ids=deployments))
         for nodes in _pieces(found.nodes):
-            await core.propose(NodeDeregister(node_ids=nodes, evaluations=[]))
+            await self._deregister(nodes, seen_at)
         for expired in _pieces(found.tokens):
             await core.propose(ACLTokenDelete(accessor_ids=expired, only_expired=True))
         if found.one_time_tokens:
