@@ -3,7 +3,7 @@
 Rows of the state live long and are freed by reference counting. A full collection that scans all of them blocks the event loop
 for a third of a second at 30,000 allocations. So the objects that survive a full collection are frozen (`gc.freeze`), and the
 next collection scans only newer ones. Everything is scanned, to find cycles among old objects, at most once an hour and only when
-the heap has grown: a server of steady size never takes that pause.
+the heap has grown beyond what the rows of the state account for: that pause takes seconds on a large server.
 
 Python starts a collection when it has made more objects than it has freed. Updates of the state free as many as they make,
 so new objects would pile up without one. `collect_steadily` starts collections by time as well.
@@ -27,14 +27,16 @@ million objects at once, for a third of a second."""
 EVERYTHING_EVERY_S = 3600.0
 GROWTH = 1.25
 """The heap must grow by this factor before everything is scanned again."""
+BLOCKS_OF_A_ROW = 40
+"""A heap with fewer blocks of memory for each row is mostly state. A running allocation has about 25."""
 YOUNG_EVERY_S = 0.1
 FREEZE_AFTER_S = 0.005
 """When young collections have taken this long together, a full one takes at most about as long."""
 _OLDEST = 2
 
 
-def collect_what_is_new(clock: Clock) -> Callable[[], None]:
-    """Begin, with all that lives now set aside; returns what ends it."""
+def collect_what_is_new(clock: Clock, rows: Callable[[], int] = lambda: 0) -> Callable[[], None]:
+    """Begin, with all that lives now set aside; returns what ends it. rows: counts those of the state, in any thread."""
     before = gc.get_threshold()
     gc.set_threshold(NEW_OBJECTS, *YOUNGER_FIRST)
     looked_at_all, smallest = clock.monotonic(), sys.getallocatedblocks()
@@ -47,7 +49,7 @@ def collect_what_is_new(clock: Clock) -> Callable[[], None]:
             gc.freeze()
         elif clock.monotonic() - looked_at_all >= EVERYTHING_EVERY_S:
             looked_at_all, blocks = clock.monotonic(), sys.getallocatedblocks()
-            if blocks >= GROWTH * smallest:
+            if blocks >= max(GROWTH * smallest, BLOCKS_OF_A_ROW * rows()):
                 gc.unfreeze()
                 smallest = blocks
             smallest = min(smallest, blocks)

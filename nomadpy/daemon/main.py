@@ -42,7 +42,6 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
             log.warning("this setting has no effect", setting=setting)
         use_growing_buffers()
         repair_timeouts()
-        repair_timeouts()
         with asyncio.Runner() as runner:
             return runner.run(_run(config, build))
     finally:
@@ -62,10 +61,14 @@ async def _run(config: Config, build: Callable[[Config], Node]) -> int:
 
     def started() -> None:
         _say("==> nomadpy agent started! Log data will stream in below:\n")
-        collect_what_is_new(SystemClock())
+        collect_what_is_new(SystemClock(), lambda: _rows(node))
         sys.setswitchinterval(SWITCH_INTERVAL_S)
 
     return await serve(node, started)
+
+
+def _rows(node: Node) -> int:
+    return sum(map(len, node.server.store.snapshot().tables.values())) if node.server else 0
 
 
 def _say(line: str) -> None:

@@ -86,3 +86,18 @@ def test_what_a_large_change_makes_is_not_scanned_and_older_cycles_are(clock: Ha
     assert gc.isenabled()
     assert older() is None
     assert made() is not None
+
+
+def test_a_heap_that_grew_with_the_state_is_not_scanned() -> None:
+    clock, rows = Hands(), []
+    knot = Knot()
+    gone = weakref.ref(knot)
+    end = collect_what_is_new(clock, rows.__len__)
+    try:
+        del knot
+        rows += [object() for _ in range(sys.getallocatedblocks() // 2)]
+        clock.now_s += EVERYTHING_EVERY_S
+        gc.collect()
+        assert gone() is not None
+    finally:
+        end()
