@@ -21,6 +21,7 @@ from nomadpy.errors import CorruptionError
 from nomadpy.models.auth_method import sanitized
 from nomadpy.models.root_key import RootKey
 from nomadpy.state import persist
+from nomadpy.state.release import release
 from nomadpy.state.schema import (
     ACL_AUTH_METHODS,
     ACL_TOKENS,
@@ -163,7 +164,7 @@ def _read(source: IO[bytes], state: IO[bytes]) -> Contents:
     state.seek(0)
     snapshot = restored.snapshot
     keys = list(snapshot.root_keys())
-    return Contents(
+    contents = Contents(
         meta=meta,
         size=size,
         sha256=found[STATE],
@@ -172,6 +173,10 @@ def _read(source: IO[bytes], state: IO[bytes]) -> Contents:
         log_format=snapshot.log_format(),
         redacted=bool(keys) and not any(_has_material(key) for key in keys),
     )
+    decoded = [reader, restored]
+    del reader, restored, snapshot
+    release(decoded)
+    return contents
 
 
 def state_of(contents: Contents) -> Snapshot:

@@ -120,8 +120,14 @@ def _row_sections(snapshot: Snapshot, packs: Packs, pool: JobPool) -> Iterator[t
             for pack in packs[name]:
                 yield "pack", _Pack(name, list(map(pool.position, pack.jobs)), pack.data)
         else:
-            for keys in pieces(table.keys()):
+            for keys in pieces(_oldest_first(table)):
                 yield "table", (name, [stored(key, table.get(key), pool) for key in keys])
+
+
+def _oldest_first(table: Table[Any, Any]) -> Iterable[Any]:
+    """The keys. Rows of one age lie together in memory and in the indexes, which makes writing and reading them faster."""
+    order = table.spec.orders.get("created")
+    return table.keys() if order is None else map(order.key, table.places("created"))
 
 
 def _frame(section: str, payload: Any) -> bytes:
