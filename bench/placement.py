@@ -134,6 +134,10 @@ class Api:
                 raise RuntimeError(f"GET {path}: {answer.status} {body[:300]!r}")
             return len(body)
 
+    async def term(self) -> int:
+        """The raft term, which each election raises."""
+        return int((await self.ask("GET", "/v1/agent/self"))["stats"]["raft"]["term"])
+
     async def placed(self, job_id: str) -> int:
         """How many allocations of the job exist."""
         summary = await self.ask("GET", f"/v1/job/{job_id}/summary")

@@ -3,9 +3,10 @@
     ./run bench pressure [--servers 3] [--size 100000] [--nodes 1000] [--readers 50] [--seconds 300]
 
 The servers are filled with jobs of a thousand allocations. Then one process sends the most expensive requests one after
-another: a plan, an explanation, the simulated loss of a node, whole lists, a filter, a list that wakes many waiting
-queries. Other clients each read one job, one node or the leader's address once a second. Printed are the latencies of
-the readers, the nodes that were marked down, and the changes of leader; the right number of both is 0.
+another: a plan, an explanation, the simulated loss of a node, whole lists, a filter, jobs beyond the limits, and a write that
+wakes many queries, each on a new connection. Other clients, each with a connection of its own, read one job, one node or the
+leader's address once a second. Printed are the latencies of the readers, the nodes that were marked down at any time, and the
+elections; the right number of both is 0.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import tempfile
 import time
 from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import aiohttp
@@ -26,22 +27,52 @@ from bench import interrupt
 from bench.placement import Api, Target, job, one_large, servers, simulated_nodes
 
 IN_ONE_JOB = 1000
-WAITING = 50
+WAITING = 100
 """Queries that wait for one list."""
+CONNECT_S = 2.0
+"""The time that a crowd of clients is given to connect."""
 
 
-async def expensive(api: Api, end: float) -> dict[str, list[float]]:
+class Span(NamedTuple):
+    began_s: float
+    took_s: float
+
+    def overlaps(self, other: Span) -> bool:
+        return -other.took_s < other.began_s - self.began_s < self.took_s
+
+
+async def wake_many(api: Api, target: Target) -> None:
+    """Let queries wait for the list of jobs, and change it."""
+    template = job("waking", 1, "batch", "raw_exec")
+    # It has no evaluation, which would change the list once more.
+    template["Job"]["ParameterizedJob"] = {}
+    written = await api.ask("PUT", "/v1/jobs", template)
+    path = f"/v1/jobs?index={written['JobModifyIndex']}"
+    async with aiohttp.ClientSession() as session, asyncio.TaskGroup() as group:
+        for _ in range(WAITING):
+            group.create_task(Api(session, target).size(path))
+        await asyncio.sleep(CONNECT_S)
+        await api.ask("DELETE", "/v1/job/waking?purge=true")
+
+
+async def refused(api: Api, registration: dict[str, Any]) -> None:
+    """Send a job that is beyond a limit."""
+    try:
+        await api.ask("PUT", "/v1/jobs", registration)
+    except RuntimeError:
+        return
+    raise SystemExit(f"the job {registration['Job']['ID']} was accepted")
+
+
+async def expensive(api: Api, target: Target, end: float) -> dict[str, list[Span]]:
     """Send every expensive request in turn until `end`; how long each took, by name."""
     wanted = job("pressure-0", IN_ONE_JOB + 1, "service", "raw_exec")
     nodes = await api.ask("GET", "/v1/nodes?per_page=1")
     pattern = quote('ID matches "^(a+)+$"')
-    took: dict[str, list[float]] = {}
-
-    async def herd() -> None:
-        async with asyncio.TaskGroup() as group:
-            for _ in range(WAITING):
-                group.create_task(api.ask("GET", "/v1/jobs?index=1"))
-
+    took: dict[str, list[Span]] = {}
+    wide = job("wide", 1, "batch", "raw_exec")
+    (group,) = wide["Job"]["TaskGroups"]
+    wide["Job"]["TaskGroups"] = [{**group, "Name": f"g{number}"} for number in range(100_000)]
     steps: dict[str, Any] = {
         "plan": lambda: api.ask("PUT", "/v1/job/pressure-0/plan", {**wanted, "Diff": True}),
         "explain": lambda: api.ask("GET", "/v1/job/pressure-0/explain"),
@@ -50,46 +81,42 @@ async def expensive(api: Api, end: float) -> dict[str, list[float]]:
         "all jobs": lambda: api.size("/v1/jobs"),
         "statuses of all jobs": lambda: api.size("/v1/jobs/statuses"),
         "filter allocations": lambda: api.size(f"/v1/allocations?filter={pattern}"),
-        "many for one list": herd,
+        "a count of ten million": lambda: refused(api, job("many", 10**7, "batch", "raw_exec")),
+        "100,000 groups": lambda: refused(api, wide),
+        "a write that wakes many": lambda: wake_many(api, target),
     }
     while time.monotonic() < end:
         for name, step in steps.items():
             began = time.monotonic()
             await step()
-            took.setdefault(name, []).append(time.monotonic() - began)
+            took.setdefault(name, []).append(Span(began, time.monotonic() - began))
     return took
 
 
 def press(target: Target, end: float, pipe: Connection) -> None:
     """Run `expensive` in this process, and send what it returns."""
 
-    async def run() -> dict[str, list[float]]:
+    async def run() -> dict[str, list[Span]]:
         timeout = aiohttp.ClientTimeout(total=300)
         async with aiohttp.ClientSession(timeout=timeout) as session:
-            return await expensive(Api(session, target), end)
+            return await expensive(Api(session, target), target, end)
 
+    time.sleep(CONNECT_S)
     pipe.send(asyncio.run(run()))
 
 
-async def reader(api: Api, path: str, end: float, delay: float) -> list[float]:
+async def reader(target: Target, path: str, end: float, delay: float) -> list[Span]:
     """Read once a second until `end`; the latencies."""
-    found: list[float] = []
+    found: list[Span] = []
     await asyncio.sleep(delay)
-    while time.monotonic() < end:
-        began = time.monotonic()
-        await api.size(path)
-        found.append(time.monotonic() - began)
-        await asyncio.sleep(max(0.0, 1 - found[-1]))
+    async with aiohttp.ClientSession() as session:
+        api = Api(session, target)
+        while time.monotonic() < end:
+            began = time.monotonic()
+            await api.size(path)
+            found.append(Span(began, time.monotonic() - began))
+            await asyncio.sleep(max(0.0, 1 - found[-1].took_s))
     return found
-
-
-async def leaders(api: Api, end: float) -> set[str]:
-    """Every leader that was seen until `end`."""
-    seen: set[str] = set()
-    while time.monotonic() < end:
-        seen.add(await api.ask("GET", "/v1/status/leader"))
-        await asyncio.sleep(0.2)
-    return seen
 
 
 async def measure(target: Target, options: argparse.Namespace) -> None:
@@ -103,7 +130,9 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
         nodes = await api.ask("GET", "/v1/nodes")
         paths = ["/v1/status/leader", "/v1/job/pressure-1", f"/v1/node/{nodes[0]['ID']}"]
         print(f"{options.size:,} allocations on {len(nodes):,} nodes", flush=True)
-        end = time.monotonic() + options.seconds
+        term = await api.term()
+        before = {node["ID"]: node["ModifyIndex"] for node in nodes}
+        end = time.monotonic() + CONNECT_S + options.seconds
         # A process of its own: what it does with large answers must not delay the readers.
         pipe, theirs = multiprocessing.Pipe()
         pressing = multiprocessing.get_context("fork").Process(
@@ -111,20 +140,25 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
         )
         pressing.start()
         async with asyncio.TaskGroup() as group:
-            leading = group.create_task(leaders(api, end))
             reading = [
                 group.create_task(
-                    reader(api, paths[number % len(paths)], end, number / options.readers)
+                    reader(target, paths[number % len(paths)], end, number / options.readers)
                 )
                 for number in range(options.readers)
             ]
-        latencies = sorted(one for task in reading for one in task.result())
         nodes = await api.ask("GET", "/v1/nodes")
-    pressed: dict[str, list[float]] = pipe.recv()
+        elections = await api.term() - term
+    pressed: dict[str, list[Span]] = pipe.recv()
     pressing.join()
-    print("\n| expensive request | times | longest, s |\n|---|---|---|")
-    for name, took in pressed.items():
-        print(f"| {name} | {len(took)} | {max(took):.1f} |")
+    reads = [one for task in reading for one in task.result()]
+    print(
+        "\n| expensive request | times | longest, s | slowest read beside it, ms |\n|---|---|---|---|"
+    )
+    for name, spans in pressed.items():
+        beside = (read.took_s for read in reads if any(map(read.overlaps, spans)))
+        longest_s = max(span.took_s for span in spans)
+        print(f"| {name} | {len(spans)} | {longest_s:.1f} | {max(beside, default=0) * 1000:,.0f} |")
+    latencies = sorted(read.took_s for read in reads)
     print(f"\n| {options.readers} readers, {len(latencies):,} reads | |\n|---|---|")
     for name, value in (
         ("p50", latencies[len(latencies) // 2]),
@@ -132,8 +166,10 @@ async def measure(target: Target, options: argparse.Namespace) -> None:
         ("longest", latencies[-1]),
     ):
         print(f"| {name} | {value * 1000:,.0f} ms |")
-    print(f"| nodes marked down | {sum(node['Status'] != 'ready' for node in nodes)} |")
-    print(f"| changes of leader | {len(leading.result()) - 1} |")
+    print(
+        f"| nodes marked down | {sum(node['ModifyIndex'] != before[node['ID']] for node in nodes)} |"
+    )
+    print(f"| elections | {elections} |")
 
 
 def main() -> None:

@@ -71,7 +71,7 @@ class Bench:
         """Measure the block, and print its row."""
         self._beats()
         sent_mb = _loopback_mb()
-        term, cpu_s, began = await self._term(), self.target.cpu_s(), time.perf_counter()
+        term, cpu_s, began = await self.api.term(), self.target.cpu_s(), time.perf_counter()
         async with asyncio.timeout(PATIENCE_S):
             yield
         number = len(self.target.pids)
@@ -82,7 +82,7 @@ class Bench:
             "disk MB": _size_mb(self._folder) / number,
             "network MB": _loopback_mb() - sent_mb,
             **self._beats(),
-            "elections": await self._term() - term,
+            "elections": await self.api.term() - term,
         }
         if not self._has_heads:
             print(f"| phase | {' | '.join(figures)} |\n|---|{'---|' * len(figures)}")
@@ -125,9 +125,6 @@ class Bench:
             if holds(await self.api.ask("GET", path)):
                 return
             await asyncio.sleep(min(2.0, 0.1 + 5 * (time.perf_counter() - asked)))
-
-    async def _term(self) -> int:
-        return int((await self.api.ask("GET", "/v1/agent/self"))["stats"]["raft"]["term"])
 
 
 async def _each(ids: Iterable[str], do: Callable[[str], Awaitable[object]], clients: int) -> None:
