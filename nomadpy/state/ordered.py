@@ -1,7 +1,7 @@
 """A persistent sorted sequence of keys, and the rows that it puts in order.
 
 Structure: the keys lie in chunks. A changed version copies the list of all chunks, and notes each change at its chunk.
-A chunk is copied only when it is read or has MOST_NOTED changes. Random ids change every chunk a little, and copying each
+A chunk is copied only when it is read or has up to MOST_NOTED changes. Random ids change every chunk a little, and copying each
 at once would touch all keys of the table.
 """
 
@@ -17,7 +17,7 @@ P = TypeVar("P")
 V_co = TypeVar("V_co", covariant=True)
 
 CHUNK = 512
-MOST_NOTED = 64
+MOST_NOTED = 96
 
 
 class _Noted(msgspec.Struct, frozen=True, gc=False):
@@ -88,7 +88,8 @@ class SortedKeys(Generic[P]):
             after._length += 1 if change[1] else -1
         for at in sorted(by_chunk, reverse=True):
             chunk = chunks[at] if chunks else []
-            noted = _noted(chunk, by_chunk[at])
+            # Chunks gather notes at the same pace. With one limit for all, they would be copied at the same time.
+            noted = _noted(chunk, by_chunk[at], MOST_NOTED - at % MOST_NOTED * 2 // 3)
             if noted is not None:
                 chunks[at] = noted
                 continue
@@ -106,10 +107,10 @@ class SortedKeys(Generic[P]):
         return keys
 
 
-def _noted(chunk: _Chunk, changes: list[tuple[Any, bool]]) -> _Chunk | None:
+def _noted(chunk: _Chunk, changes: list[tuple[Any, bool]], most: int) -> _Chunk | None:
     """The chunk with more notes; None when they would be too many, or when it may have to be split or dropped."""
     notes, size = (chunk.notes, chunk.size) if isinstance(chunk, _Noted) else (0, len(chunk))
-    if notes + len(changes) > MOST_NOTED or not len(changes) < size <= 2 * CHUNK:
+    if notes + len(changes) > most or not len(changes) < size <= 2 * CHUNK:
         return None
     for key, present in changes:
         notes, size = notes + 1, size + (1 if present else -1)

@@ -43,7 +43,8 @@ from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
 
-IN_ONE_ENTRY = 100
+IN_ONE_ENTRY = 120
+"""Few enough for a short pause. Fewer would not make a large entry, which is applied without scans (daemon/fsm_timing.py)."""
 PURGE_LOOK_S = 0.5
 JOIN_TOKEN_GC_S = 3600.0
 """An expired join token stays in the list, where its maker sees why it is refused."""
