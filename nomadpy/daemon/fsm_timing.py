@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from nomadpy.daemon.gc_tuning import without_cycles
 from nomadpy.fsm import commands
 from nomadpy.fsm.apply import StateMachine
+from nomadpy.fsm.codec import is_compressed
 from nomadpy.fsm.commands import Command
 from nomadpy.metrics import Registry
 
@@ -96,8 +97,8 @@ _FSM: dict[type[Command], str] = {
     commands.PoolScalingSet: "apply_pool_scaling_set",
 }
 TIMERS = {command: f"nomad.nomad.fsm.{name}" for command, name in _FSM.items()}
-LARGE_ENTRY_BYTES = 4_096
-"""Such an entry may change hundreds of rows."""
+LARGE_ENTRY_BYTES = 2_048
+"""Compressed. Such an entry may change a hundred rows or more."""
 
 
 class MeasuredStateMachine:
@@ -112,7 +113,8 @@ class MeasuredStateMachine:
         metrics = self._metrics
         started_s = metrics.monotonic()
         self._inner.last_command = None
-        with without_cycles() if len(data) >= LARGE_ENTRY_BYTES else contextlib.nullcontext():
+        large = is_compressed(data) and len(data) >= LARGE_ENTRY_BYTES
+        with without_cycles() if large else contextlib.nullcontext():
             result = self._inner.apply(index, data)
         took_ms = (metrics.monotonic() - started_s) * 1000
         metrics.observe("nomad.raft.fsm.apply", took_ms)

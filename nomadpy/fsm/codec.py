@@ -88,8 +88,13 @@ def decode_entry(data: bytes) -> Entry:
         raise msgspec.DecodeError(f"entry is damaged: {error}") from error
 
 
+def is_compressed(data: bytes) -> bool:
+    """Whether the entry was longer than COMPRESS_ABOVE."""
+    return data[:1] == bytes((_ZLIB,))
+
+
 def _inflated(data: bytes) -> bytes:
-    if data[:1] != bytes((_ZLIB,)):
+    if not is_compressed(data):
         return data
     inflater = zlib.decompressobj()
     try:
