@@ -21,6 +21,8 @@ from nomadpy.demo.leftovers import remove_folder
 from nomadpy.timeouts import repair_timeouts
 
 repair_timeouts()
+# With Python's own 700, a fifth of the time of collecting tests goes to looking for garbage.
+gc.set_threshold(20_000)
 
 # A test run repeats its examples; `./run test-long` tries new ones. No example fails because the machine is busy.
 hypothesis.settings.register_profile(

@@ -23,7 +23,7 @@ from nomadpy.demo.client import ApiError, until
 from nomadpy.demo.cluster import Daemon
 from nomadpy.fsm.formats import HIGHEST
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(3)]
 
 FIRST = 3
 

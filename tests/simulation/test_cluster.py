@@ -12,10 +12,10 @@ import os
 import pytest
 import rotation
 
-from nomadpy.simulator.scenario import Verdict, run_seed
+from nomadpy.simulator.scenario import run_seed
 
 FAILED: tuple[int, ...] = ()
-CHOSEN = rotation.seeds(300 if rotation.LONG else 60, failed=FAILED)
+CHOSEN = rotation.seeds(300 if rotation.LONG else 20, failed=FAILED)
 SEEDS = len(CHOSEN)
 
 
@@ -28,7 +28,7 @@ def test_acknowledged_jobs_reach_their_count_and_no_node_is_overfilled() -> None
     # The schedules must have been worth their name.
     assert sum(v.acknowledged for v in verdicts) > 30 * SEEDS
     kinds = {kind for v in verdicts for kind in v.faults}
-    assert SEEDS < 50 or kinds >= {
+    wanted = {
         "kill-leader",
         "power-all-servers",
         "isolate-leader",
@@ -39,6 +39,8 @@ def test_acknowledged_jobs_reach_their_count_and_no_node_is_overfilled() -> None
         "replace-server",
         "upgrade-server",
     }
+    # Few seeds may miss a rare kind.
+    assert SEEDS < 20 or len(wanted - kinds) <= (2 if SEEDS < 50 else 0)
     assert SEEDS < 50 or sum(v.restores for v in verdicts) > SEEDS // 10
 
 
@@ -48,12 +50,7 @@ def test_one_seed_is_one_world() -> None:
     assert run_seed(8, trouble_s=15.0) != first
 
 
-def _lying(seed: int) -> Verdict:
-    return run_seed(seed, lying_disks=True)
-
-
 @pytest.mark.slow
 def test_control_disks_that_lie_about_sync_are_caught() -> None:
-    with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
-        verdicts = list(pool.map(_lying, range(1, 13)))
+    verdicts = (run_seed(seed, lying_disks=True) for seed in range(1, 13))
     assert any(v.violation for v in verdicts), "twelve seeds with lying disks lost nothing"

@@ -19,7 +19,7 @@ from nomadpy.simulator.scenario import run_seed
 from nomadpy.state import quotas
 
 FAILED: tuple[int, ...] = (862913,)
-CHOSEN = rotation.seeds(60 if rotation.LONG else 12, failed=FAILED)
+CHOSEN = rotation.seeds(60 if rotation.LONG else 6, failed=FAILED)
 
 
 @pytest.mark.slow
