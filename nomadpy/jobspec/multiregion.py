@@ -53,6 +53,17 @@ def file_counts(raw: Block) -> dict[str, int]:
     return {str(group.get("Name", "")): _file_count(group) for group in raw.get("TaskGroups") or ()}
 
 
+def count_warnings(raw: Block) -> list[str]:
+    """Warn of regions whose count no group takes. Clients fill in 1 where a file has no count."""
+    if 0 in file_counts(raw).values():
+        return []
+    return [
+        f"the count of region {go_quote(region['Name'])} has no effect: it applies only to groups with count = 0"
+        for region in raw["Multiregion"]["Regions"]
+        if region.get("Count", 1) != 1
+    ]
+
+
 def _file_count(group: Block) -> int:
     return int(group.get("Count", (group.get("Scaling") or {}).get("Min", 1)))
 

@@ -224,3 +224,14 @@ async def test_a_job_fails_over_and_back_while_leaders_change(seed: int) -> None
         await until(lambda: running(both) == [2, 3])
         await statuses(both, "successful successful")
         assert [(region.clients[0].running, stored(region).version) for region in both] == own
+
+
+async def test_a_region_count_that_no_group_takes_is_warned_of() -> None:
+    async with federation() as (east, _):
+        job = web(1, 3)
+        assert "no effect" not in (await east.call(jobs.PLAN, job=job))["Warnings"]
+        job["TaskGroups"][0]["Count"] = 2
+        for method in (jobs.VALIDATE, jobs.PLAN, jobs.REGISTER):
+            warnings = (await east.call(method, job=job))["Warnings"]
+            assert 'region "west" has no effect' in warnings
+            assert "east" not in warnings

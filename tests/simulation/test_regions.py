@@ -82,7 +82,9 @@ async def test_without_an_authoritative_region_a_write_stays_in_the_region_that_
     async with federation() as (east, west):
         await put(east, "far", to="west")
         assert (spaces(east), spaces(west)) == ({}, {"far": ""})
-        with pytest.raises(DefiniteError, match=r"^No path to region$"):
+        with pytest.raises(
+            DefiniteError, match=r'^No path to region "mars": .* east, west\. Check'
+        ):
             await east.call(jobs.LIST, to="mars")
 
 

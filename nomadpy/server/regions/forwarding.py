@@ -74,7 +74,7 @@ class Forwarding:
         settings, peer = self._settings, context.peer
         if request.region != settings.region:
             if peer.role == FEDERATED:
-                raise DefiniteError("No path to region")
+                raise no_path(request.region, "a request is forwarded only once")
             return None
         if request.method in _LOCAL_ONLY:
             raise PermissionDeniedError(

@@ -22,7 +22,7 @@ from nomadpy.errors import (
 )
 from nomadpy.jobspec.durations import go_quote
 from nomadpy.jobspec.faults import format_errors, format_warnings
-from nomadpy.jobspec.multiregion import file_counts, regional_copy
+from nomadpy.jobspec.multiregion import count_warnings, file_counts, regional_copy
 from nomadpy.models.calls import JobDeregister, JobWrite
 from nomadpy.models.envelope import Answer
 from nomadpy.models.job import Multiregion, RegionRollout
@@ -82,7 +82,7 @@ class MultiregionWrites:
             "No other region runs its count, also after a failover"
             for name in dropped
         ]
-        return _from_region(answers[home], home, format_warnings(notes))
+        return _from_region(answers[home], home, [*notes, *count_warnings(request.job)])
 
     async def check(self, context: CallContext, request: JobWrite) -> CheckedCopy:
         """Raise what registering this region's copy would raise."""
@@ -133,7 +133,8 @@ class MultiregionWrites:
             return await here(context, request)
         if self._region not in names:
             return await self._ask(self._home(names), method, request)
-        return _from_region(await here(context, self._own_copy(request)), self._region)
+        answer = await here(context, self._own_copy(request))
+        return _from_region(answer, self._region, count_warnings(request.job))
 
     async def deregister(
         self, here: Handler[JobDeregister, Answer], context: CallContext, request: JobDeregister
@@ -211,9 +212,9 @@ def _copies(request: JobWrite, checks: dict[str, CheckedCopy]) -> dict[str, JobW
     return copies
 
 
-def _from_region(answer: Answer, region: str, warnings: str = "") -> Answer:
+def _from_region(answer: Answer, region: str, notes: list[str]) -> Answer:
     """Add the region that the ids and indexes of an answer belong to."""
     body: dict[str, Any] = {**msgspec.json.decode(answer.body), "Region": region}
-    if warnings:
-        body["Warnings"] = f"{body['Warnings']}\n{warnings}".lstrip()
+    if notes and "Warnings" in body:
+        body["Warnings"] = f"{body['Warnings']}\n{format_warnings(notes)}".lstrip()
     return written(body, answer.index)

@@ -25,6 +25,7 @@ from nomadpy.errors import (
     UnreachableError,
 )
 from nomadpy.fsm.commands import RegionServersSet
+from nomadpy.jobspec.durations import go_quote
 from nomadpy.models.calls import ServerHello
 from nomadpy.models.regions import RegionHello, RegionServer
 from nomadpy.pki.roles import FEDERATED
@@ -106,7 +107,7 @@ class Peers:
     async def connections(self, region: str, *, for_user: bool) -> AsyncIterator[Connection]:
         """Connect to one live server of a region after the other. Raises DefiniteError for an unknown region."""
         if region not in self._servers:
-            raise DefiniteError("No path to region")
+            raise self._not_joined(region)
         addresses = self._alive(region)
         self._core.entropy.shuffle(addresses)
         for address in sorted(addresses, key=self._silent.__contains__):
@@ -120,6 +121,18 @@ class Peers:
             # Requests carry tokens, and the address may belong to another region by now.
             if connection.peer.region == region:
                 yield connection
+
+    def _not_joined(self, region: str) -> DefiniteError:
+        if region in self._core.settings.federated_regions:
+            return no_path(
+                region,
+                "it has not joined yet. Run `nomadpy server join` with the address of one of its servers",
+            )
+        known = ", ".join(self.regions())
+        return no_path(
+            region,
+            f"the known regions are {known}. Check -region, NOMAD_REGION and the job's region",
+        )
 
     # -- hellos -----------------------------------------------------------------------------------------
 
@@ -226,6 +239,6 @@ class Peers:
                 log.debug("servers of a region not stored yet", region=region, error=error.message)
 
 
-def no_path(region: str) -> DefiniteError:
-    """The error for a region that was joined and does not answer."""
-    return DefiniteError(f'No path to region "{region}": none of its servers answers')
+def no_path(region: str, why: str = "none of its servers answers") -> DefiniteError:
+    """The error for a region that cannot be asked. It begins with Nomad's words, which clients look for."""
+    return DefiniteError(f"No path to region {go_quote(region[:80])}: {why}")
