@@ -99,9 +99,9 @@ class Provider:
 @pytest.fixture
 def scaled(monkeypatch):
     @contextlib.asynccontextmanager
-    async def start(servers=1, present=0, **settings):
+    async def start(servers=1, present=0, pool="default", **settings):
         said = ScaledPool(**{"max": 5, **{key: s * SECOND for key, s in TIMES.items()}, **settings})
-        autoscaler = AutoscalerSettings(pools=(pool_rules("default", said),))
+        autoscaler = AutoscalerSettings(pools=(pool_rules(pool, said),))
         async with running(
             servers,
             autoscaler=autoscaler,
@@ -228,6 +228,31 @@ async def test_machines_of_a_call_that_failed_half_way_are_not_ordered_twice(sca
         await world.until(lambda: len(provider.calls) == 2)
         provider.boots = True
         await provider.reaches(nodes=3, allocs=0)
+
+
+@pytest.mark.parametrize(("most", "ordered"), [(3, 3), (4, 4), (9, 5)])
+async def test_machines_that_never_join_are_replaced_only_within_max(scaled, most, ordered):
+    async with scaled(min=3, max=most) as (_, provider):
+        provider.boots = False
+        await provider.event("to join")
+        first, *broken = provider.machines
+        await provider.join(first)
+        await provider.event("only 1 of 3" if most == 3 else "2 did not join")
+        await asyncio.sleep(10)
+        assert len(provider.machines) == ordered
+        await asyncio.sleep(100)
+        assert len(provider.machines) == most
+        for name in broken:
+            del provider.machines[name]
+        provider.boots = True
+        await provider.reaches(nodes=3, allocs=0)
+
+
+@pytest.mark.parametrize(("pool", "warnings"), [("default", 0), ("defualt", 1)])
+async def test_a_mistyped_pool_is_warned_of(scaled, caplog, pool, warnings):
+    async with scaled(pool=pool):
+        await asyncio.sleep(5)
+    assert caplog.text.count("node pool does not exist") == warnings
 
 
 async def test_a_node_that_stays_up_after_its_removal_is_not_purged(scaled):

@@ -32,7 +32,7 @@ _EVERY_NODE = ("system", "sysbatch")
 def blocked_jobs(snapshot: Snapshot, pool: str) -> list[Job]:
     """The blocked jobs that may use the pool. Those of the pool `all` make one pool grow at a time."""
     growing = any(
-        row.addition and row.addition.phase != "failed"
+        row.pool != pool and row.addition and row.addition.phase != "failed"
         for row in values(snapshot.rows(POOL_SCALING))
     )
     pools = (pool,) if growing else (pool, ALL_POOL)

@@ -38,6 +38,7 @@ def decide(
     """Return the step, if any, and `unneeded` for the next call. servers: names of nodes that are servers too."""
     step = (
         _keep_needed_node(pool, entropy)
+        or _replace_missing(pool, entropy)
         or continue_addition(pool)
         or continue_removal(pool)
         or _grow(pool, entropy)
@@ -70,10 +71,7 @@ def _grow(pool: Pool, entropy: Entropy) -> Step | None:
     most = min(rules.max - len(pool.present), rules.max_step)
     if most <= 0 or pool.now_ns < pool.scaling.add_after or (last and last.phase != "failed"):
         return None
-    count, why = max(
-        (min(most, rules.min - len(pool.present)), "the pool is below its minimum"),
-        (_lacking(pool, most, entropy), "work is blocked"),
-    )
+    count, why = _needed(pool, most, entropy)
     if not count:
         return None
     if last is None:
@@ -84,6 +82,31 @@ def _grow(pool: Pool, entropy: Entropy) -> Step | None:
         # The id stays, so that a broken image does not lead to ever more machines.
         addition = replace(last, phase="asking", count=pool.joined(last) + count)
     return pool.step(f"asking to add {count}: {why}", "add", addition=addition)
+
+
+def _replace_missing(pool: Pool, entropy: Entropy) -> Step | None:
+    """When only some machines joined in time, ask for more, as far as the missing ones leave room below the maximum."""
+    rules, last = pool.rules, pool.scaling.addition
+    if last is None or last.phase != "joining" or pool.now_ns < last.until:
+        return None
+    missing = last.count - pool.joined(last)
+    most = min(rules.max - len(pool.present) - missing, rules.max_step)
+    if most <= 0 or not 0 < missing < last.count:
+        return None
+    count, why = _needed(pool, most, entropy)
+    if not count:
+        return None
+    addition = replace(last, phase="asking", count=last.count + count)
+    message = f"asking to add {count}: {missing} did not join, and {why}"
+    return pool.step(message, "add", error=True, addition=addition)
+
+
+def _needed(pool: Pool, most: int, entropy: Entropy) -> tuple[int, str]:
+    """How many more nodes the pool needs, up to `most`, and why."""
+    return max(
+        (min(most, pool.rules.min - len(pool.present)), "the pool is below its minimum"),
+        (_lacking(pool, most, entropy), "work is blocked"),
+    )
 
 
 def _lacking(pool: Pool, most: int, entropy: Entropy) -> int:

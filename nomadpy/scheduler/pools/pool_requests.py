@@ -4,6 +4,7 @@
     removal:  draining -> asking -> leaving -> done; a failure goes back to asking
 
 Each phase is in the log before it is acted on. So the script is called at least once for a request, always with its id.
+An addition keeps its id until all its machines have joined, so those that never join count against the pool's maximum.
 """
 
 from __future__ import annotations
@@ -105,14 +106,15 @@ def continue_addition(pool: Pool) -> Step | None:
         return None
     joined = pool.joined(addition)
     told = f"{min(joined, addition.count)} of {addition.count} nodes joined"
-    given_up = addition.phase == "failed" and pool.now_ns >= addition.until
-    if joined >= addition.count or (joined and given_up):
+    if joined >= addition.count:
         after = pool.after_cooldown()
         return pool.step(told, addition=None, add_after=after, remove_after=after)
     if addition.phase == "asking":
         return pool.step("asking again: the outcome of the last call is unknown", "add")
     if addition.phase == "joining" and pool.now_ns >= addition.until:
-        return _addition_failed(pool, addition, f"only {told} within node_timeout")
+        why = f"only {told} within node_timeout: the others count against max until you delete them"
+        # A script that makes working nodes is asked again without a growing pause.
+        return _addition_failed(pool, replace(addition, failures=0) if joined else addition, why)
     return None
 
 
@@ -217,10 +219,7 @@ def after_script(pool: Pool, action: Action, failure: str) -> Step | None:
     until = pool.now_ns + pool.rules.node_timeout_ns
     if action == "add" and addition is not None:
         if failure:
-            # It may have made some machines, which get the usual time to join.
-            return _addition_failed(
-                pool, replace(addition, until=until), f"adding failed: {failure}"
-            )
+            return _addition_failed(pool, addition, f"adding failed: {failure}")
         return pool.step(
             "waiting for the nodes to join",
             addition=replace(addition, phase="joining", until=until),

@@ -55,6 +55,11 @@ class NodeScaler(Duty):
                 tasks.create_task(self._scale(rules), name=f"node-scaler-{rules.name}")
 
     async def _scale(self, rules: PoolRules) -> None:
+        if self._core.snapshot().node_pool(rules.name) is None:
+            log.warning(
+                "a scaled node pool does not exist: correct its name in the autoscaler block, or create it with `node pool apply`",
+                pool=rules.name,
+            )
         took_s = 0.0
         while True:
             await asyncio.sleep(
