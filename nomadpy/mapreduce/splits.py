@@ -47,18 +47,22 @@ def input_files(names: Iterable[str]) -> list[Path]:
         if not matches:
             raise InvalidRequestError(f'The input "{name}" matches no file of this machine.')
         for match in matches:
-            for path in _files_below(Path(match)):
+            for path in _files_below(Path(match), set()):
                 found.setdefault(path.resolve(), path)
     return list(found.values())
 
 
-def _files_below(path: Path) -> Iterator[Path]:
+def _files_below(path: Path, visited: set[Path]) -> Iterator[Path]:
     if path.is_file():
         yield path
     elif path.is_dir():
+        # A link may lead back to a folder above it.
+        if path.resolve() in visited:
+            return
+        visited.add(path.resolve())
         for entry in sorted(path.iterdir()):
             if not entry.name.startswith(("_", ".")):
-                yield from _files_below(entry)
+                yield from _files_below(entry, visited)
     else:
         raise InvalidRequestError(
             f"The input {path} is no regular file. A retry reads it again, so save it to a file first."

@@ -167,3 +167,9 @@ def test_a_mistake_is_named_before_anything_starts(
     assert main(line.split()) == 1
     assert message in capsys.readouterr().err
     assert sorted(os.listdir()) == ["dos.sh", "in"]
+
+
+def test_a_link_back_to_the_input_folder_is_not_followed(tmp_path: Path) -> None:
+    (tmp_path / "words").write_text("a")
+    (tmp_path / "current").symlink_to(tmp_path)
+    assert splits.input_files([str(tmp_path)]) == [tmp_path / "words"]
