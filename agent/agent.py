@@ -47,6 +47,8 @@ from nomadpy.errors import InvalidRequestError
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.calls import NodeReply
 from nomadpy.models.node import (
+    FEATURES,
+    FEATURES_ATTRIBUTE,
     PRESSURE_ATTRIBUTE,
     VERSION_ATTRIBUTE,
     HostVolumeInfo,
@@ -424,6 +426,7 @@ class Agent:
                 ),
                 **{name: value for said in self._said.values() for name, value in said.items()},
                 VERSION_ATTRIBUTE: __version__,
+                FEATURES_ATTRIBUTE: FEATURES,
                 **self._full(),
             },
             host_volumes={**static, **self.volumes.offered()},

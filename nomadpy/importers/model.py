@@ -272,6 +272,8 @@ class Group:
         label = name.replace("-", "_")
         if not re.fullmatch(r"[A-Za-z]\w*", label, re.ASCII) or label in self.ports:
             label = f"p{inside}" if inside else f"port{len(self.ports)}"
+        while label in self.ports:
+            label += "_"
         self.ports[label] = Port(inside)
         return label
 

@@ -16,6 +16,13 @@ VERSION_ATTRIBUTE = "nomadpy.version"
 """The attribute in which an agent says the version of this software."""
 
 
+FEATURES_ATTRIBUTE = "nomadpy.features"
+"""The attribute in which an agent lists what earlier releases would silently ignore, so that a constraint can ask for it."""
+ORDERED_PRESTART = "ordered-prestart"
+REDIRECTED_UPSTREAMS = "redirected-upstreams"
+FEATURES = f"{ORDERED_PRESTART},{REDIRECTED_UPSTREAMS}"
+
+
 PRESSURE_ATTRIBUTE = "unique.pressure"
 """The attribute in which an agent says what of its node is full; it is absent when nothing is."""
 

@@ -14,6 +14,8 @@ from nomadpy.entropy import SeededEntropy
 from nomadpy.errors import CorruptionError, LogFormatError, UnreachableError
 from nomadpy.fsm.formats import OWN, Formats
 from nomadpy.models.node import (
+    FEATURES,
+    FEATURES_ATTRIBUTE,
     VERSION_ATTRIBUTE,
     DriverInfo,
     Node,
@@ -371,6 +373,7 @@ def make_node(name: str, node_id: str, secret_id: str, entropy: SeededEntropy) -
             "cpu.arch": "amd64",
             "nomad.version": "2.0.0",
             VERSION_ATTRIBUTE: __version__,
+            FEATURES_ATTRIBUTE: FEATURES,
             "unique.hostname": name,
         },
         drivers={"mock_driver": driver},

@@ -21,6 +21,8 @@ from nomadpy.entropy import Entropy, SeededEntropy
 from nomadpy.errors import ConfigError, NomadError, NotFoundError, UnreachableError
 from nomadpy.models.calls import NodeHeartbeat, NodeRegister, NodeReply
 from nomadpy.models.node import (
+    FEATURES,
+    FEATURES_ATTRIBUTE,
     VERSION_ATTRIBUTE,
     DriverInfo,
     Node,
@@ -143,6 +145,7 @@ def make_node(number: int, shape: Shape, datacenter: str, entropy: Entropy) -> N
             "nomad.service_discovery": "true",
             "nomad.version": "2.0.0",
             VERSION_ATTRIBUTE: __version__,
+            FEATURES_ATTRIBUTE: FEATURES,
             "os.signals": "SIGTERM,SIGINT",
             "unique.hostname": name,
         },

@@ -35,6 +35,7 @@ SAMPLES = {
     "aurora/profiles.aurora": Sample(["grüezi grüezi devel {{raw}}", "hi hi staging {{raw}}"], "cluster cluster"),
     "aurora/sequence.aurora": Sample(["fetch unpack build"], "cluster"),
     "aurora/service.aurora": Sample(["instance 0", "instance 1"], "cluster"),
+    "aurora/unordered.aurora": Sample(["42 rows"]),
     "chronos/docker.json": Sample(["resized to 64×64"]),
     "chronos/graph.json": Sample(["extracted", "cleaned", "counted", "published"], "softError"),
     "chronos/listed.json": Sample(["welcome"], "[1]"),

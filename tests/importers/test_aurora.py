@@ -75,9 +75,7 @@ def test_anything_else_is_refused_with_its_line(text: str, message: str) -> None
 
 
 @pytest.mark.parametrize(("service", "ephemeral"), [(True, False), (False, True), (False, False)])
-def test_a_process_outside_an_order_starts_at_once_or_is_reported(
-    service: bool, ephemeral: bool
-) -> None:
+def test_a_process_outside_an_order_starts_at_once(service: bool, ephemeral: bool) -> None:
     text = f"""
 db = Process(name='db', cmdline='x', ephemeral={ephemeral})
 wait = Process(name='wait', cmdline='x')
@@ -86,8 +84,11 @@ task = Task(processes=[db, wait, app], constraints=order(wait, app), resources=R
 jobs = [Job(role='r', name='p', service={service}, task=task)]
 """
     found = imported("aurora", text)
-    tasks, early = found.group().tasks, service or ephemeral
-    first = may_start(tasks, {one.name: TaskState() for one in tasks})
-    assert first == (["db", "wait"] if early else ["wait"])
-    assert sum(one.resources.cpu for one in tasks if one.name in first) == 1000
-    assert ("only after the end of wait" in str(found.report)) != early
+    tasks = found.group().tasks
+    states = {one.name: TaskState() for one in tasks}
+    assert may_start(tasks, states) == ["db", "wait"]
+    assert 999 <= sum(one.resources.cpu for one in tasks if one.lifecycle) <= 1000
+    states["db"] = TaskState(state="running", started_at="2026-01-01T00:00:00Z")
+    states["wait"] = TaskState(state="dead")
+    assert may_start(tasks, states) == ["db", "wait", "app"]
+    assert "only after the end" not in str(found.report)

@@ -181,3 +181,14 @@ def test_a_variable_that_gets_no_value_is_reported_without_its_text() -> None:
         ("", "differs"),
     ]
     assert "s3cret" not in str(report)
+
+
+def test_zeros_in_a_health_check_mean_the_defaults() -> None:
+    text = "services: {a: {image: i, healthcheck: {test: x, timeout: 0s, retries: 0}}}"
+    check = imported("compose", text).group().services[0].checks[0]
+    assert (check.timeout, check.check_restart.limit) == (30 * 10**9, 3)
+
+
+def test_an_external_volume_may_have_its_name_in_the_older_form() -> None:
+    text = "services: {a: {image: i, volumes: ['v:/v']}}\nvolumes: {v: {external: {name: kept}}}"
+    assert list(imported("compose", text).group().volumes) == ["kept"]

@@ -8,6 +8,8 @@ import pytest
 from import_samples import Imported, imported, sample, text_of
 
 from nomadpy.errors import InvalidRequestError
+from nomadpy.models.node import FEATURES, FEATURES_ATTRIBUTE, Node
+from nomadpy.scheduler.placement.feasibility import failed_constraint
 
 
 def changed(name: str, old: str, new: str) -> Imported:
@@ -225,3 +227,22 @@ def test_an_ecs_container_that_waits_longer_here_is_reported() -> None:
 def test_two_names_that_become_one_are_refused(format_: str, text: str, message: str) -> None:
     with pytest.raises(InvalidRequestError, match=message):
         imported(format_, text)
+
+
+@pytest.mark.parametrize(
+    ("name", "needs"),
+    [("kubernetes/job.yaml", True), ("compose/shop.yaml", True), ("chronos/repeat.json", False)],
+)
+def test_only_groups_that_need_new_agents_stay_off_earlier_ones(name: str, needs: bool) -> None:
+    rules = tuple(
+        one
+        for one in sample(name).group(-1).constraints or ()
+        if FEATURES_ATTRIBUTE in one.l_target
+    )
+    assert bool(failed_constraint(rules, Node())) == needs
+    assert not failed_constraint(rules, Node(attributes={FEATURES_ATTRIBUTE: FEATURES}))
+
+
+def test_a_port_without_a_name_does_not_replace_a_named_one() -> None:
+    app = '{"id": "a", "cmd": "x", "portDefinitions": [{"name": "port1"}, {"port": 0}]}'
+    assert len(imported("marathon", app).group().networks[0].dynamic_ports) == 2

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import itertools
 import math
-from graphlib import CycleError, TopologicalSorter
 
 from nomadpy.importers import mesos
+from nomadpy.importers.aurora.processes import MOST_BYTES, main_process, read_processes
 from nomadpy.importers.aurora.syntax import names_of
 from nomadpy.importers.aurora.templates import Filler
 from nomadpy.importers.aurora.values import Budget
@@ -15,7 +14,6 @@ from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import (
     MIB,
     Check,
-    Container,
     Endpoint,
     Group,
     Port,
@@ -29,7 +27,6 @@ from nomadpy.importers.model import (
     slug,
 )
 from nomadpy.importers.source import Field
-from nomadpy.importers.start_order import held_back, late_start
 
 REASONS = {
     "cluster": "jobs run on the nodes of this cluster",
@@ -43,8 +40,6 @@ REASONS = {
 }
 TIERS = {"preferred": 70, "preemptible": 40, "revocable": 20}
 """As priorities. A job may evict those that are at least 10 below it."""
-SANDBOX = "/alloc/data"
-_MOST_BYTES = 2**50
 
 
 def read(inputs: Inputs) -> list[Workload]:
@@ -67,7 +62,7 @@ def read(inputs: Inputs) -> list[Workload]:
 
 def _workload(spec: Field, ports: list[str]) -> Workload:
     task = spec["task"]
-    containers = _processes(spec)
+    containers = read_processes(spec)
     name = spec["name"].text(task["name"].text())
     group = Group(
         slug(name),
@@ -75,7 +70,7 @@ def _workload(spec: Field, ports: list[str]) -> Workload:
         count=spec["instances"].integer(1),
         network="host",
         ports={label: Port() for label in ports},
-        disk_mb=task["resources"]["disk"].number(most=_MOST_BYTES) / MIB,
+        disk_mb=task["resources"]["disk"].number(most=MOST_BYTES) / MIB,
         meta={one["key"].required(): one["value"].text() for one in spec["metadata"]},
     )
     if spec["contact"]:
@@ -113,135 +108,6 @@ def _runs_to_its_end(spec: Field, workload: Workload) -> None:
             (policy or spec["cron_schedule"]).differs(
                 "a launch that still runs is not killed: the new one is left out"
             )
-
-
-def _processes(spec: Field) -> list[Container]:
-    task = spec["task"]
-    processes = {one["name"].required(): one for one in task["processes"]}
-    if not processes or len(processes) < len(list(task["processes"])):
-        raise task["processes"].error("needs processes with different names")
-    containers = {name: _container(one, spec) for name, one in processes.items()}
-    ordered = _in_order(task, containers, service=spec["service"].flag())
-    main = [one for one in ordered if not one.stage]
-    if not main:
-        raise task["processes"].error("needs a process that is neither ephemeral nor final")
-    resources = task["resources"]
-    main[0].gpus = resources["gpu"].integer()
-    memory_mb = resources["ram"].number(most=_MOST_BYTES) / MIB
-    for one in ordered:
-        sharing = _sharing(one, ordered)
-        one.cores = resources["cpu"].number() / sharing
-        one.memory_mb, one.memory_limit_mb = memory_mb / sharing, memory_mb
-        if sharing > 1 and not one.image:
-            resources["ram"].differs(
-                "processes have equal parts of it, unless the cluster allows oversubscription"
-            )
-    lasting = [
-        one
-        for name, one in containers.items()
-        if one.sidecar and not processes[name]["ephemeral"].flag()
-    ]
-    if len(main + lasting) > 1 and spec["service"].flag():
-        task["processes"].differs(
-            "each process that no other one follows is restarted when it ends"
-        )
-    return ordered
-
-
-def _sharing(process: Container, processes: list[Container]) -> float:
-    """By what the task's resources are divided for a process.
-
-    Stages do not run together, so each has all that the sidecars of the first stage leave.
-    """
-    together = sum(one.sidecar or not one.stage for one in processes)
-    if process.sidecar or not process.stage:
-        return together
-    early = sum(one.sidecar and one.stage == "prestart" for one in processes)
-    peers = sum(one.stage == process.stage and not one.sidecar for one in processes)
-    return peers * together / (together - early)
-
-
-def _container(process: Field, spec: Field) -> Container:
-    docker = spec["container"]["docker"] or spec["container"]
-    image = docker["image"]
-    name = (
-        image.text()
-        if image.is_text or not image
-        else f"{image['name'].required()}:{image['tag'].required()}"
-    )
-    container = Container(
-        slug(process["name"].text()),
-        name,
-        # Aurora runs bash, which an image may lack.
-        entrypoint=SHELL if name else ["/bin/bash", "-c"],
-        args=[process["cmdline"].required()],
-        work_dir=SANDBOX,
-    )
-    mesos.add_parameters(docker["parameters"], container)
-    for volume in docker["volumes"]:
-        mesos.add_host_volume(volume, container, ("host_path", "container_path"))
-    if process["final"].flag():
-        container.stage, container.restart = "poststop", Restart(0)
-    elif process["ephemeral"].flag():
-        container.stage, container.sidecar, container.restart = "poststart", True, Restart()
-    process.accept(daemon="false")
-    if container.sidecar or spec["service"].flag():
-        process.accept(daemon="true")
-    if process["max_failures"]:
-        failures = process["max_failures"].integer()
-        container.restart = Restart(
-            failures - 1 if failures else None, process["min_duration"].number(5)
-        )
-    return container
-
-
-def _in_order(task: Field, containers: dict[str, Container], *, service: bool) -> list[Container]:
-    """A process that another one follows becomes a prestart task."""
-    orders = [one["order"].texts() for one in task["constraints"]]
-    if task["sequential"].flag():
-        orders.append([name for name, one in containers.items() if not one.stage])
-    needs: dict[str, list[str]] = {name: [] for name in containers}
-    for first, second in (pair for order in orders for pair in itertools.pairwise(order)):
-        if unknown := [one for one in (first, second) if one not in containers]:
-            raise task["constraints"].error(
-                f'name "{unknown[0]}", which is not a process of the task'
-            )
-        if containers[first].stage.startswith("post") or containers[second].stage == "poststop":
-            task["constraints"].differs(
-                "final and ephemeral processes have no order among themselves"
-            )
-            continue
-        needs[second].append(first)
-        containers[first].stage = "prestart"
-    try:
-        ordered = [containers[name] for name in TopologicalSorter(needs).static_order()]
-    except CycleError as cause:
-        raise task["constraints"].error(
-            f"lead in a circle: {' -> '.join(cause.args[1])}"
-        ) from cause
-    _start_early(task, containers, held_back(containers, needs), service=service)
-    for name, one in containers.items():
-        if one.stage == "prestart":
-            one.after = [containers[other].name for other in needs[name]]
-    return ordered
-
-
-def _start_early(
-    task: Field, containers: dict[str, Container], late: dict[str, set[str]], *, service: bool
-) -> None:
-    """Make prestart sidecars of the processes that are held back, or report them.
-
-    A sidecar is restarted when it ends and killed after the main tasks, so it cannot stand for a process that runs once.
-    """
-    processes = {one["name"].text(): one for one in task["processes"]}
-    for name, others in late.items():
-        container = containers[name]
-        main_remains = any(not one.stage and one is not container for one in containers.values())
-        if container.sidecar or (service and main_remains):
-            container.stage, container.sidecar = "prestart", True
-        else:
-            advice = "; with ephemeral=True it starts without waiting" if main_remains else ""
-            processes[name].differs(late_start(others) + advice)
 
 
 def _update(config: Field) -> Update:
@@ -306,4 +172,4 @@ def _health(config: Field, group: Group) -> None:
     check.timeout_s = config["timeout_secs"].number(1)
     check.grace_s = config["initial_interval_secs"].number(15)
     check.failures = config["max_consecutive_failures"].integer() + 1
-    next(one for one in group.containers if not one.stage).checks.append(check)
+    main_process(group.containers).checks.append(check)

@@ -165,12 +165,13 @@ def _health(health: Field, container: Container) -> None:
     if disabled or health["test"]:
         container.options["healthchecks"] = {"disable": True}
     if not disabled and (command := health_command(health["test"])):
+        # Docker takes 0 for the default.
         check = Check(
             "script",
             command=command,
-            interval_s=health["interval"].seconds(30),
-            timeout_s=health["timeout"].seconds(30),
+            interval_s=health["interval"].seconds() or 30,
+            timeout_s=health["timeout"].seconds() or 30,
             grace_s=health["start_period"].seconds(),
-            failures=health["retries"].integer(3),
+            failures=health["retries"].integer() or 3,
         )
         container.checks.append(check)

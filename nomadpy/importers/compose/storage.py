@@ -59,6 +59,8 @@ def _volume(project: Project, entry: Field, container: Container) -> Mount | Fil
         name = volume["name"].text()
         if _is_external(volume):
             volume.differs("a node needs a host volume of this name")
+            if not volume["external"].is_text:
+                name = volume["external"]["name"].text(name)
             return Mount("external", name or source, target, read_only)
         ours = slug(name) if name else project.scoped(source)
         return Mount("volume", ours, target, read_only, name or f"{project.inputs.name}_{source}")

@@ -28,8 +28,8 @@ _FOLDERS = {
     "NOMAD_ALLOC_DIR": "/alloc",
     "NOMAD_SECRETS_DIR": "/secrets",
 }
-_IMPLIED = ("attr.nomad.", "attr.plugins.cni.", "attr.os.signals")
-"""Servers add constraints on these, which ask for features of the agent."""
+_IMPLIED = ("attr.nomad.", "attr.nomadpy.features", "attr.plugins.cni.", "attr.os.signals")
+"""Servers and imports add constraints on these, which ask for features of the agent."""
 _OF_NODES = ("NOMAD_", "attr.", "meta.", "node.", "secret.")
 
 

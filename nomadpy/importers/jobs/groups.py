@@ -19,6 +19,7 @@ from nomadpy.importers.model import (
     reference,
     slug,
 )
+from nomadpy.models.node import FEATURES_ATTRIBUTE, ORDERED_PRESTART, REDIRECTED_UPSTREAMS
 
 _USUAL_DISK_MB = 300
 _LOGS_MB = 100
@@ -44,7 +45,7 @@ def group_block(group: Group, workload: Workload, names: Names, variables: Varia
             condition=wait.condition,
             on_failure=failure,
         )
-    block.blocks += map(rule_block, dict.fromkeys(group.rules))
+    block.blocks += map(rule_block, dict.fromkeys([*group.rules, *_agent_features(group, names)]))
     for attribute in dict.fromkeys(group.spreads):
         block.add("spread", attribute=reference(attribute))
     block.blocks += [*_policies(group, workload), *_storage(group), _network(group)]
@@ -62,6 +63,14 @@ def rule_block(rule: Rule) -> Block:
         value=Verbatim(rule.value),
         weight=rule.weight or None,
     )
+
+
+def _agent_features(group: Group, names: Names) -> list[Rule]:
+    """The constraint that keeps a group off agents that would run it wrongly."""
+    needed = [ORDERED_PRESTART] if any(one.after for one in group.containers) else []
+    if names.upstreams:
+        needed.append(REDIRECTED_UPSTREAMS)
+    return [Rule(f"attr.{FEATURES_ATTRIBUTE}", "set_contains", ",".join(needed))] if needed else []
 
 
 def _policies(group: Group, workload: Workload) -> Iterator[Block]:

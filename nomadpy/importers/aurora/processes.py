@@ -1,0 +1,176 @@
+"""Turn the processes of an Aurora task into tasks: their order, and their shares of its resources."""
+
+from __future__ import annotations
+
+import itertools
+from graphlib import CycleError, TopologicalSorter
+
+from nomadpy.importers import mesos
+from nomadpy.importers.docker import SHELL
+from nomadpy.importers.model import (
+    MIB,
+    Container,
+    Restart,
+    slug,
+)
+from nomadpy.importers.source import Field
+from nomadpy.importers.start_order import held_back, late_start
+
+SANDBOX = "/alloc/data"
+MOST_BYTES = 2**50
+ALL_DONE = "all_done"
+"""The main task of a group whose processes are all prestart tasks. No task of a process has an underscore in its name."""
+
+
+def read_processes(spec: Field) -> list[Container]:
+    """The tasks of a job, each after those that it waits for."""
+    task = spec["task"]
+    processes = {one["name"].required(): one for one in task["processes"]}
+    if not processes or len(processes) < len(list(task["processes"])):
+        raise task["processes"].error("needs processes with different names")
+    containers = {name: _container(one, spec) for name, one in processes.items()}
+    ordered = _in_order(task, containers, service=spec["service"].flag())
+    main = [one for one in ordered if not one.stage]
+    if not main:
+        raise task["processes"].error("needs a process that is neither ephemeral nor final")
+    resources = task["resources"]
+    main_process(ordered).gpus = resources["gpu"].integer()
+    memory_mb = resources["ram"].number(most=MOST_BYTES) / MIB
+    for one in ordered:
+        sharing = _sharing(one, ordered)
+        one.cores = resources["cpu"].number() / sharing
+        one.memory_mb, one.memory_limit_mb = memory_mb / sharing, memory_mb
+        if sharing > 1 and not one.image:
+            resources["ram"].differs(
+                "processes have equal parts of it, unless the cluster allows oversubscription"
+            )
+    lasting = [
+        one
+        for name, one in containers.items()
+        if one.sidecar and not processes[name]["ephemeral"].flag()
+    ]
+    if len(main + lasting) > 1 and spec["service"].flag():
+        task["processes"].differs(
+            "each process that no other one follows is restarted when it ends"
+        )
+    return ordered
+
+
+def main_process(processes: list[Container]) -> Container:
+    """The one that gets the GPUs and the health check: the first that no other follows."""
+    main = next(one for one in processes if not one.stage)
+    if main.name != ALL_DONE:
+        return main
+    followed = {name for one in processes if not one.sidecar for name in one.after}
+    return next(
+        one
+        for one in processes
+        if one.stage == "prestart" and not one.sidecar and one.name not in followed
+    )
+
+
+def _sharing(process: Container, processes: list[Container]) -> float:
+    """By what the task's resources are divided for a process.
+
+    Stages do not run together, so each has all that the sidecars of the first stage leave.
+    """
+    together = sum(one.sidecar or not one.stage for one in processes)
+    if process.sidecar or not process.stage:
+        return together
+    early = sum(one.sidecar and one.stage == "prestart" for one in processes)
+    peers = sum(one.stage == process.stage and not one.sidecar for one in processes)
+    return peers * together / (together - early)
+
+
+def _container(process: Field, spec: Field) -> Container:
+    docker = spec["container"]["docker"] or spec["container"]
+    image = docker["image"]
+    name = (
+        image.text()
+        if image.is_text or not image
+        else f"{image['name'].required()}:{image['tag'].required()}"
+    )
+    container = Container(
+        slug(process["name"].text()),
+        name,
+        # Aurora runs bash, which an image may lack.
+        entrypoint=SHELL if name else ["/bin/bash", "-c"],
+        args=[process["cmdline"].required()],
+        work_dir=SANDBOX,
+    )
+    mesos.add_parameters(docker["parameters"], container)
+    for volume in docker["volumes"]:
+        mesos.add_host_volume(volume, container, ("host_path", "container_path"))
+    if process["final"].flag():
+        container.stage, container.restart = "poststop", Restart(0)
+    elif process["ephemeral"].flag():
+        container.stage, container.sidecar, container.restart = "poststart", True, Restart()
+    process.accept(daemon="false")
+    if container.sidecar or spec["service"].flag():
+        process.accept(daemon="true")
+    if process["max_failures"]:
+        failures = process["max_failures"].integer()
+        container.restart = Restart(
+            failures - 1 if failures else None, process["min_duration"].number(5)
+        )
+    return container
+
+
+def _in_order(task: Field, containers: dict[str, Container], *, service: bool) -> list[Container]:
+    """A process that another one follows becomes a prestart task."""
+    orders = [one["order"].texts() for one in task["constraints"]]
+    if task["sequential"].flag():
+        orders.append([name for name, one in containers.items() if not one.stage])
+    needs: dict[str, list[str]] = {name: [] for name in containers}
+    for first, second in (pair for order in orders for pair in itertools.pairwise(order)):
+        if unknown := [one for one in (first, second) if one not in containers]:
+            raise task["constraints"].error(
+                f'name "{unknown[0]}", which is not a process of the task'
+            )
+        if containers[first].stage.startswith("post") or containers[second].stage == "poststop":
+            task["constraints"].differs(
+                "final and ephemeral processes have no order among themselves"
+            )
+            continue
+        needs[second].append(first)
+        containers[first].stage = "prestart"
+    try:
+        ordered = [containers[name] for name in TopologicalSorter(needs).static_order()]
+    except CycleError as cause:
+        raise task["constraints"].error(
+            f"lead in a circle: {' -> '.join(cause.args[1])}"
+        ) from cause
+    late = held_back(containers, needs)
+    if service or all(containers[name].sidecar for name in late):
+        _start_early(task, containers, late)
+    else:
+        ordered = _all_as_prestart(ordered)
+    for name, one in containers.items():
+        if one.stage == "prestart":
+            one.after = [containers[other].name for other in needs[name]]
+    return ordered
+
+
+def _start_early(task: Field, containers: dict[str, Container], late: dict[str, set[str]]) -> None:
+    """Make prestart sidecars of lasting processes that are held back. The last main task stays one, and is reported."""
+    processes = {one["name"].text(): one for one in task["processes"]}
+    for name, others in late.items():
+        container = containers[name]
+        if container.sidecar or any(
+            not one.stage and one is not container for one in containers.values()
+        ):
+            container.stage, container.sidecar = "prestart", True
+        else:
+            processes[name].differs(late_start(others))
+
+
+def _all_as_prestart(processes: list[Container]) -> list[Container]:
+    """Let processes that run once wait only for their own predecessors, which only prestart tasks can do."""
+    for one in processes:
+        if one.stage != "poststop":
+            one.stage = "prestart"
+    first = processes[0]
+    return [
+        *processes,
+        Container(ALL_DONE, first.image, entrypoint=first.entrypoint, args=["true"]),
+    ]
