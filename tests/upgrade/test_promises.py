@@ -1,0 +1,40 @@
+"""Every name of every release still exists, and every log format has its data folder."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+
+from doc_blocks import DOCUMENTS, ROOT
+from public_names import present, promised
+
+from nomadpy.fsm.formats import HIGHEST
+
+FIRST_RELEASED_FORMAT = 3
+
+
+def test_no_command_flag_route_method_or_setting_of_a_release_is_gone() -> None:
+    before, now = promised(), present()
+    assert len(before) > 500
+    assert sorted(before.keys() - now.keys()) == []
+    assert {thing: gone for thing, parts in before.items() if (gone := parts - now[thing])} == {}
+
+
+def git(*words: str) -> str:
+    return subprocess.run(
+        ["git", *words], cwd=ROOT, capture_output=True, text=True, check=False
+    ).stdout
+
+
+def test_the_table_of_formats_names_the_commits_of_the_recorded_data() -> None:
+    manual = "".join(page.read_text("utf-8") for page in DOCUMENTS)
+    table = dict(re.findall(r"^\| (\d+) \| `([0-9a-f]{7})` \|", manual, re.MULTILINE))
+    assert list(map(int, table)) == list(range(FIRST_RELEASED_FORMAT, HIGHEST + 1))
+    recorded = (ROOT / "tests/upgrade/recorded").glob("*.tar.xz")
+    assert set(table.values()) == {file.name.partition(".")[0] for file in recorded}
+    # An archive or a shallow clone has no history to compare with.
+    if (ROOT / ".git").exists() and git("cat-file", "-t", table[str(FIRST_RELEASED_FORMAT)]):
+        for number, commit in table.items():
+            assert f"\nHIGHEST = {number}\n" in git("show", f"{commit}:nomadpy/fsm/formats.py"), (
+                commit
+            )
