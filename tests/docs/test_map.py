@@ -69,7 +69,9 @@ def test_the_readme_links_to_every_page_of_the_manual() -> None:
 def test_the_map_is_short_and_every_name_in_it_exists() -> None:
     document = ROOT / "ARCHITECTURE.md"
     text = document.read_text(encoding="utf-8")
-    assert len(text.splitlines()) < 200
+    prose, index = text.split("## Where to look")
+    assert len(prose.splitlines()) < 170
+    assert [row for row in index.splitlines() if len(PATH.findall(row)) > 2] == []
     named = {path.rstrip("/.") for path in PATH.findall(text)}
     assert len(named) > 60
     assert sorted(path for path in named if not (ROOT / path).exists()) == []
