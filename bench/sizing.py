@@ -59,7 +59,7 @@ def run_job(world: World, name: str, count: int, cpu: int) -> None:
     raw = {"ID": name, "Update": {"MaxParallel": 0}, "TaskGroups": [group]}
     with world.entry() as tx:
         jobs.register(tx, canonicalize(raw, region="global"))
-    world.look(("default", name))
+    world.schedule_job(("default", name))
     with world.entry() as tx:
         placed = tx.allocs_by_job("default", name)
         allocs.update_from_clients(tx, [replace(one, client_status="running") for one in placed])

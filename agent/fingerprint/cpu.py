@@ -10,7 +10,13 @@ import os
 import platform
 import re
 
-from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part, format_ids, parse_ids
+from nomadpy.agent.fingerprint.parts import (
+    FingerprintConfig,
+    Part,
+    file_text,
+    format_ids,
+    parse_ids,
+)
 from nomadpy.models.node import NodeCore, NodeCpuResources, NodeProcessors, NodeTopology
 
 # Where the host tells no speed at all (some virtual machines), a number that lets jobs be placed.
@@ -80,7 +86,7 @@ def _nodes() -> dict[int, list[int]]:
         names = []
     for name in names:
         if name.startswith("node") and name[4:].isdecimal():
-            ids = parse_ids(_read(f"{_SYSTEM}/node/{name}/cpulist"))
+            ids = parse_ids(file_text(f"{_SYSTEM}/node/{name}/cpulist"))
             if members := [core for core in ids if core in allowed]:
                 found[int(name[4:])] = members
     return dict(sorted(found.items())) or {0: allowed}
@@ -95,7 +101,7 @@ def _cores(nodes: dict[int, list[int]]) -> list[NodeCore]:
             most = _khz(f"{base}/cpufreq/cpuinfo_max_freq")
             cores.append(
                 NodeCore(
-                    socket_id=int(_read(f"{base}/topology/physical_package_id") or 0),
+                    socket_id=int(file_text(f"{base}/topology/physical_package_id") or 0),
                     node_id=node,
                     id=core,
                     grade=True,
@@ -120,13 +126,13 @@ def _named_mhz() -> int:
 @functools.cache
 def _first_clock_mhz() -> int:
     """The clock of the fastest core when this process first looked: all there is on some virtual machines."""
-    lines = (line.partition(":") for line in _read("/proc/cpuinfo").splitlines())
+    lines = (line.partition(":") for line in file_text("/proc/cpuinfo").splitlines())
     clocks = [int(float(value)) for name, _, value in lines if name.strip() == "cpu MHz"]
     return max(clocks, default=0) or GUESS_MHZ
 
 
 def _model_name() -> str:
-    for line in _read("/proc/cpuinfo").splitlines():
+    for line in file_text("/proc/cpuinfo").splitlines():
         name, _, value = line.partition(":")
         if name.strip() in ("model name", "Model", "Hardware"):
             return value.strip()
@@ -136,7 +142,7 @@ def _model_name() -> str:
 def _distances(nodes: dict[int, list[int]]) -> list[list[int]] | None:
     if len(nodes) < 2:
         return None
-    return [[int(d) for d in _read(f"{_SYSTEM}/node/node{n}/distance").split()] for n in nodes]
+    return [[int(d) for d in file_text(f"{_SYSTEM}/node/node{n}/distance").split()] for n in nodes]
 
 
 def _buses(root: str = "/sys/bus/pci/devices") -> dict[str, int]:
@@ -145,18 +151,10 @@ def _buses(root: str = "/sys/bus/pci/devices") -> dict[str, int]:
         names = sorted(os.listdir(root))
     except OSError:
         return {}
-    nodes = {name: _read(f"{root}/{name}/numa_node") for name in names}
+    nodes = {name: file_text(f"{root}/{name}/numa_node") for name in names}
     return {name: int(node) for name, node in nodes.items() if node.isdecimal()}
 
 
 def _khz(path: str) -> int:
-    text = _read(path)
+    text = file_text(path)
     return int(text) // 1000 if text.isdecimal() else 0
-
-
-def _read(path: str) -> str:
-    try:
-        with open(path, encoding="utf-8", errors="replace") as file:
-            return file.read().strip()
-    except OSError:
-        return ""

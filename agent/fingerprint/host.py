@@ -9,7 +9,7 @@ import uuid
 
 from nomadpy import __version__
 from nomadpy.agent.drivers import cgroups
-from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part
+from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part, file_text
 
 # What a job's kill_signal may be and the runtimes know.
 SIGNALS = (
@@ -54,7 +54,7 @@ def _os_version(release: dict[str, str]) -> str:
     """With the point release where Debian keeps it apart: "12.11"."""
     version = release.get("VERSION_ID", "")
     if release.get("ID") == "debian":
-        text = _read("/etc/debian_version")
+        text = file_text("/etc/debian_version")
         if text.startswith(f"{version}."):
             return text
     return version
@@ -64,7 +64,7 @@ def _host_id() -> str:
     """The firmware's id of the machine, else the installation's; "" where both are hidden."""
     for path in ("/sys/class/dmi/id/product_uuid", "/etc/machine-id"):
         try:
-            return str(uuid.UUID(_read(path)))
+            return str(uuid.UUID(file_text(path)))
         except ValueError:
             continue
     return ""
@@ -75,11 +75,3 @@ def _landlock() -> str:
     syscall = ctypes.CDLL(None).syscall
     version = syscall(_LANDLOCK_CREATE_RULESET, None, ctypes.c_size_t(0), _LANDLOCK_VERSION_FLAG)
     return f"v{version}" if version > 0 else ""
-
-
-def _read(path: str) -> str:
-    try:
-        with open(path, encoding="utf-8", errors="replace") as file:
-            return file.read().strip()
-    except OSError:
-        return ""

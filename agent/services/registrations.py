@@ -82,9 +82,9 @@ class ServiceReports:
         self._registered = registered
         self._settled = settled
         self._wanted: dict[str, list[ServiceRegistration]] = {}
-        self._unsaid: set[str] = set()
-        self._saying: set[str] = set()
-        self._doubted = False
+        self._unreported: set[str] = set()
+        self._in_flight: set[str] = set()
+        self._report_all = False
         self._compared = False
         self._mark = _NOTHING
         self._pulse = Pulse()
@@ -94,23 +94,23 @@ class ServiceReports:
         """Say what an allocation has from now on."""
         if self._wanted.get(alloc_id, []) != rows:
             self._wanted[alloc_id] = rows
-            self._unsaid.add(alloc_id)
+            self._unreported.add(alloc_id)
             self._pulse.beat()
 
     def hear(self, mark: str) -> None:
-        """A server said what it holds; "" says nothing."""
-        if not mark or self._unsaid or self._saying or not self._settled():
+        """Compare the mark of a heartbeat's reply with that of the last report; an empty mark is ignored."""
+        if not mark or self._unreported or self._in_flight or not self._settled():
             return
         # What an earlier agent process reported is known to servers alone, so the first time everything is compared.
         if mark != self._mark or (mark != _NOTHING and not self._compared):
-            self._doubted = True
+            self._report_all = True
             self._pulse.beat()
 
     async def until_known(self, alloc_id: str) -> None:
-        """Return when servers know the last word on an allocation; at once when nobody reports any more."""
+        """Return when the servers have an allocation's newest registrations; at once when `run` has ended."""
         while self._runs:
             upcoming = self._pulse.upcoming
-            if alloc_id not in self._unsaid and alloc_id not in self._saying:
+            if alloc_id not in self._unreported and alloc_id not in self._in_flight:
                 return
             await upcoming.wait()
 
@@ -122,27 +122,27 @@ class ServiceReports:
         try:
             while True:
                 upcoming = self._pulse.upcoming
-                if not self._unsaid and not self._doubted:
+                if not self._unreported and not self._report_all:
                     await upcoming.wait()
                 await asyncio.sleep(GATHER_S)
-                if await self._say():
+                if await self._report():
                     backoff.reset()
                 else:
                     await asyncio.sleep(backoff.next_s())
         finally:
             self._runs = False
 
-    async def _say(self) -> bool:
+    async def _report(self) -> bool:
         """Report what is to be reported; whether servers took it."""
-        doubted, self._doubted = self._doubted, False
-        self._saying = set(self._wanted) if doubted else self._unsaid
-        self._unsaid = set()
+        report_all, self._report_all = self._report_all, False
+        self._in_flight = set(self._wanted) if report_all else self._unreported
+        self._unreported = set()
         proof = self._proof()
         request = ServiceReport(
             node_id=proof.node_id,
             secret_id=proof.secret_id,
-            services={alloc_id: self._wanted[alloc_id] for alloc_id in sorted(self._saying)},
-            whole=doubted,
+            services={alloc_id: self._wanted[alloc_id] for alloc_id in sorted(self._in_flight)},
+            whole=report_all,
         )
         try:
             reply = await self._caller.call(
@@ -150,18 +150,18 @@ class ServiceReports:
             )
         except NomadError as error:
             log.warning("services not reported", error=error.message)
-            self._unsaid |= self._saying
-            self._doubted = self._doubted or doubted
+            self._unreported |= self._in_flight
+            self._report_all = self._report_all or report_all
             return False
         else:
             self._mark = reply.mark or _NOTHING
-            self._compared = self._compared or doubted
+            self._compared = self._compared or report_all
             for alloc_id, rows in request.services.items():
                 if not rows and self._wanted[alloc_id] is rows:
                     del self._wanted[alloc_id]
             return True
         finally:
-            self._saying = set()
+            self._in_flight = set()
             self._pulse.beat()
 
 

@@ -12,7 +12,7 @@ from nomadpy.acl.policy import DENY, LevelRules, Rules
 from nomadpy.acl.rights import Rights
 
 MOST_KNOWN = 10_000
-"""Answers that rights keep."""
+"""The size of the cache of decisions."""
 
 Granted = frozenset[str]
 
@@ -40,7 +40,7 @@ class _Places:
         if granted is not None:
             return granted
         matching = [glob for glob in self._globs if glob_matches(glob, name)]
-        return self._globs[min(matching, key=_unsaid)] if matching else _NOTHING
+        return self._globs[min(matching, key=_most_specific_first)] if matching else _NOTHING
 
     def rules(self) -> Iterator[tuple[str, Granted]]:
         """All of them."""
@@ -65,8 +65,8 @@ def glob_matches(glob: str, name: str) -> bool:
     return True
 
 
-def _unsaid(glob: str) -> tuple[int, str]:
-    """The more a glob says, the earlier it comes."""
+def _most_specific_first(glob: str) -> tuple[int, str]:
+    """Sort key: a glob with more literal characters comes first."""
     return glob.count("*") - len(glob), glob
 
 
@@ -132,17 +132,17 @@ class CompiledRights:
     def lists_variables(self, namespace: str) -> bool:
         """See Rights."""
         return any(
-            granted & {"list", "read"} and glob_matches(rule.partition(_BETWEEN)[0], namespace)
+            granted & {"list", "read"} and glob_matches(rule.partition(_SEPARATOR)[0], namespace)
             for rule, granted in self._variables.rules()
         )
 
 
 def _variable(namespace: str, path: str) -> str:
-    """Namespace and path as one name, so that the glob that says most of both decides."""
-    return f"{namespace}{_BETWEEN}{path}"
+    """Namespace and path as one name, so that the most specific glob over both decides."""
+    return f"{namespace}{_SEPARATOR}{path}"
 
 
-_BETWEEN = "\0"
+_SEPARATOR = "\0"
 
 
 def compile_rights(policies: Iterable[Rules]) -> Rights:

@@ -70,7 +70,7 @@ def find_alloc(client: Client, prefix: str) -> Row:
 
 
 def find_node(client: Client, prefix: str) -> Row:
-    """A node's stub, by the begin of its id or by its whole name. `self` operands are the caller's business."""
+    """A node's stub, by a prefix of its id or by its whole name. `self` operands are the caller's business."""
     if set(prefix.lower()) - set("0123456789abcdef-"):
         rows = client.get("/v1/nodes", doing="querying node")
         named: list[Row] = [row for row in rows if row["Name"] == prefix]

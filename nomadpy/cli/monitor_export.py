@@ -16,7 +16,7 @@ from nomadpy.cli.lookup import find_node
     "Print the log file of an agent (its setting log_file): of the one that is asked, or of another node or server.",
     flags=(
         Flag("on-disk", "The file is wanted; nothing else is possible here."),
-        text("node-id", "The node whose file is wanted: its id, or the begin of it.", "node-id"),
+        text("node-id", "The node whose file is wanted: its id, or a prefix of it.", "node-id"),
         text("server-id", 'The server whose file is wanted: its name, or "leader".', "server-id"),
         text("service-name", "The journal's unit; the agent refuses it.", "name"),
         text("logs-since", "Accepted with -service-name.", "duration"),

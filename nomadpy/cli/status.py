@@ -7,7 +7,7 @@ from typing import Any
 
 from nomadpy import NOMAD_COMPATIBLE, __version__
 from nomadpy.cli.alloc.files import frames
-from nomadpy.cli.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.command import GENERAL, JSON, VERBOSE, Call, command
 from nomadpy.cli.errors import CliError
 from nomadpy.cli.flags import Flag, text
 from nomadpy.cli.hints import proposed
@@ -35,8 +35,11 @@ def status(call: Call) -> int:
     from nomadpy.cli import main
     from nomadpy.cli.job import status as job_status
 
-    flags = [f"-{name}" for name in ("ui", "verbose") if call.options.on(name)]
-    flags += [f"-{n}={call.options.text(n)}" for n in _general(call)]
+    flags = [
+        f"-{flag.name}" if flag.kind == "switch" else f"-{flag.name}={call.options.text(flag.name)}"
+        for flag in (UI, VERBOSE, *GENERAL)
+        if call.options.on(flag.name)
+    ]
     if not call.operands:
         return job_status.status.run(flags)
     name = call.operand()
@@ -181,7 +184,7 @@ def reconcile(call: Call) -> int:
     flags=(
         text("log-level", "trace, debug, info (the default), warn or error.", "level"),
         Flag("log-include-location", "Show the file and line that each message comes from."),
-        text("node-id", "The node whose log is wanted: its id, or the begin of it.", "node-id"),
+        text("node-id", "The node whose log is wanted: its id, or a prefix of it.", "node-id"),
         text("server-id", 'The server whose log is wanted: its name, or "leader".', "server-id"),
         Flag("json", "Show lines of JSON."),
     ),
@@ -216,9 +219,3 @@ def agent_info(call: Call) -> int:
     for name, figures in sorted((found.get("stats") or {}).items()):
         section(name, pairs((f"  {key}", value) for key, value in sorted((figures or {}).items())))
     return 0
-
-
-def _general(call: Call) -> list[str]:
-    from nomadpy.cli.command import GENERAL
-
-    return [f.name for f in GENERAL if f.kind == "text" and call.options.text(f.name)]

@@ -78,23 +78,25 @@ class ClientParts:
         self.attachments: Attachments | None = None
         self.agent = self._build_agent()
 
+    def _server_caller(self) -> tuple[Caller, list[str]]:
+        """How the agent reaches the servers, and their configured addresses."""
+        if self._server is not None:
+            return self._server.server, []
+        config = self._config
+        named = [*config.client.servers, *config.client.server_join.retry_join]
+        addresses = [rpc_address(a, config.ports) for a in named]
+        if not addresses:
+            raise ConfigError(
+                "the client has no server addresses: set at least one in client { servers = [...] }"
+            )
+        self.servers = ServerList(addresses, self._entropy)
+        remember_servers(self.servers, Path(config.client.state_dir))
+        self.pool = Pool(self._network, self._calls, self._entropy)
+        return caller_of_servers(self.pool, self.servers), addresses
+
     def _build_agent(self) -> Agent:
         config = self._config
-        caller: Caller
-        addresses: list[str] = []
-        if self._server is not None:
-            caller = self._server.server
-        else:
-            named = [*config.client.servers, *config.client.server_join.retry_join]
-            addresses = [rpc_address(a, config.ports) for a in named]
-            if not addresses:
-                raise ConfigError(
-                    "the client has no server addresses: set at least one in client { servers = [...] }"
-                )
-            self.servers = ServerList(addresses, self._entropy)
-            remember_servers(self.servers, Path(config.client.state_dir))
-            self.pool = Pool(self._network, self._calls, self._entropy)
-            caller = caller_of_servers(self.pool, self.servers)
+        caller, addresses = self._server_caller()
         settings = agent_config(config, self._http, addresses)
         for folder in (settings.data_dir, settings.alloc_dir):
             Path(folder).mkdir(mode=0o711, parents=True, exist_ok=True)

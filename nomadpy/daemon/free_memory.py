@@ -25,7 +25,7 @@ MANY_ROWS = 5_000
 LOOK_S = 1.0
 
 
-class _Past:
+class _Version:
     """One version of the state. changes: how many rows had changed before it."""
 
     __slots__ = ("changes", "snapshot")
@@ -48,8 +48,8 @@ class FreeMemory:
         self._aged = asyncio.Event()
         self._store = store
         self._changes = 0
-        self._recent = [_Past(store.snapshot(), 0)]
-        self._old: list[_Past] = []
+        self._recent = [_Version(store.snapshot(), 0)]
+        self._old: list[_Version] = []
         store.subscribe(self._changed)
 
     async def run(self) -> None:
@@ -84,7 +84,7 @@ class FreeMemory:
             self._old.append(self._recent.pop(0))
             self._aged.set()
         self._recent = [past for past in self._recent if past.in_use]
-        self._recent.append(_Past(self._store.snapshot(), self._changes))
+        self._recent.append(_Version(self._store.snapshot(), self._changes))
 
 
 def trim() -> bool:

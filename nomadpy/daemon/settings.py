@@ -41,8 +41,6 @@ from nomadpy.server.settings import (
     SnapshotSettings,
 )
 
-DEV_MIN_HEARTBEAT_S = 10.0
-
 
 def with_port(address: str, port: int) -> str:
     """`address` with `port` when it names none."""

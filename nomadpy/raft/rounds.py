@@ -115,7 +115,6 @@ class RoundLoop:
         self._wake = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
         self._running = False
-        self._syncing = False
         self._writing_snapshot = False
         self._snapshot_work: asyncio.Queue[Callable[[], Awaitable[None]]] = asyncio.Queue()
         self._listeners: list[Callable[[bool, int], None]] = []

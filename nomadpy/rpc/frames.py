@@ -368,10 +368,6 @@ class Multiplexer:
 
     # -- sending: streams of either side -------------------------------------------------------------------------
 
-    def is_open(self, call_id: int) -> bool:
-        """Whether neither side has ended the call."""
-        return call_id in self._ours or call_id in self._theirs
-
     def may_send(self, call_id: int) -> bool:
         """Whether the window has room; one chunk may exceed what is left."""
         return self._get(call_id).send_window > 0

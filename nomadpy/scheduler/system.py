@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 
 import msgspec
 
@@ -150,6 +150,29 @@ class _NodePass:
             group = alloc.task_group
             replaced[group] = replaced.get(group, 0) + 1
             self._replace(cluster, placers[group], job, alloc, canary=group in canaries)
+        placed = self._place_missing(cluster, placers, job, work, canaries)
+        if self._outcome.evicted:
+            spare_needless(cluster, self._outcome)
+        there = {alloc.task_group for alloc in live if alloc.id not in self._outcome.stops}
+        for task_group in job.task_groups or ():
+            name = task_group.name
+            if task_group.count > 0 and name not in there:
+                self._tell_nowhere(placers[name], name, targets, feasible)
+        for name in self._outcome.failed:
+            if name in self._outcome.no_node:
+                self._outcome.feasibilities.append(placers[name].feasibility)
+        self._conclude_rollout()
+        self._annotate(work, replaced, placed, canaries)
+
+    def _place_missing(
+        self,
+        cluster: Cluster,
+        placers: dict[str, GroupPlacer],
+        job: Job,
+        work: NodeWork,
+        canaries: Container[str],
+    ) -> dict[str, int]:
+        """Return how many placements were tried for each group."""
         groups = {group.name: group for group in job.task_groups or ()}
         placed: dict[str, int] = {}
         for place in work.places:
@@ -168,17 +191,7 @@ class _NodePass:
                 canary=place.group in canaries,
                 tracker=tracker,
             )
-        if self._outcome.evicted:
-            spare_needless(cluster, self._outcome)
-        there = {alloc.task_group for alloc in live if alloc.id not in self._outcome.stops}
-        for name, task_group in groups.items():
-            if task_group.count > 0 and name not in there:
-                self._tell_nowhere(placers[name], name, targets, feasible)
-        for name in self._outcome.failed:
-            if name in self._outcome.no_node:
-                self._outcome.feasibilities.append(placers[name].feasibility)
-        self._conclude_rollout()
-        self._annotate(work, replaced, placed, canaries)
+        return placed
 
     def _choose(
         self, job: Job, work: NodeWork, targets: dict[str, Node]

@@ -105,6 +105,12 @@ def admit(
     return Admitted(job, notes)
 
 
+def check_registration_enabled(snapshot: Snapshot) -> None:
+    """Raise ValidationError while the operator refuses new and changed jobs."""
+    if snapshot.scheduler_config().reject_job_registration:
+        raise ValidationError("job registration is currently disabled by the operator")
+
+
 def region_faults(block: Multiregion, job_type: str, settings: ServerSettings) -> list[str]:
     """What is wrong with a multiregion block in this federation."""
     known = (settings.region, *settings.federated_regions)

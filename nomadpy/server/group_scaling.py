@@ -6,17 +6,18 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from nomadpy.errors import ConflictError, InvalidRequestError, NotFoundError, ValidationError
+from nomadpy.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.fsm import commands
 from nomadpy.fsm.commands import Applied
 from nomadpy.jobspec.validate import count_errors
 from nomadpy.models.calls import JobScale
 from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import Job
+from nomadpy.models.job import Job, TaskGroup
 from nomadpy.models.scaling import ScalingEvent
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.scheduler.scaling.registered_counts import scaled_to
 from nomadpy.server import new_evaluations
+from nomadpy.server.admission import check_registration_enabled
 from nomadpy.server.core import Core
 from nomadpy.server.preserved_fields import SCALED_COUNTS
 from nomadpy.state.snapshot import Snapshot
@@ -49,31 +50,12 @@ async def _scaled(
     job = snapshot.job(namespace, request.job_id)
     if job is None:
         raise NotFoundError(f'job "{request.job_id}" not found')
-    if snapshot.scheduler_config().reject_job_registration:
-        raise ValidationError("job registration is currently disabled by the operator")
-    if request.count is not None and request.count < 0:
-        raise InvalidRequestError("scaling action count can't be negative")
-    if request.count is not None and request.error:
-        raise InvalidRequestError("scaling action should not contain count if error is true")
-    if request.count is not None and job.type in new_evaluations.SYSTEM_TYPES:
-        raise InvalidRequestError(f'cannot scale jobs of type "{job.type}"')
-    group = next((g for g in job.task_groups or [] if g.name == request.group), None)
-    if group is None:
-        raise InvalidRequestError(
-            f'task group "{request.group}" specified for scaling does not exist in job'
-        )
+    check_registration_enabled(snapshot)
+    group = _group_to_scale(snapshot, job, request)
     now_ns = core.clock.now_ns()
     changed: Job | None = None
     evaluation: Evaluation | None = None
     if request.count is not None:
-        deployment = snapshot.latest_deployment(namespace, job.id)
-        if (
-            deployment is not None
-            and deployment.status in DEPLOYMENT_ACTIVE
-            and deployment.job_create_index == job.create_index
-        ):
-            raise InvalidRequestError("job scaling blocked due to active deployment")
-        _check_bounds(group.scaling, request.count)
         remember = core.log_format() >= SCALED_COUNTS
         groups = [
             scaled_to(g, request.count, remember=remember) if g is group else g
@@ -115,6 +97,31 @@ async def _scaled(
         request_id=f"{request_id}/{attempt}" if request_id and attempt else request_id,
     )
     return applied, evaluation
+
+
+def _group_to_scale(snapshot: Snapshot, job: Job, request: JobScale) -> TaskGroup:
+    """Raises InvalidRequestError if the request cannot be carried out."""
+    if request.count is not None and request.count < 0:
+        raise InvalidRequestError("scaling action count can't be negative")
+    if request.count is not None and request.error:
+        raise InvalidRequestError("scaling action should not contain count if error is true")
+    if request.count is not None and job.type in new_evaluations.SYSTEM_TYPES:
+        raise InvalidRequestError(f'cannot scale jobs of type "{job.type}"')
+    group = next((g for g in job.task_groups or [] if g.name == request.group), None)
+    if group is None:
+        raise InvalidRequestError(
+            f'task group "{request.group}" specified for scaling does not exist in job'
+        )
+    if request.count is not None:
+        deployment = snapshot.latest_deployment(job.namespace, job.id)
+        if (
+            deployment is not None
+            and deployment.status in DEPLOYMENT_ACTIVE
+            and deployment.job_create_index == job.create_index
+        ):
+            raise InvalidRequestError("job scaling blocked due to active deployment")
+        _check_bounds(group.scaling, request.count)
+    return group
 
 
 def _check_bounds(policy: object, count: int) -> None:

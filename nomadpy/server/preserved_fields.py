@@ -16,7 +16,9 @@ SCALED_COUNTS = 7
 """The log format from which scaling policies remember the count of the job file."""
 
 
-def over_present(job: Job, request: JobWrite, snapshot: Snapshot, *, remember: bool) -> Counted:
+def with_preserved_fields(
+    job: Job, request: JobWrite, snapshot: Snapshot, *, remember: bool
+) -> Counted:
     """Return the job as it is registered, with sentences on its counts."""
     present = snapshot.job(job.namespace, job.id)
     # The counts of a failover are not preserved.

@@ -94,7 +94,7 @@ from nomadpy.server.peers.members import Members
 from nomadpy.server.peers.state_check import StateCheck
 from nomadpy.server.reads.query import Queries
 from nomadpy.server.regions.federation import Federation
-from nomadpy.server.settings import ServerSettings
+from nomadpy.server.settings import AutoscalerSettings, ServerSettings
 from nomadpy.server.worker import RunBlocking
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.store import StateStore
@@ -108,6 +108,49 @@ class RaftServer(Replication, Protocol):
     async def run(self) -> None:
         """Replicate until cancelled."""
         ...
+
+
+_ENDPOINTS = (
+    JobReads,
+    JobGraphs,
+    JobWrites,
+    JobChildren,
+    JobPlan,
+    JobPolicies,
+    Explain,
+    WhatIf,
+    NodeReads,
+    Drains,
+    NodeWrites,
+    NodeIdentities,
+    Pools,
+    Allocs,
+    Evals,
+    Deployments,
+    EvalDeletion,
+    TaskSchedules,
+    UpgradeChecks,
+    Scaling,
+    Recommendations,
+    ServiceRegistrations,
+    Proxies,
+    Absent,
+    Search,
+    FuzzySearch,
+    Variables,
+    RootKeys,
+    Joining,
+    HostVolumes,
+    Policies,
+    Roles,
+    Namespaces,
+    AuthMethods,
+    BindingRules,
+    Quotas,
+    Frameworks,
+    Monitor,
+)
+"""Those that need only `Services`. Each registers its own handlers."""
 
 
 class Server:
@@ -167,12 +210,7 @@ class Server:
             self.duties.add(self.snapshots)
         self.long_work = LongWork(run_blocking)
         if settings.autoscaler is not None:
-            traffic = ProxyTraffic(self.duties.traffic, clock)
-            sources = all_sources(settings.autoscaler, self.router, traffic, web, clock)
-            self.duties.scale_by(Autoscaler(self.core, settings.autoscaler, traffic, sources))
-            self.duties.add(Recommender(self.core, settings.autoscaler, self.router))
-            if settings.autoscaler.pools:
-                self.duties.add(NodeScaler(self.core, settings.autoscaler.pools, self.long_work))
+            self._add_autoscaling(settings.autoscaler, web, clock)
         self.enforcement = Enforcement()
         services = Services(
             self.core,
@@ -186,46 +224,7 @@ class Server:
             self.enforcement,
         )
         self.federation = Federation(services, dispatcher, pool, run_blocking)
-        for endpoints in (
-            JobReads,
-            JobGraphs,
-            JobWrites,
-            JobChildren,
-            JobPlan,
-            JobPolicies,
-            Explain,
-            WhatIf,
-            NodeReads,
-            Drains,
-            NodeWrites,
-            NodeIdentities,
-            Pools,
-            Allocs,
-            Evals,
-            Deployments,
-            EvalDeletion,
-            TaskSchedules,
-            UpgradeChecks,
-            Scaling,
-            Recommendations,
-            ServiceRegistrations,
-            Proxies,
-            Absent,
-            Search,
-            FuzzySearch,
-            Variables,
-            RootKeys,
-            Joining,
-            HostVolumes,
-            Policies,
-            Roles,
-            Namespaces,
-            AuthMethods,
-            BindingRules,
-            Quotas,
-            Frameworks,
-            Monitor,
-        ):
+        for endpoints in _ENDPOINTS:
             endpoints(services)
         self._reports = AllocReports(self.core)
         NodeAgents(services, self._reports)
@@ -247,6 +246,14 @@ class Server:
         raft.on_leadership(self._leadership)
         store.subscribe(self._on_change)
         store.subscribe(lambda changes: self.events.note(changes, store.snapshot()))
+
+    def _add_autoscaling(self, settings: AutoscalerSettings, web: Web, clock: Clock) -> None:
+        traffic = ProxyTraffic(self.duties.traffic, clock)
+        sources = all_sources(settings, self.router, traffic, web, clock)
+        self.duties.scale_by(Autoscaler(self.core, settings, traffic, sources))
+        self.duties.add(Recommender(self.core, settings, self.router))
+        if settings.pools:
+            self.duties.add(NodeScaler(self.core, settings.pools, self.long_work))
 
     async def run(self) -> None:
         """Serve until cancelled."""

@@ -10,6 +10,7 @@ import logging
 import os
 import statistics
 import sys
+from collections.abc import Sequence
 
 from nomadpy import logs
 from nomadpy.clock import SystemClock
@@ -17,8 +18,7 @@ from nomadpy.simulator.loop import START_NS
 from nomadpy.simulator.scenario import Verdict, run_seed
 
 
-def main() -> int:
-    """Run the seeds; the exit code says whether all held."""
+def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m nomadpy.simulator", description=__doc__)
     parser.add_argument("--seeds", default="1-20", help="one seed, or first-last")
     parser.add_argument("--servers", type=int, default=3)
@@ -56,7 +56,10 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes")
     levels = ("debug", "info", "warning", "error")
     parser.add_argument("--log", choices=levels, help="of the simulated nodes; default: error")
-    options = parser.parse_args()
+    return parser
+
+
+def _check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
     for name in ("servers", "jobs"):
         if getattr(options, name) < 1:
             parser.error(f"--{name} must be at least 1")
@@ -71,16 +74,28 @@ def main() -> int:
         parser.error("--frameworks needs --agents simulated")
     if options.graphs and real:
         parser.error("--graphs needs --agents simulated: what its tasks do is said to those")
+
+
+def main() -> int:
+    """Run the seeds; the exit code says whether all held."""
+    parser = _parser()
+    options = parser.parse_args()
+    _check(parser, options)
+    real = options.agents == "real"
     logs.configure(options.log or "error")
     if real and options.log is None:
         # Tasks that hang and drivers that fail are part of these worlds.
-        logging.getLogger("agent").setLevel(logging.CRITICAL)
+        logging.getLogger("nomadpy.agent").setLevel(logging.CRITICAL)
     for handler in logging.getLogger().handlers:
         handler.addFilter(_at_virtual_time)
     try:
         seeds = _seeds(options.seeds)
     except ValueError as error:
         parser.error(str(error))
+    return _run_seeds(seeds, options, real=real)
+
+
+def _run_seeds(seeds: Sequence[int], options: argparse.Namespace, *, real: bool) -> int:
     clock = SystemClock()
     began = clock.monotonic()
     arguments = [

@@ -302,10 +302,6 @@ class Reads:
         """All deployments, oldest first."""
         return ordered(self.rows(schema.DEPLOYMENTS), schema.DEPLOYMENTS, "created")
 
-    def deployments_by_prefix(self, prefix: str) -> Span[Deployment]:
-        """Deployments whose id begins with `prefix`."""
-        return prefixed(self.rows(schema.DEPLOYMENTS), prefix)
-
     def deployments_by_job(self, namespace: str, job_id: str) -> list[Deployment]:
         """Deployments of a job, newest first."""
         found = select(self.rows(schema.DEPLOYMENTS), "job", (namespace, job_id))

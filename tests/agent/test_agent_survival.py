@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from plain_tasks import is_alive
 
 pytestmark = [pytest.mark.real_time]
 
@@ -132,13 +133,6 @@ def pid_in(path: Path, within_s: float = 10.0) -> int:
         assert time.monotonic() < end
         time.sleep(0.02)
     return int(path.read_text())
-
-
-def is_alive(pid: int) -> bool:
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] != "Z"
-    except FileNotFoundError:
-        return False
 
 
 def test_a_task_keeps_its_process_over_kill_9_of_the_agent_and_stops_when_told(

@@ -12,6 +12,7 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from plain_tasks import is_alive
 
 from nomadpy.agent import host_volume_plugins
 from nomadpy.agent.host_volume_plugins import (
@@ -239,7 +240,7 @@ async def test_a_plugin_that_hangs_is_killed_with_all_its_children(
     assert time.monotonic() - began < 20
     child = int((tmp_path / "child").read_text())
     async with asyncio.timeout(20):
-        while _is_alive(child):
+        while is_alive(child):
             await asyncio.sleep(0.02)
 
 
@@ -252,7 +253,7 @@ async def test_cancelling_ends_the_plugin(tmp_path: Path) -> None:
                 await asyncio.sleep(0.02)
         work.cancel()
     assert work.cancelled()
-    assert not _is_alive(int((tmp_path / "pid").read_text()))
+    assert not is_alive(int((tmp_path / "pid").read_text()))
 
 
 async def test_plugins_are_the_executables_that_answer_with_a_version(
@@ -278,10 +279,3 @@ async def test_plugins_are_the_executables_that_answer_with_a_version(
 
 async def test_without_a_plugin_directory_there_is_mkdir(tmp_path: Path) -> None:
     assert list(await find_plugins(tmp_path, tmp_path / "none", "default")) == ["mkdir"]
-
-
-def _is_alive(pid: int) -> bool:
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] != "Z"
-    except FileNotFoundError:
-        return False

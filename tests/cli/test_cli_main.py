@@ -308,6 +308,7 @@ def test_a_certificate_that_is_not_trusted_says_what_to_set(
         assert run(capsys, "job", "status")[0] == 0
         monkeypatch.setenv("NOMAD_TLS_SERVER_NAME", "server.mars.nomad")
         assert "is not trusted" in run(capsys, "job", "status")[2]
+        assert run(capsys, "status", "-tls-skip-verify")[0] == 0
         monkeypatch.setenv("NOMAD_SKIP_VERIFY", "1")
         assert run(capsys, "job", "status")[0] == 0
         monkeypatch.setenv("NOMAD_CACERT", "none.pem")

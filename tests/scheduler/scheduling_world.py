@@ -319,3 +319,15 @@ class World:
         for node in self.snapshot.nodes():
             result = allocs_fit(node, self.snapshot.allocs_by_node(node.id))
             assert result.ok, f"{node.id}: {result.dimension}"
+
+
+def cluster(*names: str) -> World:
+    """A world with these nodes, or with three."""
+    world = World()
+    world.add_nodes(*[make_node(name) for name in names or ("a", "b", "c")])
+    return world
+
+
+def versions(world: World, job: Job) -> list[int]:
+    """The version of each live allocation, sorted."""
+    return sorted(alloc.job.version for alloc in world.live(job))

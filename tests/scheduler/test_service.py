@@ -7,6 +7,7 @@ import pytest
 from scheduling_world import (
     SECOND,
     World,
+    cluster,
     constraint,
     dynamic_ports,
     make_group,
@@ -28,12 +29,6 @@ from nomadpy.scheduler.decision import failed
 from nomadpy.scheduler.schedule import schedule
 from nomadpy.state import allocs as alloc_writes
 from nomadpy.state import schema
-
-
-def cluster(*names: str) -> World:
-    world = World()
-    world.add_nodes(*[make_node(name) for name in names or ("a", "b", "c")])
-    return world
 
 
 def updates(world_decision: Any) -> DesiredUpdates:

@@ -6,6 +6,7 @@ import pytest
 from scheduling_world import (
     SECOND,
     World,
+    cluster,
     constraint,
     make_group,
     make_job,
@@ -18,12 +19,6 @@ from nomadpy.models.annotations import DesiredUpdates
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.job import Job
 from nomadpy.models.resources import Resources
-
-
-def cluster(*names: str) -> World:
-    world = World()
-    world.add_nodes(*[make_node(name) for name in names or ("a", "b", "c")])
-    return world
 
 
 def everywhere(*groups: Any, **fields: Any) -> Job:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 import pytest
+from waiting import until
 
 from nomadpy.entropy import SeededEntropy
 from nomadpy.models.calls import JobWrite
@@ -17,12 +18,6 @@ from nomadpy.simulator.cluster import SimCluster
 from nomadpy.simulator.faults import Faults
 from nomadpy.state.schema import RESTORED
 from nomadpy.state.snapshot import Snapshot
-
-
-async def until(condition: Callable[[], bool], *, timeout_s: float = 60) -> None:
-    async with asyncio.timeout(timeout_s):
-        while not condition():
-            await asyncio.sleep(0.1)
 
 
 def state(cluster: SimCluster) -> Snapshot:

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from collections.abc import Callable
 
 import msgspec
 import pytest
+from waiting import until
 
 from nomadpy.models.calls import Read
 from nomadpy.rpc.methods import operator
@@ -16,12 +15,6 @@ from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.state.schema import NODES
 from nomadpy.state.snapshot import Snapshot
-
-
-async def until(condition: Callable[[], bool], *, timeout_s: float = 60) -> None:
-    async with asyncio.timeout(timeout_s):
-        while not condition():
-            await asyncio.sleep(0.1)
 
 
 def verdict(server: SimServer) -> Verdict:

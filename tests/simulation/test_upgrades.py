@@ -7,6 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable
 
 import pytest
+from waiting import until
 
 from nomadpy.errors import LogFormatError
 from nomadpy.fsm.commands import Checkpoint
@@ -15,12 +16,6 @@ from nomadpy.server.peers.log_format import LogFormats
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.simulator.scenario import OLD, run_seed
-
-
-async def until(condition: Callable[[], bool], *, timeout_s: float = 60) -> None:
-    async with asyncio.timeout(timeout_s):
-        while not condition():
-            await asyncio.sleep(0.1)
 
 
 def log_format(server: SimServer) -> int:

@@ -9,7 +9,7 @@ import shlex
 from typing import Any, NamedTuple
 
 from nomadpy.cli.errors import CliError
-from nomadpy.cli.files.text_input import read_file
+from nomadpy.cli.files.text_input import read_job_text
 from nomadpy.cli.flags import Flag, Options, many
 
 VARIABLES = (
@@ -92,7 +92,7 @@ def parse(text: str, path: str, given: Variables) -> tuple[dict[str, Any], dict[
     from nomadpy.jobspec.hcl.job import parse_job
 
     name = "standard input" if path == "-" else path
-    files = [NamedText(file, _read(file)) for file in given.files]
+    files = [NamedText(file, read_job_text(file)) for file in given.files]
     environment = {
         key.removeprefix(_ENVIRONMENT): value
         for key, value in os.environ.items()
@@ -146,10 +146,3 @@ def run_with(submission: dict[str, Any]) -> list[str]:
     if files:
         found += ["", "# It was run with this file of variables:", *(f"#   {one}" for one in files)]
     return found
-
-
-def _read(path: str) -> str:
-    try:
-        return read_file(path)
-    except CliError as error:
-        raise CliError(f"Error getting job struct: {error}") from error

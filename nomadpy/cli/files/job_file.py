@@ -9,7 +9,7 @@ from nomadpy.cli.client import Client
 from nomadpy.cli.errors import CliError
 from nomadpy.cli.files import hcl_job
 from nomadpy.cli.files.hcl_job import Variables
-from nomadpy.cli.files.text_input import read_file
+from nomadpy.cli.files.text_input import read_job_text
 from nomadpy.errors import NomadError
 
 
@@ -22,7 +22,7 @@ class JobFile(NamedTuple):
 
 def read(path: str, variables: Variables | None = None) -> JobFile:
     """variables: for a file in HCL. Raises CliError naming the file and what is wrong with it."""
-    text = _text(path)
+    text = read_job_text(path)
     if hcl_job.is_hcl(path, text):
         return _checked(*hcl_job.parse(text, path, variables or Variables({})), path)
     if variables and (variables.flags or variables.files):
@@ -69,13 +69,6 @@ def ask_its_region(client: Client, job: dict[str, Any], answer: dict[str, Any]) 
     named = "" if job.get("Region") == "global" else job.get("Region")
     region = answer.get("Region") or client.settings.region or named or ""
     client.settings = client.settings._replace(region=region)
-
-
-def _text(path: str) -> str:
-    try:
-        return read_file(path)
-    except CliError as error:
-        raise CliError(f"Error getting job struct: {error}") from error
 
 
 def as_json(job: dict[str, Any]) -> str:

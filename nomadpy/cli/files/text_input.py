@@ -105,3 +105,11 @@ def read_bytes(path: str) -> bytes:
         return raw.read() if raw is not None else sys.stdin.read().encode()
     with open(path, "rb") as file:
         return file.read()
+
+
+def read_job_text(path: str) -> str:
+    """As `read_file`, with Nomad's words before an error."""
+    try:
+        return read_file(path)
+    except CliError as error:
+        raise CliError(f"Error getting job struct: {error}") from error

@@ -14,7 +14,7 @@ from nomadpy.cli.output import each_line, pairs, say, section
 _META = "/v1/client/metadata"
 _NODE = text(
     "node-id",
-    "The node: its id, or the begin of it; the agent that is asked without it.",
+    "The node: its id, or a prefix of it; the agent that is asked without it.",
     "node-id",
 )
 

@@ -127,7 +127,7 @@ class World:
         heap = [self._rank(key) for key in self._due]
         heapq.heapify(heap)
 
-        def look_again(keys: Iterable[_Key]) -> None:
+        def schedule_again(keys: Iterable[_Key]) -> None:
             for key in keys:
                 if key not in self._due:
                     self._due[key] = None
@@ -140,7 +140,7 @@ class World:
             if rounds[key] > _ROUNDS:
                 calm = False
                 continue
-            decision = self.look(key)
+            decision = self.schedule_job(key)
             if decision is None:
                 continue
             if decision.failed_tg_allocs:
@@ -154,12 +154,12 @@ class World:
             for stop in plan.stops:
                 alloc = self._before.alloc(stop.alloc_id)
                 if stop.desired_status == "evict" and alloc is not None:
-                    look_again([(alloc.namespace, alloc.job_id)])
+                    schedule_again([(alloc.namespace, alloc.job_id)])
             self._all_healthy(key)
             # What it gave back may do for who waits; and it may have more to do itself.
             if plan.stops:
-                look_again({*self._failed, *self._waiting})
-            look_again([key])
+                schedule_again({*self._failed, *self._waiting})
+            schedule_again([key])
         return calm
 
     def outcome(self, *, settled: bool) -> WhatIfResponse:
@@ -269,7 +269,7 @@ class World:
         job = self._store.snapshot().job(*key)
         return (-job.priority if job else 0, key)
 
-    def look(self, key: _Key) -> Decision | None:
+    def schedule_job(self, key: _Key) -> Decision | None:
         """Schedule a job once and apply the plan; None when there is no such job."""
         snapshot = self._store.snapshot()
         job = snapshot.job(*key)

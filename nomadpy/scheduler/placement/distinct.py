@@ -158,4 +158,4 @@ def _wants_hosts(operand: str, value: str) -> bool:
 
 def _limit(text: str) -> int:
     """How many allocations may share a value: 1 unless the constraint says another number."""
-    return int(text) if text.isdigit() and int(text) > 0 else 1
+    return int(text) if text.isdecimal() and int(text) > 0 else 1

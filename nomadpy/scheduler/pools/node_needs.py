@@ -71,7 +71,7 @@ def nodes_lacking(
                 and not job.stop
                 and job.node_pool in (node.node_pool, ALL_POOL)
             ):
-                world.look((job.namespace, job.id))
+                world.schedule_job((job.namespace, job.id))
         waiting = _still_blocked(world, waiting)
         if not _work_on(world.snapshot(), node):
             return count
@@ -79,7 +79,9 @@ def nodes_lacking(
 
 
 def _still_blocked(world: World, keys: list[JobKey]) -> list[JobKey]:
-    return [key for key in keys if (decision := world.look(key)) and decision.failed_tg_allocs]
+    return [
+        key for key in keys if (decision := world.schedule_job(key)) and decision.failed_tg_allocs
+    ]
 
 
 def _new_node(model: Node, node_id: str) -> Node:

@@ -33,10 +33,10 @@ OTHER_SERVER_S = 2.0
 
 
 class _Start(NamedTuple):
-    """Where a reader begins, and the stream's `lives` and `rights_changed` that it knows of."""
+    """Where a reader begins, and the stream's `resets` and `rights_changed` that it knows of."""
 
     at: Position
-    life: int
+    resets: int
     rights: int
 
 
@@ -67,7 +67,7 @@ class Events:
             if request.index > kept.replaced and await self._passed_on(request, stream):
                 return
         # What is kept changes with each wait, so the reader has its position before the first line is sent.
-        start = _Start(kept.begin(request.index), kept.lives, rights)
+        start = _Start(kept.begin(request.index), kept.resets, rights)
         first = HEARTBEAT
         if not kept.has_all_from(request.index):
             until = max(kept.gone, kept.replaced)
@@ -79,12 +79,12 @@ class Events:
         self, principal: Principal, request: EventsRead, stream: Stream, start: _Start
     ) -> None:
         kept = self._stream
-        at, life, checked = start
+        at, resets, checked = start
         view = view_of(principal.rights, request)
         loop = asyncio.get_running_loop()
         heartbeat_s = loop.time() + HEARTBEAT_S
         while True:
-            if kept.lives != life:
+            if kept.resets != resets:
                 asked = msgspec.structs.replace(request, index=at.entry)
                 if (
                     kept.replaced >= at.entry

@@ -12,6 +12,7 @@ from nomadpy.models.job import Job
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
 from nomadpy.server import new_evaluations
+from nomadpy.server.admission import check_registration_enabled
 from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.endpoints.job_writes import single
 from nomadpy.server.leader.periodic import launch
@@ -102,8 +103,7 @@ class JobChildren:
         raise ValidationError(f'job "{job.id}" was launched {TRIES} times within a minute; wait')
 
     def _check(self, snapshot: Snapshot, job: Job) -> None:
-        if snapshot.scheduler_config().reject_job_registration:
-            raise ValidationError("job registration is currently disabled by the operator")
+        check_registration_enabled(snapshot)
         namespace = snapshot.namespace(job.namespace)
         broken = [] if namespace is None else rule_errors(job, namespace)
         if broken:

@@ -25,7 +25,7 @@ from nomadpy.scheduler.schedule import schedule
 from nomadpy.server import new_evaluations
 from nomadpy.server.admission import admit
 from nomadpy.server.endpoints.base import Services, written
-from nomadpy.server.preserved_fields import SCALED_COUNTS, over_present
+from nomadpy.server.preserved_fields import SCALED_COUNTS, with_preserved_fields
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.store import StateStore
 
@@ -54,7 +54,7 @@ class JobPlan:
         core = self._core
         admitted = admit(request.job, core.settings, snapshot, namespace=request.options.namespace)
         remember = core.log_format() >= SCALED_COUNTS
-        counted = over_present(admitted.job, request, snapshot, remember=remember)
+        counted = with_preserved_fields(admitted.job, request, snapshot, remember=remember)
         return counted.job, [*admitted.notes, *counted.lost, *counted.kept]
 
     def _planned(

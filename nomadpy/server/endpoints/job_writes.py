@@ -22,11 +22,11 @@ from nomadpy.models.replies import (
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
 from nomadpy.server import new_evaluations
-from nomadpy.server.admission import admit
+from nomadpy.server.admission import admit, check_registration_enabled
 from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.group_scaling import scale_group
 from nomadpy.server.namespace_rules import rule_errors
-from nomadpy.server.preserved_fields import SCALED_COUNTS, over_present, reverted
+from nomadpy.server.preserved_fields import SCALED_COUNTS, reverted, with_preserved_fields
 from nomadpy.state.schema import ALLOCS
 from nomadpy.state.snapshot import Snapshot
 
@@ -59,9 +59,10 @@ class JobWrites:
             new_id=core.entropy.uuid,
         )
         job = admitted.job
-        if snapshot.scheduler_config().reject_job_registration:
-            raise ValidationError("job registration is currently disabled by the operator")
-        counted = over_present(job, request, snapshot, remember=core.log_format() >= SCALED_COUNTS)
+        check_registration_enabled(snapshot)
+        counted = with_preserved_fields(
+            job, request, snapshot, remember=core.log_format() >= SCALED_COUNTS
+        )
         now_ns = core.clock.now_ns()
         job = msgspec.structs.replace(counted.job, submit_time=now_ns, status="pending")
         unmet = await self._enforcement.check(

@@ -12,7 +12,6 @@ from nomadpy.errors import (
     InvalidRequestError,
     NomadError,
     NotFoundError,
-    ValidationError,
 )
 from nomadpy.fsm import commands
 from nomadpy.jobspec.decode import decode_body
@@ -36,7 +35,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import recommendations
 from nomadpy.scheduler.scaling.sizing import LEAST, MOST
 from nomadpy.server import new_evaluations
-from nomadpy.server.admission import admit
+from nomadpy.server.admission import admit, check_registration_enabled
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
@@ -201,8 +200,7 @@ class Recommendations:
         self, context: CallContext, snapshot: Snapshot, job: Job, *, override: bool
     ) -> str:
         """Check the job as Job.Register does, and return its warnings."""
-        if snapshot.scheduler_config().reject_job_registration:
-            raise ValidationError("job registration is currently disabled by the operator")
+        check_registration_enabled(snapshot)
         raw = decode_body(msgspec.json.encode(job), Job)
         write = JobWrite(job=raw, options=WriteOptions(namespace=job.namespace))
         of_registered_job(recommendations.APPLY.needs, context.principal.rights, write, snapshot)

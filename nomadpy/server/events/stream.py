@@ -30,7 +30,7 @@ log = logs.get(__name__)
 MAX_BYTES = 64 << 20
 CHUNK_BYTES = 64 << 10
 """About as much is sent at once. A frame may take several chunks."""
-EVENTS_A_STEP = 64
+EVENTS_PER_STEP = 64
 """So many events are encoded, or passed over, before others have a turn."""
 KEPT_CHUNKS = 64
 WOKEN_TOGETHER = 16
@@ -89,8 +89,8 @@ class EventStream:
         """At this index the state was last replaced by a snapshot: what was read before tells nothing about it."""
         self.rights_changed = 0
         """At this index a token, a policy or a role changed last."""
-        self.lives = 0
-        """How often the events began anew. A reader of an earlier life has missed some."""
+        self.resets = 0
+        """How often the buffer was cleared. A reader that began before a reset has missed events."""
 
     @property
     def enabled(self) -> bool:
@@ -138,7 +138,7 @@ class EventStream:
         self._indexes, self._entries, self._start = [], [], 0
         self._chunks.clear()
         self.events = self.bytes = 0
-        self.lives += 1
+        self.resets += 1
         self.gone = gone
 
     def _trim(self) -> None:
@@ -194,7 +194,7 @@ class EventStream:
             index, entry = self._indexes[place], self._entries[place]
             number, begun = (at.event, at.begun) if at.entry == index else (0, False)
             while number < len(entry):
-                if size >= CHUNK_BYTES or seen >= EVENTS_A_STEP:
+                if size >= CHUNK_BYTES or seen >= EVENTS_PER_STEP:
                     return Chunk(b"".join(pieces), Position(index, number, begun), last=False)
                 event = entry.event(number)
                 number, seen = number + 1, seen + 1

@@ -17,7 +17,7 @@ from nomadpy.scheduler.capacity.reservations import Reservations, size_of
 from nomadpy.scheduler.offers.drf import SMALLEST_OFFER
 from nomadpy.scheduler.offers.launch import Launch
 from nomadpy.server import new_evaluations
-from nomadpy.server.admission import admit
+from nomadpy.server.admission import admit, check_registration_enabled
 from nomadpy.server.core import Core
 from nomadpy.server.namespace_rules import allows
 from nomadpy.state.snapshot import Snapshot
@@ -139,8 +139,7 @@ def check_role(role: FrameworkRole, snapshot: Snapshot) -> None:
 
 def admit_tasks(framework: Framework, tasks: list[dict[str, Any]], core: Core) -> list[Launch]:
     """Return the tasks as jobs that passed admission. Raises InvalidRequestError that names the task, TooLargeError."""
-    if core.snapshot().scheduler_config().reject_job_registration:
-        raise ValidationError("job registration is currently disabled by the operator")
+    check_registration_enabled(core.snapshot())
     if len(msgspec.msgpack.encode(tasks)) > MAX_LAUNCH:
         raise TooLargeError(f"the tasks are larger than {MAX_LAUNCH} bytes: launch fewer at once")
     launches = []

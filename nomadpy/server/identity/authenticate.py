@@ -1,10 +1,11 @@
-"""Say whose a token is, and what that may do, from the state of this server.
+"""Find the owner of a token and its rights, in the state of this server.
 
 A principal is kept until a token, a policy or a role changes.
 """
 
 from __future__ import annotations
 
+import operator
 from typing import Any, Protocol
 
 from nomadpy.acl.principal import NOBODY, Principal
@@ -72,24 +73,24 @@ class Authenticator:
         """Who shows this token, as far as this server knows; None for one that is unknown or has expired."""
         snapshot = self._core.snapshot()
         if snapshot.index != self._index:
-            self._compare(snapshot)
-        known = self._known.get(token) or self._identified(snapshot, token)
+            self._invalidate_cache(snapshot)
+        known = self._known.get(token) or self._identify_and_cache(snapshot, token)
         if known is None or 0 < known.expires_ns <= self._core.clock.now_ns():
             return None
         return known
 
-    def _compare(self, snapshot: Snapshot) -> None:
+    def _invalidate_cache(self, snapshot: Snapshot) -> None:
         """Forget all principals when one of the tables that they follow from has changed."""
         self._index = snapshot.index
         tables = tuple([snapshot.tables[name] for name in _TABLES])
-        if not self._tables or not all(map(_same, tables, self._tables)):
+        if not self._tables or not all(map(operator.is_, tables, self._tables)):
             self._tables = tables
             self._known.clear()
 
-    def _identified(self, snapshot: Snapshot, token: str) -> Principal | None:
+    def _identify_and_cache(self, snapshot: Snapshot, token: str) -> Principal | None:
         found = self._identify(snapshot, token)
         if found is not None and found.kind not in ("node", "workload"):
-            # A node or an allocation may be gone tomorrow without a change of these tables.
+            # A node or an allocation can be removed without a change of these tables.
             if len(self._known) >= MOST_KNOWN:
                 self._known.clear()
             self._known[token] = found
@@ -167,7 +168,3 @@ def _rules(snapshot: Snapshot, names: list[str]) -> list[str]:
     """The rules of the policies that exist."""
     found = (snapshot.acl_policy(name) for name in names)
     return [policy.rules for policy in found if policy is not None]
-
-
-def _same(one: object, other: object) -> bool:
-    return one is other

@@ -31,9 +31,9 @@ from nomadpy.rpc.dispatch import CallContext, Handler
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import jobs
 from nomadpy.rpc.region_caller import RegionCaller
-from nomadpy.server.admission import admit, region_faults
+from nomadpy.server.admission import admit, check_registration_enabled, region_faults
 from nomadpy.server.endpoints.base import Services, written
-from nomadpy.server.preserved_fields import over_present
+from nomadpy.server.preserved_fields import with_preserved_fields
 from nomadpy.server.regions.rollout import SETTLED, UNDER_WAY, rollout_status
 from nomadpy.state.jobs import enforce, same_spec
 
@@ -89,11 +89,10 @@ class MultiregionWrites:
         core, snapshot = self._core, self._core.snapshot()
         if self._region not in self._regions_of(request):
             raise InvalidRequestError(f'the job does not list region "{self._region}"')
-        if snapshot.scheduler_config().reject_job_registration:
-            raise ValidationError("job registration is currently disabled by the operator")
+        check_registration_enabled(snapshot)
         copy = self._own_copy(request)
         job = admit(copy.job, core.settings, snapshot, namespace=request.options.namespace).job
-        job = over_present(job, copy, snapshot, remember=True).job
+        job = with_preserved_fields(job, copy, snapshot, remember=True).job
         present = snapshot.job(job.namespace, job.id)
         block = (present and present.multiregion) or Multiregion()
         if block.rollout is None or block.rollout.id != request.options.request_id:

@@ -178,7 +178,7 @@ def test_the_speed_of_a_core_is_the_rated_or_highest_one_and_stays(
         folder.mkdir(parents=True)
         for name, khz in files.items():
             (folder / name).write_text(f"{khz}\n")
-    read = cpu._read
+    read = cpu.file_text
     clocks = iter([(400, 3100), (4491, 800), (1, 1)])
 
     def busy(path: str) -> str:
@@ -186,7 +186,7 @@ def test_the_speed_of_a_core_is_the_rated_or_highest_one_and_stays(
             return read(path)
         return f"model name\t: {model}\n" + "".join(f"cpu MHz\t\t: {c}.123\n" for c in now)
 
-    monkeypatch.setattr(cpu, "_read", busy)
+    monkeypatch.setattr(cpu, "file_text", busy)
     cpu._first_clock_mhz.cache_clear()
     totals = set()
     for now in clocks:  # noqa: B007 - `busy` reads it

@@ -13,6 +13,7 @@ from scheduling_world import (
     make_node,
     make_task,
     rolling,
+    versions,
 )
 
 from nomadpy.models.allocation import alloc_index
@@ -70,10 +71,6 @@ def promote(world: World, job: Job) -> None:
 
 def latest(world: World, job: Job):
     return world.snapshot.latest_deployment("default", job.id)
-
-
-def versions(world: World, job: Job) -> list[int]:
-    return sorted(alloc.job.version for alloc in world.live(job))
 
 
 def test_the_first_version_has_no_canaries() -> None:

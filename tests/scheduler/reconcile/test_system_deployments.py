@@ -5,7 +5,16 @@ from __future__ import annotations
 import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from scheduling_world import SECOND, World, make_group, make_job, make_node, make_task, rolling
+from scheduling_world import (
+    SECOND,
+    World,
+    make_group,
+    make_job,
+    make_node,
+    make_task,
+    rolling,
+    versions,
+)
 
 from nomadpy.models.job import Job
 from nomadpy.state import deployments
@@ -25,10 +34,6 @@ def a_cluster(count: int = 4) -> World:
 
 def latest(world: World):
     return world.snapshot.latest_deployment("default", "agent")
-
-
-def versions(world: World, job: Job) -> list[int]:
-    return sorted(alloc.job.version for alloc in world.live(job))
 
 
 def unsure(world: World, job: Job):

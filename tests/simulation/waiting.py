@@ -1,0 +1,11 @@
+"""Wait for a state of a simulated cluster."""
+
+import asyncio
+from collections.abc import Callable
+
+
+async def until(condition: Callable[[], bool], *, timeout_s: float = 60) -> None:
+    """Raises TimeoutError after so many virtual seconds."""
+    async with asyncio.timeout(timeout_s):
+        while not condition():
+            await asyncio.sleep(0.1)
