@@ -177,13 +177,20 @@ def _create_volumes(client: Client, together: VolumeSet) -> None:
         # A second volume of one name would let a task start without its data.
         there = {name for name, its_node in present if its_node == node or not together.everywhere}
         for name in sorted(together.names - there):
-            body = {"Volume": {**together.request(name), "NodeID": node}}
+            place = {"NodeID": node} if node else {"NodePool": _pool_of(client, together.namespace)}
+            body = {"Volume": {**together.request(name), **place}}
             made = client.put(
                 "/v1/volume/host/create", body, where, doing=f'creating volume "{name}"'
             )
             node = made["Volume"]["NodeID"]
             wait_until_offered(client, made["Volume"])
             say(f'Created volume "{name}" on node {node[:8]}')
+
+
+def _pool_of(client: Client, namespace: str) -> str:
+    """The node pool in which imported jobs run, since they name none."""
+    found = _find(client, f"/v1/namespace/{escaped(namespace)}", namespace) or {}
+    return str((found.get("NodePoolConfiguration") or {}).get("Default") or "default")
 
 
 def _register(client: Client, job: JobText) -> Row:

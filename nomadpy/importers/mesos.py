@@ -20,7 +20,6 @@ _ATTRIBUTES = {
     "hostname": "node.unique.name",
     "@hostname": "node.unique.name",
     "@zone": "node.datacenter",
-    "@region": "node.region",
 }
 _LISTS = {
     "add-host": "extra_hosts",
@@ -105,7 +104,9 @@ def add_constraints(constraints: Field, group: Group) -> None:
         if len(parts) not in (2, 3):
             raise one.error('must be a list such as ["rack", "LIKE", "a.*"]')
         name, operator, value = attribute(parts[0]), parts[1].upper(), "".join(parts[2:])
-        if operator == "GROUP_BY":
+        if parts[0] == "@region":
+            one.skip("a job runs in the region that it is sent to: choose that with -region")
+        elif operator == "GROUP_BY":
             group.spreads.append(name)
         elif rules := _rules(name, operator, value):
             group.rules += rules

@@ -212,3 +212,16 @@ def test_written_files_run_by_the_commands_that_are_printed(
         if line.startswith("  nomadpy "):
             cli(*shlex.split(line)[1:])
     wait_for_lines(cluster, cli, "secrets", SAMPLES[name].prints)
+
+
+def test_a_volume_is_not_made_outside_the_pool_of_its_job(
+    cluster: RealCluster, cli: Cli, tmp_path: Path
+) -> None:
+    cluster.any_api.put("/v1/node/pool/empty", {"Name": "empty"})
+    cluster.any_api.put(
+        "/v1/namespace/far", {"Name": "far", "NodePoolConfiguration": {"Default": "empty"}}
+    )
+    file = tmp_path / "compose.yaml"
+    file.write_text("services: {a: {image: i, volumes: ['v:/v']}}\nvolumes: {v: {}}")
+    said = cli("import", "-apply", "-detach", "-namespace=far", "compose", file, status=1)
+    assert 'its node pool is "default", not "empty"' in said

@@ -246,3 +246,11 @@ def test_only_groups_that_need_new_agents_stay_off_earlier_ones(name: str, needs
 def test_a_port_without_a_name_does_not_replace_a_named_one() -> None:
     app = '{"id": "a", "cmd": "x", "portDefinitions": [{"name": "port1"}, {"port": 0}]}'
     assert len(imported("marathon", app).group().networks[0].dynamic_ports) == 2
+
+
+def test_a_constraint_on_the_region_is_reported_and_excludes_no_node() -> None:
+    found = imported(
+        "marathon", '{"id": "a", "cmd": "x", "constraints": [["@region", "IS", "eu"]]}'
+    )
+    assert found.missing == ["constraints[0]"]
+    assert "region" not in found.stack.jobs[0].text

@@ -43,7 +43,11 @@ class VolumeSet(NamedTuple):
         body.add("capability", access_mode=_ACCESS, attachment_mode=_ATTACHMENT)
         body.add("parameters", **_PARAMETERS)
         body.blocks += map(rule_block, sorted(self.rules))
-        advice = "# Create it on every node, with node_id.\n" * self.everywhere
+        advice = (
+            "# Create it on every node, with node_id.\n"
+            if self.everywhere
+            else "# In a cluster with several node pools, add the node_pool of its jobs.\n"
+        )
         if others := sorted(self.names - {name}):
             advice += f"# Give it the same node_id as {', '.join(others)}.\n"
         return advice + body.text()
