@@ -13,7 +13,7 @@ from nomadpy.hcl.text_files import read_text
 _SEPARATORS = ",;\t"
 _HEADER_WITHIN_LINES = 20
 # Three zeros are not taken as decimals: 64.000 and 64,000 mean different numbers in different countries.
-_WHOLE = re.compile(r"([0-9]{1,18})(?:[.,]00?)?")
+_WHOLE = re.compile(r"(\d{1,18})(?:[.,]00?)?")
 
 
 class Row(NamedTuple):

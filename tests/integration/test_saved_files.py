@@ -66,7 +66,7 @@ def test_variables_and_schedules_may_have_a_mark_and_any_line_ends(end: str) -> 
     [
         "sep=;\nCPU Milli;Memory MiB;GPU;Model\n64000,0;512;2;P100\n;;;",
         "Our nodes\n\nmodel\tgpu\tcpu_milli\tmemory_mib\nP100\t2\t64000.00\t512\n  ",
-        'cpu_milli, memory_mib, gpu, model\n64000, 512, 2, "P100",',
+        'cpu_milli, memory_mib, gpu, model\n64000, 512, \uff12, "P100",',
     ],
 )
 def test_a_trace_from_a_spreadsheet_is_read_like_a_clean_one(text: str, save: Save) -> None:
