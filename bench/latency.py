@@ -25,7 +25,6 @@ from bench.start import DevAgent
 from nomadpy.demo.dockerd import Docker, find_or_start, make_image
 
 PATIENCE_S = 300.0
-POLL_S = 0.002
 
 
 def job(job_id: str, driver: str, image: str) -> dict[str, Any]:
@@ -40,18 +39,23 @@ def job(job_id: str, driver: str, image: str) -> dict[str, Any]:
 
 
 def seconds_to_run(agent: DevAgent, wanted: dict[str, Any]) -> float:
-    """Send the job, and ask until its task runs."""
+    """Send the job, and wait until its task runs.
+
+    It uses blocking queries: 50 clients that poll take the processors from the tasks that they wait for.
+    """
     began = time.monotonic()
     body = json.dumps({"Job": wanted}).encode()
     url, path = f"http://{agent.address}/v1/jobs", f"/v1/job/{wanted['ID']}/allocations"
     urllib.request.urlopen(urllib.request.Request(url, body, method="PUT")).read()
+    index = "0"
     while time.monotonic() < began + PATIENCE_S:
-        found = agent.get(path)
+        query = f"http://{agent.address}{path}?index={index}&wait=10s"
+        with urllib.request.urlopen(query) as answer:
+            found, index = json.load(answer), answer.headers["X-Nomad-Index"]
         if found and found[0]["ClientStatus"] == "running":
             return time.monotonic() - began
         if found and found[0]["ClientStatus"] == "failed":
             break
-        time.sleep(POLL_S)
     raise SystemExit(f"{wanted['ID']} does not run: {agent.get(path)}")
 
 
