@@ -1,7 +1,8 @@
-"""Run one allocation: its tasks in order, its status, its health, its end.
+"""Run one allocation: its tasks in order, its status, its end.
 
 The runner lives from the allocation's arrival until servers forget it or it is collected; `run` ends when every task is
 dead for good. Cancelling `run` leaves the workloads alone: the next agent process takes them up by what is stored.
+Not here: its health (alloc_health.py); removing what it leaves (alloc_cleanup.py).
 """
 
 from __future__ import annotations
@@ -15,23 +16,22 @@ from nomadpy.agent.hooks.base import HookedAlloc, SetupError
 from nomadpy.agent.hooks.walk import HookWalk
 from nomadpy.agent.local_state import AllocRecord
 from nomadpy.agent.pulse import Pulse
-from nomadpy.agent.runner import events, health, lifecycle
+from nomadpy.agent.runner import events, lifecycle
 from nomadpy.agent.runner import task_messages as messages
+from nomadpy.agent.runner.alloc_cleanup import AllocCleanup
+from nomadpy.agent.runner.alloc_health import AllocHealth
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.task_machine import Phase
 from nomadpy.agent.runner.task_runner import TaskNotRunningError, TaskRunner
 from nomadpy.agent.server_list import Backoff
-from nomadpy.agent.task_dir import DirectoryError
 from nomadpy.errors import DefiniteError, NomadError
 from nomadpy.models import gotime
 from nomadpy.models.allocation import (
     Allocation,
-    AllocDeploymentStatus,
     AllocNetworkStatus,
     TaskEvent,
     TaskState,
 )
-from nomadpy.models.fetching import fetch_began
 from nomadpy.models.job import TaskGroup
 from nomadpy.models.statuses import DESIRED_TERMINAL
 from nomadpy.models.task import Task
@@ -39,7 +39,6 @@ from nomadpy.models.task import Task
 log = logs.get(__name__)
 
 _SECOND = 1_000_000_000
-_CLEAN_MOST_S = 300.0
 _ATTEMPTS = 3
 _HELD_BACK = (Phase.LEAVING, Phase.DRAINING)
 
@@ -77,7 +76,9 @@ class AllocRunner:
         self._predecessors = predecessors
         self._group = task_env.group_of(record.alloc)
         self._pulse = Pulse()
-        self._health = record.health
+        self._health = AllocHealth(
+            context, self, record, self._pulse, ending=lambda: self._end is not None
+        )
         # Records of tasks that never started are no sign that those before us had ended.
         self.resumed = self._may_begin = any(
             task.attempt or task.state.state != "pending" for task in record.tasks.values()
@@ -86,7 +87,6 @@ class AllocRunner:
         self._stop: messages.Kill | None = None
         self._end: messages.Kill | None = None
         self._destroying = False
-        self._cleaning = asyncio.Lock()
         self.has_record = False  # after `destroy`: whether it is still stored
         self._broken = ""
         # Why it was ended as if its work was done.
@@ -113,6 +113,9 @@ class AllocRunner:
             )
             for task in self._group.tasks or []
         }
+        self._cleanup = AllocCleanup(
+            context, record.alloc.id, list(self.tasks.values()), self._hooks
+        )
         self._take_over_desire()
 
     # -- what others see --------------------------------------------------------------------------
@@ -174,7 +177,7 @@ class AllocRunner:
             client_status=status,
             client_description=description,
             task_states=states,
-            deployment_status=self._health or self.alloc.deployment_status,
+            deployment_status=self._health.status or self.alloc.deployment_status,
             network_status=network.status if network else unknown,
         )
 
@@ -193,14 +196,14 @@ class AllocRunner:
         new_deployment = alloc.deployment_id != self.alloc.deployment_id
         self.alloc = alloc
         self._group = task_env.group_of(alloc)
-        for task in self._tasks():
+        for task in self.definitions():
             self.tasks[task.name].update(alloc, task)
         if new_deployment:
-            self._health = None
+            self._health.status = None
         await self._store(alloc, new_deployment=new_deployment)
         if reconnected:
             now_ns = self._context.clock.now_ns()
-            self._note_running(events.reconnected(now_ns))
+            self.note_running(events.reconnected(now_ns))
         self._take_over_desire()
         self.updates.beat()
         self._pulse.beat()
@@ -263,56 +266,17 @@ class AllocRunner:
         self._destroying = True
         self.stop(no_delay=True)
         await self.finished.wait()
-        await self._clean_up()
-        if not (self._hooks.is_undone and all(r.is_undone for r in self.tasks.values())):
+        await self._cleanup.clean_up()
+        if not self._cleanup.is_undone:
             self._log.warning("something of an allocation is left; trying again")
             return False
-        await self._remove()
+        self.has_record = not await self._cleanup.remove()
         return True
 
     async def kill_now(self) -> None:
         """Stop the workloads after `run` was cancelled, and remove everything: a throw-away agent's exit."""
-        await self._kill_workloads()
-        await self._remove()
-
-    async def _remove(self) -> None:
-        try:
-            await self._context.directories.remove(self.alloc.id)
-        except DirectoryError as cause:
-            self._log.error("directory of an allocation not removed", error=cause.message)
-        try:
-            await self._context.state.delete_alloc(self.alloc.id)
-        except OSError as cause:
-            self._log.error("record of an allocation not removed", error=str(cause))
-            self.has_record = True
-
-    async def _kill_workloads(self) -> None:
-        """End everything without the task machines; `run` has ended or breaks."""
-        if not self.is_terminal:
-            await self._hooks.before_stop()
-        async with asyncio.TaskGroup() as group:
-            for runner in self.tasks.values():
-                group.create_task(runner.kill_now(), name=f"kill {runner.task_id}")
-        if self.is_terminal:
-            await self._hooks.stop_rest()
-        else:
-            await self._hooks.stop()
-
-    async def _clean_up(self) -> None:
-        """Remove what drivers and hooks have left, e.g. because an agent died in between; costs nothing when that is nothing."""
-        async with self._cleaning:
-            for runner in self.tasks.values():
-                await runner.clean_up()
-            await self._hooks.stop_rest()
-
-    async def _clean_up_later(self) -> None:
-        """Try again what failed at the end, until it is done or the allocation is removed."""
-        backoff = Backoff(self._context.entropy, first_s=1.0, most_s=_CLEAN_MOST_S)
-        while not self._destroying and not (
-            self._hooks.is_clean and all(runner.is_clean for runner in self.tasks.values())
-        ):
-            await asyncio.sleep(backoff.next_s())
-            await self._clean_up()
+        await self._cleanup.kill_workloads(ended=self.is_terminal)
+        self.has_record = not await self._cleanup.remove()
 
     # -- life -------------------------------------------------------------------------------------
 
@@ -321,22 +285,22 @@ class AllocRunner:
         try:
             if self._is_over(self.states()):
                 self.restored.set()
-                await self._clean_up()
+                await self._cleanup.clean_up()
             else:
                 await self._live()
                 for runner in self.tasks.values():
                     await runner.clean_up()
                 await self._hooks.stop()
-                await self._judge_end()
+                await self._health.judge_end()
         except Exception as cause:  # noqa: BLE001 - the allocation's life ends here; the agent's must not
             self._log.exception("allocation runner broke; stopping its tasks")
             self._broken = f"Agent error: {cause!r}"
-            await self._guarded(self._kill_workloads())
+            await self._guarded(self._cleanup.kill_workloads(ended=self.is_terminal))
         finally:
             self.restored.set()
         self.finished.set()
         self._report(self.client_update())
-        await self._guarded(self._clean_up_later())
+        await self._guarded(self._cleanup.retry(until=lambda: self._destroying))
 
     async def _guarded(self, work: Coroutine[None, None, None]) -> None:
         try:
@@ -353,7 +317,7 @@ class AllocRunner:
             duties = {
                 "begin": self._begin(),
                 "kill": self._kill_all(),
-                "health": self._watch_health(),
+                "health": self._health.watch(),
             }
             children += [
                 group.create_task(duty, name=f"{name} {self.alloc.id}")
@@ -436,7 +400,7 @@ class AllocRunner:
 
     def _decide_end(self, states: dict[str, TaskState]) -> None:
         if self._end is None:
-            cause = lifecycle.kill_cause(self._tasks(), states)
+            cause = lifecycle.kill_cause(self.definitions(), states)
             if self._stop is not None:
                 self._end = self._stop
             elif cause is not None:
@@ -455,9 +419,9 @@ class AllocRunner:
         """Give their turn to the tasks that have it. After the end is decided only poststop tasks start."""
         if not self._may_begin and self._end is None:
             return
-        allowed = lifecycle.may_start(self._tasks(), states)
+        allowed = lifecycle.may_start(self.definitions(), states)
         worked = any(runner.machine.record.attempt for runner in self.tasks.values())
-        for task in self._tasks():
+        for task in self.definitions():
             runner = self.tasks[task.name]
             if lifecycle.hook(task) == "poststop":
                 if self._destroying or self._completed or (self._end is not None and not worked):
@@ -476,7 +440,7 @@ class AllocRunner:
         delay_ns = self._group.shutdown_delay or 0
         if self._stop is not None and delay_ns > 0:
             await self._ends_within(delay_ns / _SECOND, no_delay=True)
-        for wave in lifecycle.kill_waves(self._tasks()):
+        for wave in lifecycle.kill_waves(self.definitions()):
             assert self._end is not None
             runners = [self.tasks[name] for name in wave]
             for runner in runners:
@@ -501,80 +465,9 @@ class AllocRunner:
                 return
             await upcoming.wait()
 
-    # -- health -----------------------------------------------------------------------------------
-
-    async def _watch_health(self) -> None:
-        """Judge the allocation for each deployment that it becomes part of."""
-        while True:
-            upcoming = self._pulse.upcoming
-            rule = None if self._end else self._health_rule()
-            if rule is None:
-                await upcoming.wait()
-            else:
-                await self._judge(rule, self.alloc.deployment_id)
-
-    async def _judge(self, rule: health.HealthRule, deployment_id: str) -> None:
-        clock = self._context.clock
-        watch = health.HealthWatch(rule, self._tasks(), clock.monotonic())
-        while self.alloc.deployment_id == deployment_id and self._end is None:
-            upcoming = self._pulse.upcoming
-            check = self._failing_check() if rule.checks else ""
-            states = self.states()
-            fetching = any(runner.is_fetching for runner in self.tasks.values())
-            finding = watch.observe(
-                states,
-                clock.monotonic(),
-                check=check,
-                fetching=fetching or fetch_began(states)[0] > 0,
-            )
-            if finding.healthy is not None:
-                await self._set_health(finding.healthy, finding.reason)
-                return
-            try:
-                async with asyncio.timeout(finding.wait_s):
-                    await upcoming.wait()
-            except TimeoutError:
-                continue
-
-    def _failing_check(self) -> str:
-        """Names a check that has not passed; "" when all have."""
-        if name := self._context.unhealthy_check(self.alloc):
-            return f"Check {name} of a service"
-        for runner in self.tasks.values():
-            if why := runner.failing_check:
-                return f'Health check of task "{runner.name}" ({why})'
-        return ""
-
-    async def _judge_end(self) -> None:
-        """An allocation that ended with a failed task, and was not judged yet, is unhealthy."""
-        failed = [name for name, state in self.states().items() if state.failed]
-        if failed and self._health_rule() is not None:
-            await self._set_health(False, f"Unhealthy because of failed task {failed[0]}")
-
-    def _health_rule(self) -> health.HealthRule | None:
-        return None if self._health else health.rule_for(self.alloc, self._group)
-
-    async def _set_health(self, healthy: bool, reason: str) -> None:
-        known = self.alloc.deployment_status
-        self._health = AllocDeploymentStatus(
-            healthy=healthy,
-            timestamp=gotime.from_ns(self._context.clock.now_ns()),
-            canary=known.canary if known is not None else False,
-        )
-        self._log.info("allocation health decided", healthy=healthy, reason=reason)
-        if not healthy:
-            now_ns = self._context.clock.now_ns()
-            self._note_running(events.unhealthy(now_ns, reason))
-        try:
-            await self._context.state.put_health(self.alloc.id, self._health)
-        except OSError as cause:
-            # A full disk must not end a task; after a restart of the agent the health is judged again.
-            self._log.error("allocation health not kept", error=str(cause))
-        self._pulse.beat()
-
     # -- helpers ----------------------------------------------------------------------------------
 
-    def _tasks(self) -> list[Task]:
+    def definitions(self) -> list[Task]:
         """The tasks by their current definition; an update in place adds and removes none."""
         return [task for task in self._group.tasks or [] if task.name in self.tasks]
 
@@ -590,12 +483,13 @@ class AllocRunner:
             lifecycle.LEADER_DEAD: events.leader_dead(now_ns),
             lifecycle.MAIN_DEAD: events.main_dead(now_ns),
         }[cause.kind]
-        for task in self._tasks():
+        for task in self.definitions():
             runner = self.tasks[task.name]
             if lifecycle.hook(task) != "poststop" and runner.state.state != lifecycle.DEAD:
                 runner.post(messages.Note(event=event))
 
-    def _note_running(self, event: TaskEvent) -> None:
+    def note_running(self, event: TaskEvent) -> None:
+        """Add an event to each running task."""
         for runner in self.tasks.values():
             if runner.is_running:
                 runner.post(messages.Note(event=event))

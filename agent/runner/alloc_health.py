@@ -1,0 +1,131 @@
+"""Watch an allocation until its health is decided, and store the result. The rule is in health.py."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Protocol
+
+from nomadpy import logs
+from nomadpy.agent.local_state import AllocRecord
+from nomadpy.agent.pulse import Pulse
+from nomadpy.agent.runner import events, health
+from nomadpy.agent.runner.context import RunnerContext
+from nomadpy.agent.runner.task_runner import TaskRunner
+from nomadpy.models import gotime
+from nomadpy.models.allocation import Allocation, AllocDeploymentStatus, TaskEvent, TaskState
+from nomadpy.models.fetching import fetch_began
+from nomadpy.models.job import TaskGroup
+from nomadpy.models.task import Task
+
+log = logs.get(__name__)
+
+
+class Watched(Protocol):
+    """What AllocHealth uses of an AllocRunner."""
+
+    alloc: Allocation
+    tasks: dict[str, TaskRunner]
+
+    @property
+    def group(self) -> TaskGroup:
+        """The task group that it runs."""
+
+    def definitions(self) -> list[Task]:
+        """The tasks by their current definition."""
+
+    def states(self) -> dict[str, TaskState]:
+        """Every task's state."""
+
+    def note_running(self, event: TaskEvent) -> None:
+        """Add an event to each running task."""
+
+
+class AllocHealth:
+    """The health of one allocation. `status` is None until it is decided for the current deployment."""
+
+    def __init__(
+        self,
+        context: RunnerContext,
+        runner: Watched,
+        record: AllocRecord,
+        pulse: Pulse,
+        *,
+        ending: Callable[[], bool],
+    ) -> None:
+        """pulse: beats at each change of the allocation. ending: whether its end is decided."""
+        self.status = record.health
+        self._context = context
+        self._runner = runner
+        self._pulse = pulse
+        self._ending = ending
+        self._log = log.bind(alloc_id=record.alloc.id)
+
+    async def watch(self) -> None:
+        """Judge the allocation for each deployment that it becomes part of."""
+        while True:
+            upcoming = self._pulse.upcoming
+            rule = None if self._ending() else self._rule()
+            if rule is None:
+                await upcoming.wait()
+            else:
+                await self._judge(rule, self._runner.alloc.deployment_id)
+
+    async def _judge(self, rule: health.HealthRule, deployment_id: str) -> None:
+        clock = self._context.clock
+        watch = health.HealthWatch(rule, self._runner.definitions(), clock.monotonic())
+        while self._runner.alloc.deployment_id == deployment_id and not self._ending():
+            upcoming = self._pulse.upcoming
+            check = self._failing_check() if rule.checks else ""
+            states = self._runner.states()
+            fetching = any(runner.is_fetching for runner in self._runner.tasks.values())
+            finding = watch.observe(
+                states,
+                clock.monotonic(),
+                check=check,
+                fetching=fetching or fetch_began(states)[0] > 0,
+            )
+            if finding.healthy is not None:
+                await self._decide(finding.healthy, finding.reason)
+                return
+            try:
+                async with asyncio.timeout(finding.wait_s):
+                    await upcoming.wait()
+            except TimeoutError:
+                continue
+
+    def _failing_check(self) -> str:
+        """Names a check that has not passed; "" when all have."""
+        if name := self._context.unhealthy_check(self._runner.alloc):
+            return f"Check {name} of a service"
+        for runner in self._runner.tasks.values():
+            if why := runner.failing_check:
+                return f'Health check of task "{runner.name}" ({why})'
+        return ""
+
+    async def judge_end(self) -> None:
+        """An allocation that ended with a failed task, and was not judged yet, is unhealthy."""
+        failed = [name for name, state in self._runner.states().items() if state.failed]
+        if failed and self._rule() is not None:
+            await self._decide(False, f"Unhealthy because of failed task {failed[0]}")
+
+    def _rule(self) -> health.HealthRule | None:
+        return None if self.status else health.rule_for(self._runner.alloc, self._runner.group)
+
+    async def _decide(self, healthy: bool, reason: str) -> None:
+        known = self._runner.alloc.deployment_status
+        self.status = AllocDeploymentStatus(
+            healthy=healthy,
+            timestamp=gotime.from_ns(self._context.clock.now_ns()),
+            canary=known.canary if known is not None else False,
+        )
+        self._log.info("allocation health decided", healthy=healthy, reason=reason)
+        if not healthy:
+            now_ns = self._context.clock.now_ns()
+            self._runner.note_running(events.unhealthy(now_ns, reason))
+        try:
+            await self._context.state.put_health(self._runner.alloc.id, self.status)
+        except OSError as cause:
+            # A full disk must not end a task; after a restart of the agent the health is judged again.
+            self._log.error("allocation health not kept", error=str(cause))
+        self._pulse.beat()
