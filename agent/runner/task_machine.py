@@ -2,7 +2,7 @@
 
 Phases: waiting (for its turn) -> preparing (directories, hooks) -> launching (the driver starts it) -> running
 -> backing off (before a restart) or dead. A kill leads through leaving (hooks take the task out of service), draining
-(shutdown_delay) and stopping; a restart through leaving and stopping. After an agent restart a task whose handle is known
+(shutdown_delay) and stopping; so does a restart, but a failed task is not drained. After an agent restart a task whose handle is known
 begins in `recovering`.
 The shell (task_runner.py) stores `record` whenever it changed, before it carries out the instructions that came with it.
 """
@@ -244,7 +244,7 @@ class TaskMachine:
         self._add(events.terminated(now_ns, result))
         if self._kill is not None:
             return [*timer, *self._dead_by_kill(now_ns)]
-        return self._decide(now_ns, successful=result.successful, recoverable=True)
+        return [*timer, *self._decide(now_ns, successful=result.successful, recoverable=True)]
 
     def _decide(self, now_ns: int, *, successful: bool, recoverable: bool) -> list[Instruction]:
         if self._restart is not None and not self._restart.failed:
@@ -340,14 +340,18 @@ class TaskMachine:
         if self.phase is not Phase.LEAVING:
             return []
         # A kill may have followed a restart, or another kill without delay the first one.
-        return self._drain(self._kill, now_ns) if self._kill is not None else self._stop()
-
-    def _drain(self, kill: Kill, now_ns: int) -> list[Instruction]:
-        if self.spec.shutdown_delay_ns <= 0 or kill.no_delay:
-            return self._kill_now(kill, now_ns)
+        if self._kill is not None:
+            at_once = self._kill.no_delay
+        else:
+            at_once = self._restart is None or self._restart.failed
+        if at_once or self.spec.shutdown_delay_ns <= 0:
+            return self._end_drain(now_ns)
         self.phase = Phase.DRAINING
         self._add(events.shutdown_delay(now_ns, self.spec.shutdown_delay_ns))
         return [StartTimer(delay_ns=self.spec.shutdown_delay_ns)]
+
+    def _end_drain(self, now_ns: int) -> list[Instruction]:
+        return self._stop() if self._kill is None else self._kill_now(self._kill, now_ns)
 
     def _kill_now(self, kill: Kill, now_ns: int) -> list[Instruction]:
         self._add(events.killing(now_ns, self.spec.kill_timeout_ns, kill.reason))
@@ -360,8 +364,8 @@ class TaskMachine:
     def _on_timer(self, now_ns: int) -> list[Instruction]:
         if self.phase is Phase.BACKOFF:
             return self._prepare()
-        if self.phase is Phase.DRAINING and self._kill is not None:
-            return self._kill_now(self._kill, now_ns)
+        if self.phase is Phase.DRAINING:
+            return self._end_drain(now_ns)
         return []
 
     def _on_restart(self, restart: Restart, now_ns: int) -> list[Instruction]:

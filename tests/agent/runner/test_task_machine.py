@@ -336,3 +336,23 @@ def test_no_sequence_of_events_breaks_what_a_task_promises(
         # Whoever is stored now can be taken up by the next agent process.
         again = TaskMachine(it.spec, it.record, SeededEntropy(2))
         assert again.phase in (Phase.WAITING, Phase.RECOVERING, Phase.DEAD)
+
+
+def test_a_restart_waits_for_the_shutdown_delay_unless_the_task_failed() -> None:
+    it = running(shutdown_delay_ns=SECOND)
+    assert leave(it, messages.Restart(reason="asked")) == [messages.StartTimer(delay_ns=SECOND)]
+    (stop,) = it.handle(messages.TimerFired(), NOW)
+    assert isinstance(stop, messages.Stop)
+    assert it.handle(exited(), NOW)[-1] == messages.Prepare()
+    failed = running(shutdown_delay_ns=SECOND)
+    assert leave(failed, messages.Restart(reason="check", failed=True)) == [stop]
+
+
+def test_a_task_that_ends_during_the_delay_of_its_restart_starts_at_once() -> None:
+    it = running(shutdown_delay_ns=SECOND)
+    leave(it, messages.Restart(reason="asked"))
+    assert it.handle(exited(), NOW) == [
+        messages.CancelTimer(),
+        messages.Discard(),
+        messages.Prepare(),
+    ]
