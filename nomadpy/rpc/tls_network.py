@@ -150,7 +150,8 @@ class TLSNetwork:
         except OSError as cause:
             raise ConfigError(f"cannot listen on {address}: {_reason(cause)}") from cause
         family, sockaddr = found[0]
-        sock = socket.socket(family, socket.SOCK_STREAM)
+        # Accepted sockets inherit the protocol, without which asyncio does not set TCP_NODELAY.
+        sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         try:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.bind(sockaddr)

@@ -341,3 +341,21 @@ async def test_an_address_has_a_host_and_a_port(address: str, parts: tuple[str, 
 async def test_an_address_without_them_is_a_configuration_error(address: str) -> None:
     with pytest.raises(ConfigError, match="host:port"):
         split_address(address)
+
+
+async def test_neither_side_holds_back_small_writes(network: TLSNetwork) -> None:
+    def no_delay(stream: ByteStream) -> int:
+        assert isinstance(stream, TransportStream)
+        return stream.raw.get_extra_info("socket").getsockopt(
+            socket.IPPROTO_TCP, socket.TCP_NODELAY
+        )
+
+    async def tell(stream: ByteStream) -> None:
+        stream.write(bytes([no_delay(stream)]))
+        await echo(stream)
+
+    async with listening(network, tell) as address:
+        stream = await network.dial(address, role="server")
+        found = no_delay(stream), await stream.read(1)
+        stream.close()
+    assert found == (1, b"\x01")
