@@ -13,13 +13,13 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
-import shutil
 import stat
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import msgspec
 
+from nomadpy.agent.folders import remove_tree
 from nomadpy.errors import DefiniteError
 
 CHUNK_BYTES = 256 * 1024
@@ -64,7 +64,7 @@ def pack(root: Path, tasks: Iterable[str]) -> Iterator[bytes]:
         for chunk in _chunks(root, tops_of(tasks)):
             total.update(chunk)
             yield chunk
-    except OSError as cause:
+    except (OSError, RecursionError) as cause:
         raise ArchiveError(f"the disk cannot be read: {cause}") from cause
     yield _END + total.digest()
 
@@ -169,7 +169,7 @@ class Unpacker:
                     continue
                 target.parent.mkdir(mode=0o777, exist_ok=True)
                 if target.is_dir():
-                    shutil.rmtree(target)
+                    remove_tree(target)
                 os.rename(source, target)
             self.discard()
         except (OSError, OverflowError) as cause:
@@ -181,7 +181,7 @@ class Unpacker:
             os.close(self._file[1])
             self._file = None
         if self._aside.is_dir():
-            shutil.rmtree(self._aside)
+            remove_tree(self._aside)
 
     def _take(self, chunk: bytes) -> None:
         if self.complete or not chunk or len(chunk) > CHUNK_BYTES:

@@ -215,7 +215,8 @@ def _is_secret(inside: str) -> bool:
 
 def _info(name: str, status: os.stat_result, content_type: str = "") -> AllocFileInfo:
     return AllocFileInfo(
-        name=name,
+        # A file name need not be UTF-8, and JSON must be.
+        name=os.fsencode(name).decode(errors="replace"),
         is_dir=stat.S_ISDIR(status.st_mode),
         size=status.st_size,
         file_mode=go_mode(status.st_mode),

@@ -13,7 +13,6 @@ import contextlib
 import os
 import posixpath
 import re
-import shutil
 import signal
 from collections.abc import Mapping
 from pathlib import Path
@@ -22,6 +21,7 @@ from typing import Protocol, TypeVar
 import msgspec
 
 from nomadpy import logs
+from nomadpy.agent.folders import remove_tree
 from nomadpy.agent.local_state import VolumeRecord
 from nomadpy.errors import DefiniteError, InvalidRequestError
 
@@ -364,14 +364,14 @@ def _remove(volumes_dir: Path, volume_id: str) -> None:
     """Move it aside first: so it is gone at once and whole; what the agent's death interrupts is found by `leftovers`."""
     aside = volumes_dir / _REMOVED / volume_id
     if aside.exists():
-        shutil.rmtree(aside)
+        remove_tree(aside)
     try:
         (volumes_dir / volume_id).lstat()
         aside.parent.mkdir(mode=0o700, exist_ok=True)
         os.rename(volumes_dir / volume_id, aside)
     except FileNotFoundError:
         return
-    shutil.rmtree(aside)
+    remove_tree(aside)
 
 
 def leftovers(volumes_dir: Path) -> list[Path]:
@@ -386,6 +386,6 @@ def remove_leftovers(paths: list[Path]) -> None:
     """Remove what `leftovers` found."""
     for path in paths:
         try:
-            shutil.rmtree(path)
+            remove_tree(path)
         except OSError as cause:
             log.warning("a removed volume is still on the disk", path=path, error=str(cause))

@@ -23,6 +23,7 @@ from typing import Protocol
 from nomadpy import logs
 from nomadpy.agent.drivers import cgroups
 from nomadpy.agent.drivers.base import TaskPaths
+from nomadpy.agent.folders import open_below, remove_tree
 from nomadpy.errors import DefiniteError, InvalidRequestError
 
 log = logs.get(__name__)
@@ -262,7 +263,7 @@ class HostDirectories:
             secrets = task / "secrets"
             if not task.is_symlink() and not secrets.is_symlink() and secrets.is_mount():
                 _unmount(secrets)
-        shutil.rmtree(root, onerror=_retry_unprotected)
+        remove_tree(root)
 
     @staticmethod
     async def _do(work: object, *arguments: object, what: str) -> None:
@@ -334,16 +335,8 @@ def _write_below(
 ) -> None:
     """Write beside and rename, walking down by descriptors so that no link leads elsewhere."""
     *parents, name = relative.split("/")
-    folder = os.open(top, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    folder = open_below(top, parents, owner)
     try:
-        for part in parents:
-            with contextlib.suppress(FileExistsError):
-                os.mkdir(part, 0o700, dir_fd=folder)
-                if owner is not None:
-                    os.chown(part, *owner, dir_fd=folder, follow_symlinks=False)
-            below = os.open(part, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
-            os.close(folder)
-            folder = below
         beside = f".{name}.new"
         with contextlib.suppress(FileNotFoundError):
             os.unlink(beside, dir_fd=folder)
@@ -447,21 +440,3 @@ def _unmount(path: Path) -> None:
         code = ctypes.get_errno()
         if code not in (errno.EINVAL, errno.ENOENT):
             raise OSError(code, os.strerror(code), str(path))
-
-
-def _retry_unprotected(_function: object, path: str, error: object) -> None:
-    """A task may have taken the write bit from its directories; give it back and try once more."""
-    if not isinstance(error, tuple):
-        raise TypeError(error)
-    cause = error[1]
-    if isinstance(cause, FileNotFoundError):
-        return
-    if not isinstance(cause, PermissionError):
-        raise cause
-    parent = os.path.dirname(path)
-    os.chmod(parent, 0o700)
-    if os.path.isdir(path) and not os.path.islink(path):
-        os.chmod(path, 0o700)
-        shutil.rmtree(path)
-    else:
-        os.unlink(path)

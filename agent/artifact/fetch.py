@@ -171,7 +171,10 @@ def _part_of(tree: Path, part: str, *, single: bool) -> Path:
     if part:
         if ".." in part.split("/"):
             raise ArtifactError(f"{part!r} lies outside of what was fetched")
-        matches = sorted(tree.glob(part))
+        try:
+            matches = [tree] if part == "." else sorted(tree.glob(part))
+        except (ValueError, IndexError) as cause:
+            raise ArtifactError(f"{part!r} after // is not a path or pattern") from cause
         if len(matches) != 1:
             raise ArtifactError(f"{len(matches)} things there are called {part!r}")
         taken = matches[0]

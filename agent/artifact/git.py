@@ -10,6 +10,7 @@ import base64
 import binascii
 import contextlib
 import os
+import shlex
 import shutil
 import signal
 from pathlib import Path
@@ -98,6 +99,8 @@ async def _check_name(host: str, settings: ArtifactSettings) -> None:
         raise ArtifactError(
             f"no address is known of {host}: {cause.strerror}", recoverable=True
         ) from cause
+    except UnicodeError as cause:
+        raise ArtifactError(f"{host!r} is not a host name") from cause
     for *_, address in found:
         settings.check_address(str(address[0]))
 
@@ -110,7 +113,9 @@ class _Git:
         self._program = shutil.which("git") or ""
         if not self._program:
             raise ArtifactError("this node has no git: install it, or fetch an archive over https")
-        ssh = "ssh -o BatchMode=yes" + (f" -o IdentitiesOnly=yes -i {key}" if key else "")
+        ssh = "ssh -o BatchMode=yes" + (
+            f" -o IdentitiesOnly=yes -i {shlex.quote(str(key))}" if key else ""
+        )
         self._environment = {
             **{name: value for name, value in os.environ.items() if not name.startswith("GIT_")},
             "GIT_TERMINAL_PROMPT": "0",
@@ -135,6 +140,7 @@ class _Git:
             stdout=asyncio.subprocess.DEVNULL,
             stderr=asyncio.subprocess.PIPE,
             start_new_session=True,
+            umask=0o022,
         )
         try:
             _, said = await process.communicate()

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from nomadpy.agent.artifact.settings import ArtifactError
 from nomadpy.agent.drivers.base import TaskPaths
+from nomadpy.agent.folders import open_below
 
 _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
@@ -25,7 +26,7 @@ def destination(text: str, paths: TaskPaths) -> tuple[Path, list[str]]:
     text: relative to the task's directory; a path of the host within one of the two is understood as well.
     Raises ArtifactError for one that lies elsewhere.
     """
-    known = text.startswith((f"{paths.task}/", f"{paths.alloc}/"))
+    known = f"{text}/".startswith((f"{paths.task}/", f"{paths.alloc}/"))
     path = posixpath.normpath(text if known else posixpath.join(paths.task, text.lstrip("/")))
     for top in (paths.task, paths.alloc):
         if "\0" not in path and (path == top or path.startswith(f"{top}/")):
@@ -42,7 +43,7 @@ def put(source: Path, top: Path, names: list[str], owner: tuple[int, int] | None
         if owner is not None:
             _give(source, owner)
         if source.is_dir():
-            folder = _open_below(top, names)
+            folder = open_below(top, names, owner)
             try:
                 _merge(source, folder)
             finally:
@@ -50,28 +51,13 @@ def put(source: Path, top: Path, names: list[str], owner: tuple[int, int] | None
         elif not names:
             raise ArtifactError("the destination of a single file is the task's directory itself")
         else:
-            folder = _open_below(top, names[:-1])
+            folder = open_below(top, names[:-1], owner)
             try:
                 _move(source, names[-1], folder)
             finally:
                 os.close(folder)
     except OSError as cause:
         raise ArtifactError(f"it cannot be put in its place: {cause}") from cause
-
-
-def _open_below(top: Path, names: list[str]) -> int:
-    folder = os.open(top, _FOLDER)
-    try:
-        for name in names:
-            with contextlib.suppress(FileExistsError):
-                os.mkdir(name, 0o755, dir_fd=folder)
-            below = os.open(name, _FOLDER, dir_fd=folder)
-            os.close(folder)
-            folder = below
-    except OSError:
-        os.close(folder)
-        raise
-    return folder
 
 
 def _merge(source: Path, folder: int) -> None:
@@ -119,6 +105,7 @@ def _copy(source: Path, name: str, folder: int) -> None:
             for entry in source.iterdir():
                 _copy(entry, entry.name, below)
             os.fchown(below, facts.st_uid, facts.st_gid)
+            os.fchmod(below, stat.S_IMODE(facts.st_mode))
         finally:
             os.close(below)
         return

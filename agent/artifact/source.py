@@ -84,9 +84,16 @@ def parse(text: str, options: Mapping[str, str]) -> Source:
     given = dict(parse_qsl(parts.query, keep_blank_values=True))
     given = {**options, **given}
     own = {key: value for key, value in given.items() if key in _OWN[kind]}
-    left = {key: value for key, value in given.items() if key not in own}
-    url = urlunsplit((parts.scheme, parts.netloc, path, urlencode(left, quote_via=quote), ""))
+    url = urlunsplit((parts.scheme, parts.netloc, path, _query(parts.query, options, own), ""))
     return Source(kind=kind, url=url, part=unquote(part).strip("/"), options=own)
+
+
+def _query(written: str, options: Mapping[str, str], own: Mapping[str, str]) -> str:
+    """The parameters for the server. Those of the URL stay as written: they may repeat, or be signed."""
+    pairs = [(unquote(pair.partition("=")[0]), pair) for pair in written.split("&") if pair]
+    taken = {*own, *(key for key, _ in pairs)}
+    added = [urlencode([one], quote_via=quote) for one in options.items() if one[0] not in taken]
+    return "&".join([*added, *(pair for key, pair in pairs if key not in own)])
 
 
 def _spelt_out(text: str) -> tuple[str, str]:

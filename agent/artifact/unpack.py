@@ -22,6 +22,8 @@ from typing import IO
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 
 _CHUNK = 1 << 20
+# PowerShell 5 separates the folders in a zip archive with backslashes.
+_MADE_ON_WINDOWS = 0
 _TARS = {
     "tar": "",
     "tar.gz": "gz",
@@ -46,6 +48,7 @@ _FAULTS = (
     zlib.error,
     lzma.LZMAError,
     EOFError,
+    KeyError,  # a hard link to a file that the archive does not have
     OSError,
     ValueError,
     NotImplementedError,
@@ -107,8 +110,8 @@ class _Target:
 
     def directory(self, name: str) -> None:
         path, _ = self._place(name)
-        if path != self._root:
-            path.mkdir(mode=0o755, exist_ok=True)
+        if not path.is_dir():
+            _make_folder(path)
 
     def file(self, name: str, mode: int, source: IO[bytes]) -> None:
         path, _ = self._place(name)
@@ -159,10 +162,16 @@ class _Target:
         for part in parts[:-1]:
             folder = folder / part
             if not folder.is_symlink() and not folder.exists():
-                folder.mkdir(mode=0o755)
+                _make_folder(folder)
             if folder.is_symlink() or not folder.is_dir():
                 raise ArtifactError(f"the archive puts {name!r} behind a link or into a file")
         return (folder / parts[-1] if parts else folder), "/".join(parts)
+
+
+def _make_folder(path: Path) -> None:
+    """The task's user can enter it, whatever the agent's umask."""
+    path.mkdir()
+    path.chmod(0o755)
 
 
 def _untar(archive: Path, compression: str, target: _Target) -> None:
@@ -186,11 +195,14 @@ def _unzip(archive: Path, target: _Target) -> None:
     with zipfile.ZipFile(archive) as packed:
         for member in packed.infolist():
             mode = member.external_attr >> 16
-            if member.is_dir():
-                target.directory(member.filename)
+            name = member.filename
+            if member.create_system == _MADE_ON_WINDOWS:
+                name = name.replace("\\", "/")
+            if name.endswith("/"):
+                target.directory(name)
                 continue
             with packed.open(member) as source:
                 if stat.S_ISLNK(mode):
-                    target.link(member.filename, os.fsdecode(source.read(4096)))
+                    target.link(name, os.fsdecode(source.read(4096)))
                 else:
-                    target.file(member.filename, mode or 0o644, source)
+                    target.file(name, mode or 0o644, source)

@@ -21,6 +21,7 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
+from nomadpy.agent.urls import request_url
 
 MOST_REDIRECTS = 10
 _CHUNK = 1 << 20
@@ -28,7 +29,7 @@ _SILENCE_S = 60.0
 _MOVED = (301, 302, 303, 307, 308)
 _PASSING = (408, 425, 429)
 """Refusals that a later request may not meet."""
-_SECRET_HEADERS = ("authorization", "cookie", "proxy-authorization")
+_SECRET_HEADERS = ("authorization", "cookie", "proxy-authorization", "x-amz-security-token")
 
 
 class _Resolver(AbstractResolver):
@@ -82,9 +83,9 @@ async def download(
         headers={"Accept-Encoding": "identity"},
         auto_decompress=False,
     )
-    where = URL(url, encoded=True)
     try:
         async with session:
+            where = request_url(url)
             await _follow(session, where, target, settings, dict(headers), insecure, counted)
     except TimeoutError as cause:
         raise ArtifactError(
@@ -92,6 +93,12 @@ async def download(
         ) from cause
     except aiohttp.ClientError as cause:
         raise ArtifactError(_reason(cause), recoverable=True) from cause
+    except ValueError as cause:
+        # Its text may repeat a secret.
+        raise ArtifactError(
+            "no request can be made: check the host and port, that no header has a line break, "
+            "and that credentials are not given in both the URL and a header"
+        ) from cause
 
 
 async def _follow(
@@ -111,7 +118,7 @@ async def _follow(
             where, headers=headers, allow_redirects=False, proxy=proxy, **options
         ) as response:
             if response.status in _MOVED and "Location" in response.headers:
-                moved = where.join(URL(response.headers["Location"]))
+                moved = where.join(request_url(response.headers["Location"]))
                 if moved.scheme not in ("http", "https"):
                     raise ArtifactError(f"it redirects to a {moved.scheme} URL")
                 if moved.origin() != where.origin():
@@ -181,4 +188,6 @@ def _reason(cause: aiohttp.ClientError) -> str:
         return f"no connection to {cause.host}: {cause.os_error.strerror or cause.os_error}"
     if isinstance(cause, aiohttp.InvalidURL):
         return "its URL is not valid"
+    if isinstance(cause, aiohttp.ClientResponseError):
+        return f"the answer of the server or proxy is not usable: {cause.message}"
     return str(cause) or type(cause).__name__

@@ -10,8 +10,10 @@ import contextlib
 import os
 import posixpath
 import stat
+from pathlib import Path
 
 from nomadpy.agent.drivers.base import DriverError, TaskConfig, TaskVolume
+from nomadpy.agent.folders import open_below
 
 
 def link_volumes(task: TaskConfig) -> None:
@@ -44,14 +46,8 @@ def _inside(root: str, volume: TaskVolume) -> list[str]:
 
 def _link(root: str, parts: list[str], path: str) -> None:
     *parents, name = parts
-    folder = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    folder = open_below(Path(root), parents)
     try:
-        for part in parents:
-            with contextlib.suppress(FileExistsError):
-                os.mkdir(part, 0o755, dir_fd=folder)
-            below = os.open(part, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
-            os.close(folder)
-            folder = below
         with contextlib.suppress(FileNotFoundError):
             if stat.S_ISLNK(os.lstat(name, dir_fd=folder).st_mode):
                 # Of an earlier start; the volume may lie elsewhere by now.

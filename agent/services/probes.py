@@ -15,11 +15,11 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import aiohttp
-from yarl import URL
 
 from nomadpy.agent.drivers.base import ExecInput, ExecOutput
 from nomadpy.agent.proxy.inside import socket_in
 from nomadpy.agent.services.check_rules import CheckSpec, Outcome, Status
+from nomadpy.agent.urls import request_url
 from nomadpy.errors import NomadError
 
 MOST_OUTPUT = 1024
@@ -78,7 +78,7 @@ class Probes:
         ]
         async with self._session.request(
             check.method or "GET",
-            URL(url_of(spec), encoded=True),
+            request_url(url_of(spec)),
             headers=headers,
             data=check.body.encode() or None,
             allow_redirects=False,
@@ -132,9 +132,13 @@ class Probes:
 def url_of(spec: CheckSpec) -> str:
     """The URL of an http check. The path always begins with a slash, so that it cannot change the host."""
     check = spec.definition
-    host = f"[{spec.address}]" if ":" in spec.address else spec.address
     path = check.path if check.path.startswith("/") else f"/{check.path}"
-    return f"{check.protocol or 'http'}://{host}:{spec.port}{path}"
+    return f"{check.protocol or 'http'}://{_authority(spec)}{path}"
+
+
+def _authority(spec: CheckSpec) -> str:
+    host = f"[{spec.address}]" if ":" in spec.address else spec.address
+    return f"{host}:{spec.port}"
 
 
 def _failure(reason: str) -> Outcome:
@@ -194,7 +198,7 @@ async def _call_health(
             (":method", "POST"),
             (":scheme", "https" if spec.definition.grpc_use_tls else "http"),
             (":path", "/grpc.health.v1.Health/Check"),
-            (":authority", f"{spec.address}:{spec.port}"),
+            (":authority", _authority(spec)),
             ("content-type", "application/grpc"),
             ("te", "trailers"),
         ],

@@ -68,7 +68,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def answer(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.asked.append((self.command, self.path, self.headers.get("X-Check", ""), body))
-        status = int(self.path.strip("/") or 200)
+        status = int(self.path.partition("?")[0].strip("/") or 200)
         self.send_response(status)
         self.send_header("Location", "http://127.0.0.1:1/500")
         self.send_header("Content-Length", "4")
@@ -270,3 +270,10 @@ def test_a_deployment_takes_warnings_where_the_job_says_so() -> None:
         one = spec(on_update=on_update)
         record = after(one, first_record(one, 0), warned, now_s=0, age_s=0.0)
         assert is_healthy(one, record) is healthy
+
+
+async def test_a_space_in_the_path_of_a_check_is_escaped(web: int) -> None:
+    assert (
+        await probe(spec(web, path="/200?query=SELECT 1&a=%2F", timeout=30 * SECOND))
+    ).status == "success"
+    assert Handler.asked[0][1] == "/200?query=SELECT%201&a=%2F"

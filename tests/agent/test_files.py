@@ -214,3 +214,8 @@ def test_content_types_are_recognised() -> None:
     assert content_type_of(b"\x00\x01") == "application/octet-stream"
     assert content_type_of(b"\x1f\x8b\x08\x00") == "application/x-gzip"
     assert content_type_of(b"<html><body>") == "text/html; charset=utf-8"
+
+
+async def test_a_name_that_is_not_utf_8_is_listed(root: Path) -> None:
+    (root / "task/local" / os.fsdecode(b"caf\xe9")).touch()
+    assert "caf\ufffd" in [one.name for one in await AllocFiles(str(root)).entries("task/local")]

@@ -141,3 +141,19 @@ def test_tasks_of_other_users_get_through_a_folder_that_they_cannot_list(tmp_pat
     home.chmod(0o755)
     let_through(home, home / "alloc")
     assert home.stat().st_mode & 0o777 == 0o755
+
+
+async def test_any_user_of_a_container_enters_the_folder_of_a_template(tmp_path: Path) -> None:
+    directories = HostDirectories(tmp_path / "alloc", mount_secrets=False)
+    paths = await directories.build(ALLOC, "web", "")
+    await directories.write(ALLOC, "web", "local/conf/x", b"x", mode=0o644, user="")
+    assert mode(f"{paths.local}/conf") == 0o755
+
+
+async def test_directories_of_any_depth_are_removed(tmp_path: Path) -> None:
+    directories = HostDirectories(tmp_path / "alloc", mount_secrets=False)
+    paths = await directories.build(ALLOC, "web", "")
+    for depth in range(1, 1100):
+        os.mkdir(paths.local + "/d" * depth)
+    await directories.remove(ALLOC)
+    assert await directories.known() == []

@@ -271,3 +271,37 @@ async def test_many_allocations_that_start_together_fetch_once(place: Place) -> 
     await asyncio.gather(*(one(number) for number in range(10)))
     assert len(place.web.asked) == 1
     assert all((place.local / str(n) / "x").exists() for n in range(10))
+
+
+async def test_the_shared_directory_itself_is_a_destination(place: Place) -> None:
+    place.web.files["/x"] = b"x"
+    await place.fetch("x", relative_dest=place.paths.alloc)
+    assert (place.root / "1/alloc/x").exists()
+
+
+async def test_a_url_and_its_redirect_are_sent_as_written_but_for_spaces(place: Place) -> None:
+    signed = "/a%2Bb%3D?sig=x%2Fy%3A%7E"
+    place.web.moved["/my%20%C3%A9"] = signed
+    place.web.files["/a%2Bb%3D"] = b"x"
+    await place.fetch("my é?id=1&id=2&raw&archive=false&s=a+b/c")
+    assert [path for path, _ in place.web.asked] == ["/my%20%C3%A9?id=1&id=2&raw&s=a+b/c", signed]
+    assert os.listdir(place.local) == ["my é"]
+
+
+async def test_a_bad_header_or_pattern_is_the_jobs_error(place: Place) -> None:
+    place.web.files["/x.tgz"] = archive(a="a")
+    with pytest.raises(ArtifactError, match="line break"):
+        await place.fetch("x.tgz", getter_headers={"X-Token": "hush\n"})
+    with pytest.raises(ArtifactError, match=r"b\*\*"):
+        await place.fetch("x.tgz//b**")
+
+
+async def test_the_agents_umask_does_not_lock_a_task_out(place: Place) -> None:
+    place.web.files["/x.tgz"] = archive(b__c="c")
+    before = os.umask(0o077)
+    try:
+        await place.fetch("x.tgz", relative_dest="local/a")
+    finally:
+        os.umask(before)
+    modes = [one.stat().st_mode & 0o777 for one in sorted(place.local.rglob("*"))]
+    assert modes == [0o755, 0o755, 0o644]

@@ -157,3 +157,16 @@ def test_damaged_archives_are_unpacked_or_refused(tmp_path_factory, kind, cut, f
     path.write_bytes(data[: max(0, len(data) - cut)])
     with contextlib.suppress(ArtifactError):
         assert os.listdir(unpacked(path, kind))
+
+
+def test_a_hard_link_without_its_file_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(ArtifactError, match="gone"):
+        unpacked(tar_of(tmp_path, member("link", kind=tarfile.LNKTYPE, to="gone")))
+
+
+def test_backslashes_separate_folders_in_a_zip_from_windows(tmp_path: Path) -> None:
+    info = zipfile.ZipInfo("bin\\run")
+    info.create_system = 0
+    with zipfile.ZipFile(tmp_path / "x.zip", "w") as packed:
+        packed.writestr(info, "x")
+    assert (unpacked(tmp_path / "x.zip", "zip") / "bin/run").read_text() == "x"

@@ -1,0 +1,72 @@
+"""Make and remove directories whose contents a task controls. Every function blocks."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+
+_FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
+
+
+def open_below(top: Path, names: Sequence[str], owner: tuple[int, int] | None = None) -> int:
+    """Open a directory below `top` without following links; the caller closes it. Raises OSError.
+
+    Missing directories are made with mode 0755, whatever the agent's umask: the task may run as any user.
+    """
+    folder = os.open(top, _FOLDER)
+    try:
+        for name in names:
+            is_new = _make(name, folder)
+            parent, folder = folder, os.open(name, _FOLDER, dir_fd=folder)
+            os.close(parent)
+            if is_new:
+                os.fchmod(folder, 0o755)
+                if owner is not None:
+                    os.fchown(folder, *owner)
+    except BaseException:
+        os.close(folder)
+        raise
+    return folder
+
+
+def _make(name: str, folder: int) -> bool:
+    try:
+        os.mkdir(name, 0o700, dir_fd=folder)
+    except FileExistsError:
+        return False
+    return True
+
+
+def remove_tree(root: Path) -> None:
+    """Remove a directory of any depth. Raises OSError."""
+    try:
+        shutil.rmtree(root, onerror=_retry_unprotected)
+    except (RecursionError, OSError) as cause:
+        if isinstance(cause, OSError) and cause.errno != errno.EMFILE:
+            raise
+        # shutil needs a call and a descriptor for each level, and rm does not.
+        done = subprocess.run(["/bin/rm", "-rf", "--", root], capture_output=True, check=False)
+        if done.returncode:
+            raise OSError(done.stderr[-300:].decode(errors="replace").strip()) from None
+
+
+def _retry_unprotected(_function: object, path: str, error: object) -> None:
+    """A task may have taken the write bit from its directories; give it back and try once more."""
+    if not isinstance(error, tuple):
+        raise TypeError(error)
+    cause = error[1]
+    if isinstance(cause, FileNotFoundError):
+        return
+    if not isinstance(cause, PermissionError):
+        raise cause
+    parent = os.path.dirname(path)
+    os.chmod(parent, 0o700)
+    if os.path.isdir(path) and not os.path.islink(path):
+        os.chmod(path, 0o700)
+        shutil.rmtree(path)
+    else:
+        os.unlink(path)

@@ -1,0 +1,21 @@
+"""Write a URL as an HTTP request needs it."""
+
+from __future__ import annotations
+
+from urllib.parse import quote, urlsplit
+
+from yarl import URL
+
+_KEPT = "%/?:@!$&'()*+,;=[]"
+
+
+def request_url(text: str) -> URL:
+    """Escape what cannot stand in a request, such as spaces. Raises ValueError.
+
+    Everything else stays as it is written. yarl would normalize escapes, which breaks signed URLs.
+    """
+    parts = urlsplit(text)
+    path, query = (
+        quote(part, _KEPT, errors="surrogateescape") for part in (parts.path, parts.query)
+    )
+    return URL(parts._replace(path=path, query=query).geturl(), encoded=True)
