@@ -139,7 +139,9 @@ def overrides(found: Hierarchies, v2: str, v1: Iterable[tuple[str, str]]) -> lis
     if v2 and found.unified:
         return [os.path.join(found.unified, v2.removeprefix(found.unified).strip("/"))]
     return [
-        os.path.join(found.legacy[controller], path.strip("/"))
+        os.path.join(
+            found.legacy[controller], path.removeprefix(found.legacy[controller]).strip("/")
+        )
         for controller, path in v1
         if controller in found.legacy
     ]

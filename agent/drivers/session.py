@@ -9,6 +9,7 @@ from nomadpy.agent.drivers.base import ExecInput, ExecOutput
 
 Put = Callable[[ExecOutput], Awaitable[None]]
 _BUFFERED = 64
+_MOST_CELLS = 0xFFFF  # of a terminal's rows and columns
 
 
 async def merge(produce: Callable[[Put], Awaitable[None]]) -> AsyncIterator[ExecOutput]:
@@ -60,7 +61,7 @@ async def pump_inputs(
 ) -> None:
     """Hand the user's events on until they end. resize takes (height, width)."""
     async for event in inputs:
-        if event.height and event.width:
+        if 0 < event.height <= _MOST_CELLS and 0 < event.width <= _MOST_CELLS:
             await resize(event.height, event.width)
         if event.data:
             await write(event.data)

@@ -15,6 +15,7 @@ from nomadpy.agent.drivers.session import Put, merge, pump_inputs
 
 READ_SIZE = 32768
 DRAIN_S = 1.0
+_MOST_IN_PIPE = 1 << 20
 
 
 def run(
@@ -54,14 +55,14 @@ async def _on_terminal(
                 pump_inputs(inputs, write=lambda d: _write(ours, d), close=close, resize=resize),
                 name="exec-input",
             )
-            reading = group.create_task(_copy(ours, "stdout", put), name="exec-output")
+            reading = _Output(group, ours, "stdout", put)
             try:
                 code = await program([theirs])
             finally:
                 # Without a writer left the terminal tells its end, after the last byte.
                 os.close(theirs)
                 typing.cancel()
-            await _drained([reading])
+            await reading.drain()
     finally:
         os.close(ours)
     await put(ExecOutput(channel="exit", exit_code=code))
@@ -98,8 +99,8 @@ async def _on_pipes(
                 pump_inputs(inputs, write=write, close=close, resize=resize), name="exec-input"
             )
             reading = [
-                group.create_task(_copy(our_out, "stdout", put), name="exec-stdout"),
-                group.create_task(_copy(our_err, "stderr", put), name="exec-stderr"),
+                _Output(group, our_out, "stdout", put),
+                _Output(group, our_err, "stderr", put),
             ]
             try:
                 code = await program([their_in, their_out, their_err])
@@ -107,35 +108,49 @@ async def _on_pipes(
                 for fd in (their_in, their_out, their_err):
                     shut(fd)
                 typing.cancel()
-            await _drained(reading)
+            await asyncio.gather(*(output.drain() for output in reading))
     finally:
         for fd in sorted(open_fds):
             os.close(fd)
     await put(ExecOutput(channel="exit", exit_code=code))
 
 
-async def _drained(tasks: list[asyncio.Task[None]]) -> None:
-    """Wait for the ends of the outputs; a child that keeps one open is not waited for."""
-    _, late = await asyncio.wait(tasks, timeout=DRAIN_S)
-    for task in late:
-        task.cancel()
+class _Output:
+    """Copies one output of the program to the user."""
+
+    def __init__(self, group: asyncio.TaskGroup, fd: int, channel: str, put: Put) -> None:
+        self._copied = 0
+        self._waits_for_user = False
+        self._task = group.create_task(self._copy(fd, channel, put), name=f"exec-{channel}")
+
+    async def drain(self) -> None:
+        """After the program's end: wait for a slow user, but not for a child that keeps the output open."""
+        most = self._copied + _MOST_IN_PIPE
+        while True:
+            await asyncio.wait([self._task], timeout=DRAIN_S)
+            if self._task.done() or not self._waits_for_user or self._copied > most:
+                self._task.cancel()
+                return
+
+    async def _copy(self, fd: int, channel: str, put: Put) -> None:
+        while data := await _read(fd):
+            self._copied += len(data)
+            self._waits_for_user = True
+            await put(ExecOutput(channel=channel, data=data))
+            self._waits_for_user = False
 
 
-async def _copy(fd: int, channel: str, put: Put) -> None:
+async def _read(fd: int) -> bytes:
     while True:
         try:
-            data = os.read(fd, READ_SIZE)
+            return os.read(fd, READ_SIZE)
         except BlockingIOError:
             await _ready(fd, write=False)
-            continue
         except OSError as error:
             if error.errno != errno.EIO:
                 raise
             # How a terminal says that nobody has its other side open.
-            return
-        if not data:
-            return
-        await put(ExecOutput(channel=channel, data=data))
+            return b""
 
 
 async def _write(fd: int, data: bytes) -> None:

@@ -8,7 +8,13 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
-from nomadpy.errors import IndefiniteError, NomadError, NotFoundError
+from nomadpy.errors import (
+    IndefiniteError,
+    NoLeaderError,
+    NomadError,
+    NotFoundError,
+    UnreachableError,
+)
 from nomadpy.models import calls
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.task_blocks import Secret
@@ -53,6 +59,6 @@ async def _read(subject: HookedTask, secret: Secret) -> dict[str, str]:
     except NomadError as cause:
         raise SetupError(
             f'secret "{secret.name}": {cause.message}',
-            recoverable=isinstance(cause, IndefiniteError),
+            recoverable=isinstance(cause, IndefiniteError | NoLeaderError | UnreachableError),
         ) from cause
     return _decoder.decode(answer.body).items or {}

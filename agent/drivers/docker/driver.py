@@ -41,6 +41,7 @@ from nomadpy.agent.drivers.docker.logs import LogFollower
 from nomadpy.agent.drivers.docker.network import driver_network, port_map
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 from nomadpy.agent.drivers.docker.seccomp import with_profiles
+from nomadpy.agent.drivers.docker.user import give_secrets
 from nomadpy.agent.drivers.session import Put, merge
 from nomadpy.agent.drivers.supervised import STATE_DIR
 from nomadpy.clock import Clock
@@ -224,6 +225,7 @@ class DockerDriver:
         try:
             if follows:
                 await asyncio.to_thread(LogFollower.begin, _prefix(task), _position_path(task))
+            await give_secrets(self._engine, container, task.paths.secrets)
             await self._engine.start(container)
             facts = await self._engine.inspect(container)
         except BaseException as error:

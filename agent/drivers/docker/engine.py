@@ -136,6 +136,16 @@ class DockerEngine:
         """All the daemon knows of it, by id or name. Raises EngineError 404."""
         return await self._json("GET", f"/containers/{quote(container)}/json")
 
+    async def archive(self, container: str, path: str, most_bytes: int) -> bytes:
+        """A file of the container as a tar archive, cut off after most_bytes. Raises EngineError 404."""
+        async with self._answer(
+            "GET", f"/containers/{container}/archive", {"path": path}
+        ) as answer:
+            try:
+                return await answer.content.readexactly(most_bytes)
+            except asyncio.IncompleteReadError as shorter:
+                return shorter.partial
+
     async def remove(self, container: str) -> None:
         """Remove it with its anonymous volumes, also when it runs; one that is gone is fine."""
         try:

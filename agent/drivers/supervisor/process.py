@@ -9,6 +9,7 @@ import ctypes
 import fcntl
 import os
 import signal
+import stat
 import termios
 import time
 
@@ -203,6 +204,10 @@ def _become(spec: Spec, stdio: tuple[int, int, int], *, tty: bool) -> None:
     if tty:
         fcntl.ioctl(0, termios.TIOCSCTTY, 0)
     if spec.uid >= 0:
+        for fd in stdio:
+            # Opening /dev/stdout opens the pipe or terminal again, which only its owner may do.
+            if tty or stat.S_ISFIFO(os.fstat(fd).st_mode):
+                os.fchown(fd, spec.uid, -1)
         os.setgroups(spec.groups)
         os.setgid(spec.gid)
         os.setuid(spec.uid)
@@ -388,7 +393,7 @@ def _first_number(path: str) -> int:
 def deliver(pid: int, number: int) -> None:
     """Send a signal; it does to the first process of a pid namespace what it does to any other. Raises OSError.
 
-    The kernel withholds from such a process every signal that it does not handle, SIGTERM as well.
+    The kernel withholds from such a process every signal that it neither handles nor blocks, SIGTERM as well.
     """
     if number not in _HARMLESS and _would_miss(pid, number):
         number = signal.SIGKILL
@@ -396,17 +401,30 @@ def deliver(pid: int, number: int) -> None:
 
 
 def _would_miss(pid: int, number: int) -> bool:
+    if _is_in_sigwait(pid):
+        return False
     facts = {}
     try:
         with open(f"/proc/{pid}/status", encoding="utf-8", errors="replace") as file:
             for line in file:
                 name, _, value = line.partition(":")
                 facts[name] = value.split()
-        handled = int(facts["SigCgt"][0], 16) | int(facts["SigIgn"][0], 16)
+        handled = any(
+            int(facts[mask][0], 16) >> (number - 1) & 1 for mask in ("SigCgt", "SigIgn", "SigBlk")
+        )
         numbers = facts["NSpid"]
     except (OSError, KeyError, ValueError, IndexError):
         return False
-    return len(numbers) > 1 and numbers[-1] == "1" and not handled >> (number - 1) & 1
+    return len(numbers) > 1 and numbers[-1] == "1" and not handled and not _is_in_sigwait(pid)
+
+
+def _is_in_sigwait(pid: int) -> bool:
+    """During that call, in which init programs live, the status does not show the awaited signals as blocked."""
+    try:
+        with open(f"/proc/{pid}/wchan", "rb") as file:
+            return b"sigtimedwait" in file.read()
+    except OSError:
+        return False
 
 
 def remove_tree(folder: str) -> None:

@@ -10,6 +10,7 @@ import os
 import stat
 
 PENDING_LIMIT = 256 * 1024
+_LINE_ROOM = 16 * 1024
 _NEWLINE = 0x0A
 # The task can write to the folder: a link must not lead us out of it, a pipe must not hold us.
 _SAFE = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
@@ -87,7 +88,9 @@ class RotatingLog:
             self._rotate()
             return
         cut = len(self._pending)
-        if cut > room:
+        # Programs write in blocks. Near the end of a file, the rest of an unfinished line may not fit.
+        near_end = room - cut < min(_LINE_ROOM, self._max_bytes // 16)
+        if cut > room or (near_end and self._pending[-1] != _NEWLINE):
             cut = self._pending.rfind(b"\n", 0, room) + 1
             line_fits_a_file = len(self._pending) <= self._max_bytes
             if cut == 0 and self.size > 0 and self._at_line_start and line_fits_a_file:
@@ -115,9 +118,13 @@ class RotatingLog:
 
     def _open_index(self, index: int) -> int:
         fd = os.open(f"{self._name}.{index}", _FLAGS, 0o644, dir_fd=self._folder_fd)
-        if not stat.S_ISREG(os.fstat(fd).st_mode):
+        facts = os.fstat(fd)
+        if not stat.S_ISREG(facts.st_mode):
             os.close(fd)
             raise OSError(errno.EINVAL, "not a regular file", f"{self._name}.{index}")
+        if (facts.st_size, facts.st_nlink, facts.st_uid) == (0, 1, os.geteuid()):
+            # A new file, whatever the umask: a task of another user may ship the logs.
+            os.fchmod(fd, 0o644)
         return fd
 
     def _open_quietly(self) -> None:

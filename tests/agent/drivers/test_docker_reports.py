@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from container_tasks import log_text, make_driver, make_task, until
-from docker_daemon import PrivateDocker, import_image
+from docker_daemon import IMAGE, PrivateDocker, import_image
 
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.docker.config import container_name
@@ -145,3 +145,25 @@ async def test_a_task_that_docker_ended_with_itself_has_not_done_its_work(tmp_pa
         await driver.close()
     finally:
         await asyncio.to_thread(docker.remove)
+
+
+async def test_the_user_of_an_image_reads_its_secrets(docker_host: str, tmp_path: Path) -> None:
+    driver = make_driver(docker_host)
+    docker = ["docker", "-H", docker_host]
+    image = f"with-user-{os.getpid()}"
+    add_user = "echo app:x:4721:4721::/:/bin/sh > /etc/passwd"
+    for words in (
+        ["run", "--network=none", "--name", image, IMAGE, "sh", "-c", add_user],
+        ["commit", "--change", "USER app", image, f"{image}:1"],
+        ["rm", image],
+    ):
+        await asyncio.to_thread(subprocess.run, [*docker, *words], check=True)
+    task = make_task(tmp_path, "cat /secrets/key", more={"image": f"{image}:1"})
+    Path(task.paths.secrets, "key").write_text("hush")
+    os.chmod(task.paths.secrets, 0o700)
+    await driver.start(task)
+    await driver.wait(task.id)
+    await driver.destroy(task.id)
+    await driver.close()
+    await asyncio.to_thread(subprocess.run, [*docker, "rmi", f"{image}:1"], check=True)
+    assert log_text(tmp_path) == "hush"

@@ -237,3 +237,17 @@ def test_directories_that_the_host_lacks_are_left_out_of_the_root(tmp_path: Path
     (tmp_path / "a").mkdir()
     binds = oci.chroot_binds({f"{tmp_path}/a": "/x/y", f"{tmp_path}/b": "/b", "/etc": "/etc"})
     assert [(bind.target, bind.read_only) for bind in binds] == [("/etc", True), ("/x/y", True)]
+
+
+@pytest.mark.real_time
+async def test_a_program_that_waits_for_a_blocked_signal_gets_it(tmp_path: Path) -> None:
+    """Databases and init programs take signals that way, without a handler."""
+    program = "import signal as s; s.pthread_sigmask(s.SIG_BLOCK, [15]); print(1); s.sigwait([15])"
+    driver = make_driver()
+    task = make_task(open_to_all(tmp_path), f"exec /usr/bin/python3 -Suc '{program}'")
+    await driver.start(task)
+    await plain_tasks.until(lambda: log_text(tmp_path), "its start")
+    await driver.stop(task.id, signal="SIGTERM", timeout_s=30)
+    result = await driver.wait(task.id)
+    await driver.destroy(task.id)
+    assert result.successful

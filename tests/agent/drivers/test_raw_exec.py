@@ -15,7 +15,7 @@ import msgspec
 import pytest
 from plain_tasks import ALLOC, log_text, make_driver, make_task, until
 
-from nomadpy.agent.drivers import cgroups
+from nomadpy.agent.drivers import cgroups, terminal
 from nomadpy.agent.drivers.base import (
     DriverError,
     ExecInput,
@@ -298,7 +298,11 @@ async def test_a_task_runs_as_its_user_and_without_denied_variables(tmp_path: Pa
     driver = make_driver(
         host_env={"MY_TOKEN": "x", "LANG": "C", "PATH": os.environ["PATH"], **of_root}
     )
-    config = {"command": "sh", "args": ["-c", "id -u; env"], "denied_envvars": ["DENY*"]}
+    config = {
+        "command": "sh",
+        "args": ["-c", "id -u > /dev/stdout; env"],
+        "denied_envvars": ["DENY*"],
+    }
     task = make_task(
         tmp_path, "", config=config, user="nobody", env={"DENY_ME": "1", "KEPT": "yes"}
     )
@@ -471,3 +475,24 @@ async def test_a_task_without_logs_writes_none(tmp_path: Path) -> None:
     assert (await driver.wait(task.id)).successful
     assert log_text(tmp_path) == ""
     await driver.destroy(task.id)
+
+
+async def test_a_slow_reader_gets_the_last_output_of_a_command(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(terminal, "DRAIN_S", 0.05)
+    monkeypatch.setattr(terminal, "READ_SIZE", 1)
+
+    async def program(fds: list[int]) -> int:
+        os.write(fds[1], b"x" * 200)
+        return 0
+
+    async def no_input() -> AsyncIterator[ExecInput]:
+        yield ExecInput(closed=True)
+
+    received = b""
+    async for output in terminal.run(program, tty=False, inputs=no_input()):
+        if not received:
+            await asyncio.sleep(0.2)
+        received += output.data
+    assert received == b"x" * 200

@@ -84,3 +84,20 @@ def test_a_link_for_the_folder_is_not_followed(tmp_path: Path) -> None:
     assert log.has_pending
     assert os.listdir(elsewhere) == []
     log.close()
+
+
+def test_lines_that_are_written_in_blocks_stay_whole_and_readable_for_other_users(
+    tmp_path: Path,
+) -> None:
+    data = b"123456\n" * 10_000
+    before = os.umask(0o077)
+    try:
+        log = RotatingLog(str(tmp_path / "t.stdout"), max_files=10, max_bytes=16384)
+        for start in range(0, len(data), 4096):
+            log.write(data[start : start + 4096])
+        log.close()
+    finally:
+        os.umask(before)
+    assert contents(tmp_path) == data
+    assert all(file.read_bytes().endswith(b"\n") for file in tmp_path.iterdir())
+    assert {file.stat().st_mode & 0o777 for file in tmp_path.iterdir()} == {0o644}

@@ -8,9 +8,11 @@ from agent_world import LoopClock, World, allocation, task
 
 from nomadpy.agent.services.certificates import NodeProof, ServerCredentials
 from nomadpy.entropy import SeededEntropy
+from nomadpy.errors import NoLeaderError
 from nomadpy.models.calls import SignedIdentity
-from nomadpy.models.task_blocks import Secret
+from nomadpy.models.task_blocks import RestartPolicy, Secret
 from nomadpy.models.variable import Variable
+from nomadpy.rpc.methods import variables
 
 
 def a_world() -> World:
@@ -75,3 +77,22 @@ async def test_a_task_does_not_start_with_a_placeholder_for_a_secret() -> None:
     states = world.servers.reported[alloc.id].task_states or {}
     messages = [event.display_message for event in states["task"].events or []]
     assert any("${secret.db.pasword}" in message for message in messages), messages
+
+
+async def test_a_secret_is_read_again_after_an_election(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = a_world()
+    call, errors = world.servers.call, [NoLeaderError()]
+
+    async def without_leader_once(method, *more, **options):
+        if method is variables.GET and errors:
+            raise errors.pop()
+        return await call(method, *more, **options)
+
+    monkeypatch.setattr(world.servers, "call", without_leader_once)
+    policy = RestartPolicy(attempts=1, delay=10**9, interval=10**12, mode="fail")
+    secret = Secret(name="db", provider="nomad", path="app/db")
+    alloc = allocation(msgspec.structs.replace(task(secrets=[secret]), restart_policy=policy))
+    async with world.running(credentials=signed(world)):
+        world.servers.want(alloc)
+        await world.servers.until(lambda: world.servers.status(alloc.id) in ("running", "failed"))
+    assert (errors, len(world.driver.configs)) == ([], 1)

@@ -1,0 +1,41 @@
+"""Give a task's secrets directory to the user that its container runs as.
+
+That user may come from the image, and a name means what the image's /etc/passwd says, not the host's.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import os
+import re
+import tarfile
+
+from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
+
+_MOST_PASSWD_BYTES = 1 << 20
+_ID = re.compile(r"[0-9]{1,10}")
+_MOST_ID = (1 << 31) - 1
+
+
+async def give_secrets(engine: DockerEngine, container: str, secrets: str) -> None:
+    """Call it between creation and start. An unknown user is left to Docker to refuse. Raises DriverError, OSError."""
+    if os.geteuid() != 0:
+        return
+    facts = await engine.inspect(container)
+    user = str(facts["Config"].get("User") or "0").partition(":")[0]
+    uid = user if _ID.fullmatch(user) else await _id_in_image(engine, container, user)
+    if _ID.fullmatch(uid) and 0 < int(uid) <= _MOST_ID:
+        await asyncio.to_thread(os.chown, secrets, int(uid), -1, follow_symlinks=False)
+
+
+async def _id_in_image(engine: DockerEngine, container: str, name: str) -> str:
+    try:
+        packed = await engine.archive(container, "/etc/passwd", _MOST_PASSWD_BYTES)
+        with tarfile.open(fileobj=io.BytesIO(packed), mode="r:") as archive:
+            file = archive.extractfile("passwd")
+            text = file.read().decode(errors="replace") if file else ""
+    except (EngineError, tarfile.TarError, KeyError):
+        return ""
+    entries = (line.split(":") for line in text.splitlines())
+    return next((entry[2] for entry in entries if entry[0] == name and len(entry) > 2), "")
