@@ -161,7 +161,12 @@ def refusal(data: bytes, code: int) -> bytes:
     """An answer without contents, to a message that need not be whole but for its first four bytes."""
     number, flags = _KIND.unpack_from(data)
     flags = IS_ANSWER | RECURSION_AVAILABLE | flags & (_OPERATION | RECURSION_DESIRED) | code
-    return _HEADER.pack(number, flags, 0, 0, 0, 0)
+    try:
+        # Resolvers ignore an answer that does not repeat their question, and wait for their time limit.
+        asked = read(data).asked
+    except MessageError:
+        asked = b""
+    return _HEADER.pack(number, flags, bool(asked), 0, 0, 0) + asked
 
 
 def wire_name(*labels: str) -> bytes:

@@ -28,7 +28,7 @@ _Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 def fingerprint(config: FingerprintConfig) -> Part:
     """The chosen interface, or loopback on a host without another."""
     addresses = psutil.net_if_addrs()
-    device = config.network_interface or default_interface() or "lo"
+    device = config.network_interface or default_interface() or default_interface_ipv6() or "lo"
     if device not in addresses:
         raise OSError(f"network interface {device!r} does not exist")
     speed = config.network_speed or _speed(device)
@@ -80,6 +80,21 @@ def default_interface(path: str = "/proc/net/route") -> str:
             candidate = (int(metric), name)
             best = candidate if best is None else min(best, candidate)
     return best[1] if best else ""
+
+
+def default_interface_ipv6(path: str = "/proc/net/ipv6_route") -> str:
+    """The same for a host that has only IPv6."""
+    try:
+        with open(path, encoding="ascii", errors="replace") as file:
+            routes = [line.split() for line in file]
+    except OSError:
+        return ""
+    defaults = [
+        (int(metric, 16), name)
+        for _, prefix, _, _, _, metric, _, _, flags, name in (r for r in routes if len(r) == 10)
+        if prefix == "00" and int(flags, 16) & _UP and name != "lo"
+    ]
+    return min(defaults)[1] if defaults else ""
 
 
 def _usable(entries: list[snicaddr]) -> list[_Address]:

@@ -158,6 +158,8 @@ class AllocNetworks:
         """Have the plugins check it, and do again what is missing. Tasks keep their connections where only rules were gone.
 
         Raises PluginError when it stays broken."""
+        if record.chain and not chains.can_check(record.chain):
+            return record
         if record.bridge:
             self._firewall.open_bridge(record.bridge, record.subnets)
         for step in range(self.steps(record)):

@@ -91,6 +91,12 @@ def parse(data: bytes) -> Chain:
     return {**found, "cniVersion": version}
 
 
+def can_check(chain: Chain) -> bool:
+    """Whether its plugins may get the command CHECK, which exists since version 0.4.0 of CNI."""
+    is_old = str(chain["cniVersion"]).startswith(("0.1.", "0.2.", "0.3."))
+    return not is_old and chain.get("disableCheck") not in (True, "true")
+
+
 def plugin_input(
     chain: Chain, plugin: dict[str, Any], runtime: dict[str, Any], previous: dict[str, Any] | None
 ) -> dict[str, Any]:
@@ -135,8 +141,9 @@ def status(result: dict[str, Any] | None, dns: DNSConfig | None) -> AllocNetwork
     name, address, address_ipv6 = "", "", ""
     for one in result.get("ips") or []:
         index = one.get("interface")
-        where = interfaces[index] if isinstance(index, int) and index < len(interfaces) else {}
-        if interfaces and not where.get("sandbox"):
+        where = interfaces[index] if isinstance(index, int) and 0 <= index < len(interfaces) else {}
+        # The index is optional, and Calico gives none.
+        if where and not where.get("sandbox"):
             continue
         found = ipaddress.ip_interface(one["address"]).ip
         name = name or str(where.get("name", ""))

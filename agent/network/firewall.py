@@ -115,7 +115,12 @@ class Firewall:
             words = ["nsenter", f"--net={inside}", *words]
         try:
             done = subprocess.run(
-                words, capture_output=True, text=True, timeout=_TIMEOUT_S, check=False
+                words,
+                capture_output=True,
+                text=True,
+                errors="replace",
+                timeout=_TIMEOUT_S,
+                check=False,
             )
         except (OSError, subprocess.TimeoutExpired) as error:
             raise PluginError(f"{command[0]}: {error}") from error

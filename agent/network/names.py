@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 
 from nomadpy.models.resources import DNSConfig
 
@@ -42,7 +43,8 @@ def resolv_conf(dns: DNSConfig | None, host: str, own: str = "") -> str:
 
     own: the node's name server, which stands for the host's; "" without one.
     """
-    lines = reachable(host).splitlines()
+    # `domain` is the older spelling of a `search` with one entry.
+    lines = [re.sub(r"^domain\b", "search", line) for line in reachable(host).splitlines()]
     asked = dns or DNSConfig()
 
     def choose(key: str, values: list[str] | None, *, one_line: bool) -> list[str]:

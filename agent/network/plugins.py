@@ -118,6 +118,7 @@ class Plugins:
                 env=env,
                 capture_output=True,
                 text=True,
+                errors="replace",
                 timeout=TIMEOUT_S,
                 check=False,
                 pass_fds=held,
@@ -145,6 +146,7 @@ class Plugins:
                 env={"CNI_COMMAND": "VERSION", "PATH": _SYSTEM_PATH},
                 capture_output=True,
                 text=True,
+                errors="replace",
                 timeout=_VERSION_TIMEOUT_S,
                 check=False,
             )
@@ -155,6 +157,7 @@ class Plugins:
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
                 text=True,
+                errors="replace",
                 timeout=_VERSION_TIMEOUT_S,
                 check=False,
             )

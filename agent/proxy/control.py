@@ -13,6 +13,7 @@ import msgspec
 from nomadpy.agent.proxy.messages import FDS_AT_ONCE, MAX_MESSAGE, SOCKET, Request, Status
 
 REQUEST_S = 30.0
+ACCEPT_PAUSE_S = 0.1
 """How long one request may take to arrive, and its answer to be taken."""
 
 Answer = tuple[Status, list[socket.socket]]
@@ -40,7 +41,12 @@ class Control:
             os.rename(own, SOCKET)
             async with asyncio.TaskGroup() as group:
                 while True:
-                    sock, _ = await loop.sock_accept(listener)
+                    try:
+                        sock, _ = await loop.sock_accept(listener)
+                    except OSError:
+                        # Connections may have taken all file descriptors; they must go on.
+                        await asyncio.sleep(ACCEPT_PAUSE_S)
+                        continue
                     group.create_task(self._answer(sock), name="request")
 
     async def _answer(self, sock: socket.socket) -> None:

@@ -109,7 +109,11 @@ class Datagrams:
         if instance is None:
             return None
         family = socket.AF_INET6 if ":" in instance.address else socket.AF_INET
-        sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        try:
+            sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        except OSError:
+            # The process has no file descriptor left, which is no fault of the instance.
+            return None
         try:
             sock.connect((instance.address, instance.port))
         except OSError:

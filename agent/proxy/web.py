@@ -64,7 +64,10 @@ class WebPort:
                 return
             except (OSError, NoNameError):
                 name = ""
-            if name is None and data:
+            # Fewer bytes than were waited for mean that the client has closed its side.
+            if name is None and len(data) >= client.getsockopt(
+                socket.SOL_SOCKET, socket.SO_RCVLOWAT
+            ):
                 # Wake up when there is more than that.
                 client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, len(data) + 1)
                 return

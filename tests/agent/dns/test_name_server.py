@@ -162,7 +162,9 @@ async def test_other_names_are_asked_of_the_servers_that_answer(world: World) ->
         other.close()
         broken.close()
     await world.serve(1, ((HERE, closed),))
-    assert (await world.ask("example.org")).rcode() == dns.rcode.SERVFAIL
+    failure = await world.ask("example.org")
+    assert failure.rcode() == dns.rcode.SERVFAIL
+    assert [str(one.name) for one in failure.question] == ["example.org."]
 
 
 async def test_a_port_that_is_taken_is_said_and_tried_again(world: World) -> None:

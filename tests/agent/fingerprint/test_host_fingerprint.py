@@ -209,3 +209,16 @@ def test_a_node_without_known_buses_looks_as_nomads_does() -> None:
     assert "BusAssociativity" not in msgspec.to_builtins(NodeTopology())
     told = NodeTopology(bus_associativity={"0000:3b:00.0": 1})
     assert msgspec.to_builtins(told)["BusAssociativity"] == {"0000:3b:00.0": 1}
+
+
+def test_a_host_with_only_ipv6_has_a_default_interface(tmp_path: Path) -> None:
+    zero = "0" * 32
+    routes = [("40", "00000100", "near"), ("00", "00000400", "eth0"), ("00", "ffffffff", "lo")]
+    table = tmp_path / "ipv6_route"
+    table.write_text(
+        "".join(
+            f"{zero} {prefix} {zero} 00 {zero} {metric} 1 0 00000003 {name}\n"
+            for prefix, metric, name in routes
+        )
+    )
+    assert network.default_interface_ipv6(str(table)) == "eth0"

@@ -8,8 +8,11 @@ from pathlib import Path
 import pytest
 
 from nomadpy.agent.network import chains, names
-from nomadpy.agent.network.firewall import belonging
+from nomadpy.agent.network.alloc_networks import AllocNetworks, Record
+from nomadpy.agent.network.firewall import Firewall, belonging
+from nomadpy.agent.network.plugins import Plugins
 from nomadpy.agent.network.settings import NetworkSettings
+from nomadpy.clock import SystemClock
 from nomadpy.models.resources import DNSConfig, PortMapping
 
 PORTS = [
@@ -124,3 +127,23 @@ def test_rules_belong_to_an_allocation_by_its_id_or_its_whole_address() -> None:
     shared = "-A FORWARD -m comment -j CNI-FORWARD"
     rules = frozenset({mine, shared, "-A CNI-FORWARD -s 172.26.64.20/32 -j ACCEPT"})
     assert belonging(rules, "an-id", ["172.26.64.2"]) == {mine, shared}
+
+
+def test_an_address_that_names_no_interface_is_the_allocations() -> None:
+    result = {"interfaces": [{"name": "cali1"}], "ips": [{"address": "10.1.0.2/32"}]}
+    assert chains.status(result, None).address == "10.1.0.2"
+
+
+@pytest.mark.parametrize("more", [{"cniVersion": "0.3.1"}, {"disableCheck": True}])
+def test_a_network_that_cannot_be_checked_is_left_alone(tmp_path: Path, more: dict) -> None:
+    chain = chains.parse(
+        json.dumps({"name": "n", "plugins": [{"type": "absent"}], **more}).encode()
+    )
+    networks = AllocNetworks(str(tmp_path), Plugins([]), Firewall(str(tmp_path)), SystemClock())
+    record = Record(container="a", isolated=False, chain=chain, result={})
+    networks.note(record)
+    assert networks.mend(record) == record
+
+
+def test_the_hosts_domain_is_searched() -> None:
+    assert names.resolv_conf(None, "domain corp.example\n") == "search corp.example\n"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import resource
 import shutil
 import signal
 import socket
@@ -524,6 +525,12 @@ async def test_one_port_leads_to_services_by_their_host_names(world: World, tmp_
     await world.client.ask(Request(op="table", table=table))
     assert await said_by(world.port, "a.example") == "a"
     assert "No service has this host name" in await said_by(world.port, "c.example")
+    # A client that ends before it names a host is answered at once.
+    reader, writer = await world.connect()
+    writer.write(b"GET / HTTP/1.1\r\n")
+    writer.write_eof()
+    assert (await reader.read()).startswith(b"HTTP/1.1 404")
+    writer.close()
     trusting = ssl.create_default_context(cafile=own)
     assert await said_by(world.port, "b.example", trusting) == "b"
     assert await said_by(world.port, "c.example", trusting) == ""
@@ -532,3 +539,17 @@ async def test_one_port_leads_to_services_by_their_host_names(world: World, tmp_
     table = msgspec.structs.replace(table, web_certificate=ends)
     await world.client.ask(Request(op="table", table=table))
     assert await said_by(world.port, "a.example", ssl.create_default_context(cafile=ends)) == "a"
+
+
+async def test_the_proxy_outlives_a_lack_of_file_descriptors(
+    world: World, backends: list[Backend]
+) -> None:
+    pid = (await world.serve(*backends, protocol="udp")).pid
+    limits = resource.prlimit(pid, resource.RLIMIT_NOFILE)
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, (0, limits[1]))
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.sendto(b"x", ("127.0.0.1", world.port))
+    asking = asyncio.ensure_future(world.client.ask(Request(op="status")))
+    await asyncio.wait([asking], timeout=0.2)
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
+    assert (await asking).pid == pid
