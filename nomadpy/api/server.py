@@ -7,6 +7,7 @@ import contextlib
 import logging
 import os
 import socket
+from pathlib import Path
 
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
@@ -165,7 +166,8 @@ class ApiServer:
 
 def _remove_dead_socket(path: str) -> None:
     """Unlink a unix socket that nobody serves any more. Raises OSError (EADDRINUSE) when somebody does."""
-    if not os.path.exists(path):
+    # An ordinary file refuses connections as well.
+    if not Path(path).is_socket():
         return
     with socket.socket(socket.AF_UNIX) as probe:
         probe.settimeout(1)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import glob
 import os
 from pathlib import Path
 
@@ -57,12 +59,14 @@ class RotatingFile:
 
     def _set_aside(self) -> None:
         name = f"{self._path.stem}-{self._clock.now_ns()}{self._path.suffix}"
-        os.close(self._file)
-        try:
+        with contextlib.suppress(FileNotFoundError):
             self._path.rename(self._path.with_name(name))
-        finally:
-            self._open()
-        pattern = f"{self._path.stem}-[0-9]*{self._path.suffix}"
+        # Close last: if opening fails, the number of a closed descriptor would soon be another file's.
+        previous = self._file
+        self._open()
+        os.close(previous)
+        # Only names with a time in nanoseconds: nomad-2.log may be the log of another agent.
+        pattern = f"{glob.escape(self._path.stem)}-{'[0-9]' * 19}{glob.escape(self._path.suffix)}"
         old = sorted(self._path.parent.glob(pattern))
         gone = old[: -self._keep] if self._keep > 0 else old if self._keep else []
         for path in gone:

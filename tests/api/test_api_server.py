@@ -237,3 +237,12 @@ async def test_a_tls_connection_has_a_large_buffer_only_after_large_reads(
         assert tls_buffers.SMALLEST < len(protocol.get_buffer(-1)) <= tls_buffers.LARGEST
         writer.close()
         await writer.wait_closed()
+
+
+async def test_a_file_at_the_address_of_a_unix_socket_is_kept(tmp_path: pathlib.Path) -> None:
+    path = tmp_path / "notes"
+    path.write_text("mine")
+    server = ApiServer(create_app(caller(), FakeLocal(), ApiConfig(addresses=(f"unix://{path}",))))
+    with pytest.raises(ConfigError, match="in use"):
+        await server.start()
+    assert path.read_text() == "mine"

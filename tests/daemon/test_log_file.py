@@ -92,3 +92,25 @@ def test_old_files_stay_as_the_setting_says(tmp_path: Path, keep: int, left: int
         file.write(b"xyz")
     file.close()
     assert len(list(tmp_path.iterdir())) == left
+
+
+def test_rotation_leaves_the_log_of_another_agent_alone(tmp_path: Path) -> None:
+    (tmp_path / "a-2.log").touch()
+    file = RotatingFile(tmp_path / "a.log", SystemClock(), max_bytes=3, keep=-1)
+    file.write(b"one")
+    file.write(b"two")
+    file.close()
+    assert (tmp_path / "a-2.log").exists()
+
+
+def test_the_log_goes_on_after_a_rotation_that_failed(tmp_path: Path) -> None:
+    path = tmp_path / "logs/a.log"
+    file = RotatingFile(path, SystemClock(), max_bytes=3)
+    file.write(b"one")
+    path.parent.rename(tmp_path / "moved")
+    with pytest.raises(FileNotFoundError):
+        file.write(b"two")
+    path.parent.mkdir()
+    file.write(b"end")
+    file.close()
+    assert path.read_bytes() == b"end"
