@@ -446,3 +446,13 @@ async def test_a_dry_run_of_a_job_that_breaks_a_rule_is_refused() -> None:
     async with running() as world:
         with pytest.raises(ValidationError, match="nonexistent node pool"):
             await world.call(jobs.PLAN, calls.JobWrite(job=job(NodePool="zz")))
+
+
+async def test_a_group_without_allocations_shows_none_of_an_earlier_deployment() -> None:
+    async with running() as world:
+        await world.node()
+        for count in (1, 0):
+            await world.register(job(count=count, Update=rolling()))
+            await world.settled()
+            shown = await world.get(jobs.SCALE_STATUS, "web")
+            assert shown["TaskGroups"]["group"]["Placed"] == count

@@ -16,6 +16,7 @@ from nomadpy.models.envelope import Answer
 from nomadpy.models.job import Job, TaskGroupScaleStatus
 from nomadpy.models.replies import JobScaleStatusResponse, JobVersionsResponse
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
+from nomadpy.models.terminal import terminal
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
 from nomadpy.server.deployments.waits import with_waits
@@ -366,21 +367,20 @@ def _alloc_status(alloc: Allocation) -> dict[str, Any]:
 
 
 def scale_status(snapshot: Snapshot, job: Job) -> JobScaleStatusResponse:
-    """The body of /v1/job/:id/scale."""
-    deployment = snapshot.latest_deployment(job.namespace, job.id)
-    states = (deployment.task_groups or {}) if deployment else {}
+    """The body of /v1/job/:id/scale. It counts allocations, because the latest deployment may be of an older count."""
     events = snapshot.scaling_events(job.namespace, job.id)
     allocs = snapshot.allocs_by_job(job.namespace, job.id)
     groups: dict[str, TaskGroupScaleStatus] = {}
     for group in job.task_groups or []:
-        state = states.get(group.name)
+        placed = [a for a in allocs if a.task_group == group.name and not terminal(a)]
+        health = [a.deployment_status.healthy for a in placed if a.deployment_status]
         running = sum(a.task_group == group.name and a.client_status == "running" for a in allocs)
         groups[group.name] = TaskGroupScaleStatus(
             desired=group.count,
-            placed=state.placed_allocs if state else running,
+            placed=len(placed),
             running=running,
-            healthy=state.healthy_allocs if state else 0,
-            unhealthy=state.unhealthy_allocs if state else 0,
+            healthy=health.count(True),
+            unhealthy=health.count(False),
             events=events.get(group.name) or None,
         )
     return JobScaleStatusResponse(
