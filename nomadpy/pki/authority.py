@@ -18,6 +18,7 @@ from nomadpy.errors import ConfigError
 
 CA_NAME = "Nomad Agent CA"
 CA_DAYS = 1825
+MOST_DAYS = 1_000_000  # dates in certificates end with the year 9999
 
 # A certificate is valid from a little before its making: clocks of a cluster differ. A short-lived one gets less, for
 # its holder renews it at two thirds of its span, which must not lie in the past.
@@ -55,8 +56,8 @@ def create_ca(
     uri: the trust domain it signs for (`spiffe://global.nomad`), of an authority of tasks.
     subject: further parts of its name, by the keys of SUBJECT_PARTS. domains: the only ones that it can sign for.
     """
-    if days <= 0:
-        raise ConfigError(f"a CA cannot be valid for {days} days")
+    if not 0 < days <= MOST_DAYS:
+        raise ConfigError(f"a CA cannot be valid for {days} days: choose 1 to {MOST_DAYS:,}")
     key = ec.generate_private_key(ec.SECP256R1())
     try:
         parts = [(SUBJECT_PARTS[part], value) for part, value in (subject or {}).items()]

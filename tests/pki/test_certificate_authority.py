@@ -494,3 +494,8 @@ def test_two_tasks_never_have_one_uri(
     assert (first == second) == (one == two)
     assert first.count("/") == second.count("/") == 10
     assert first.isascii()
+
+
+def test_an_authority_cannot_outlast_the_calendar() -> None:
+    with pytest.raises(ConfigError, match="99999999 days"):
+        create_ca(days=99_999_999, now_ns=0)
