@@ -389,10 +389,8 @@ class Endpoints:
 
 async def _send_frames(stream: Stream, frames: AsyncIterator[StreamFrame], *, plain: bool) -> None:
     async for frame in frames:
-        if not plain:
-            await stream.send(msgspec.json.encode(frame))
-        elif frame.data:
-            await stream.send(frame.data)
+        # A plain heartbeat is an empty chunk, which tells the API that the stream was not refused.
+        await stream.send((frame.data or b"") if plain else msgspec.json.encode(frame))
     await stream.finish()
 
 

@@ -18,8 +18,8 @@ from nomadpy.models.envelope import Answer
 from nomadpy.rpc.caller import Stream
 
 JSON = "application/json"
-# Longer than a server waits for the connection of a node that comes back, so that its refusal has a status.
-PATIENCE_S = 2.5
+# Longer than a refusal takes, with waits for a leader and for the connection of a node.
+PATIENCE_S = 60.0
 
 _UNTRUSTED = {
     # What a task wrote is shown by the agent's own origin; a browser must neither guess its type nor run it.
@@ -101,19 +101,18 @@ async def stream_response(
 
     content_type None is for raw files: the first chunk decides between text and bytes, as Go's sniffer would.
     An error before the first chunk is raised, so that it has its own status; a later one can only end the body,
-    after its text. A stream that has nothing to say yet is answered after PATIENCE_S: a client that follows a quiet
-    log waits for the head of the answer.
+    after its text. A raw file is cut off instead, so that no client takes a part for the whole.
+    A quiet log sends empty chunks. Agents of earlier releases send nothing; then the head goes out after PATIENCE_S.
     """
     async with asyncio.TaskGroup() as group:
         first = group.create_task(_first_chunk(stream), name="stream-first-chunk")
         await asyncio.wait({first}, timeout=PATIENCE_S)
         if not first.done():
-            return await _pass_on(await _begin(request, content_type, b""), stream, first)
+            return await _pass_on(request, content_type, b"", stream, first)
     chunk = first.result()
     if isinstance(chunk, NomadError):
         raise chunk
-    response = await _begin(request, content_type, chunk or b"")
-    return await _pass_on(response, stream, first)
+    return await _pass_on(request, content_type, chunk or b"", stream, first)
 
 
 async def _begin(
@@ -136,8 +135,13 @@ async def _first_chunk(stream: Stream) -> bytes | NomadError | None:
 
 
 async def _pass_on(
-    response: web.StreamResponse, stream: Stream, first: asyncio.Task[bytes | NomadError | None]
+    request: web.Request,
+    content_type: str | None,
+    start: bytes,
+    stream: Stream,
+    first: asyncio.Task[bytes | NomadError | None],
 ) -> web.StreamResponse:
+    response = await _begin(request, content_type, start)
     chunk = await first
     try:
         if isinstance(chunk, NomadError):
@@ -146,6 +150,9 @@ async def _pass_on(
             await response.write(chunk)
             chunk = await stream.receive()
     except NomadError as error:
+        if content_type is None and request.transport is not None:
+            request.transport.close()
+            return response
         await response.write(error.message.encode("utf-8", "replace"))
     await response.write_eof()
     return response

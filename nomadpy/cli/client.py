@@ -307,6 +307,10 @@ class Client:
                 f"The agent at {address} did not answer in time.\nIs the address right, and no firewall between?",
                 away=True,
             )
+        if isinstance(error, http.client.IncompleteRead):
+            return CliError(
+                f"The answer of {address} broke off and is incomplete.\nTry again.", away=True
+            )
         if isinstance(error, http.client.HTTPException | ConnectionResetError | BrokenPipeError):
             advice = "If the agent speaks TLS, use https:// in NOMAD_ADDR and set NOMAD_CACERT."
             if address.startswith("https:"):

@@ -55,12 +55,7 @@ async def follow(request: MonitorRead, send: Callable[[bytes], Awaitable[None]])
 
 async def serve(request: MonitorRead, stream: Stream) -> None:
     """The same over rpc."""
-
-    async def send(data: bytes) -> None:
-        if data:
-            await stream.send(data)
-
-    await follow(request, send)
+    await follow(request, stream.send)
 
 
 class _Tail:

@@ -11,6 +11,7 @@ import pytest
 from serving import FakeCaller, FakeStream, serving
 
 from nomadpy.errors import NomadError, NotFoundError, PermissionDeniedError
+from nomadpy.rpc.streams import stream_is_over
 
 pytestmark = pytest.mark.real_time
 
@@ -115,3 +116,17 @@ async def test_a_page_of_another_site_may_not_open_a_shell() -> None:
         async with api.session.ws_connect(PATH, origin=f"http://{host}:{port}") as socket:
             await socket.receive()
             assert socket.close_code == 1000
+
+
+async def test_input_after_the_end_of_a_command_does_not_cut_its_output() -> None:
+    class Ended(FakeStream):
+        async def send(self, chunk: bytes) -> None:
+            asyncio.get_running_loop().call_later(0.05, self.push, b"rest")
+            raise stream_is_over()
+
+    async with (
+        serving(FakeCaller(ClientAlloc__Exec=Ended([], echo=True))) as api,
+        api.session.ws_connect(PATH) as socket,
+    ):
+        await socket.send_str("{}")
+        assert await socket.receive_str() == "rest"

@@ -10,6 +10,7 @@ import logging
 import time
 from typing import Any
 
+import aiohttp
 import msgspec
 import pytest
 from serving import FakeCaller, FakeLocal, FakeStream, answer, recorded, serving
@@ -140,23 +141,33 @@ async def test_an_error_before_the_first_chunk_has_its_own_status() -> None:
 
 async def test_an_error_after_the_first_chunk_ends_the_body_with_its_text() -> None:
     stream = FakeStream([b"some", NotFoundError("gone")])
-    async with serving(FakeCaller(FS__Cat=stream)) as api:
-        status, _, body = await api.get("/v1/client/fs/cat/a1?path=f")
+    async with serving(FakeCaller(FS__Logs=stream)) as api:
+        status, _, body = await api.get("/v1/client/fs/logs/a1?task=t&type=stdout")
         assert (status, body) == (200, b"somegone")
+
+
+async def test_a_part_of_a_file_does_not_pass_for_the_whole() -> None:
+    async with serving(FakeCaller(FS__Cat=FakeStream([b"some", NotFoundError("gone")]))) as api:
+        with pytest.raises(aiohttp.ClientPayloadError):
+            await api.get("/v1/client/fs/cat/a1?path=f")
 
 
 def test_the_refusal_of_a_node_without_a_connection_comes_before_the_head() -> None:
     assert PATIENCE_S > ATTACH_WAIT_S
 
 
-async def test_a_quiet_follower_gets_its_head_before_the_first_line() -> None:
-    stream = FakeStream([], echo=True)
+@pytest.mark.parametrize(("chunks", "patience_s"), [([b"", b""], PATIENCE_S), ([], 0.05)])
+async def test_a_quiet_follower_gets_its_head_before_the_first_line(
+    chunks: list[Any], patience_s: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("nomadpy.api.response.PATIENCE_S", patience_s)
+    stream = FakeStream(chunks, echo=True)
     async with serving(FakeCaller(FS__Logs=stream)) as api:
         started = time.monotonic()
         url = "/v1/client/fs/logs/a1?task=t&type=stdout&follow=true&plain=true"
         async with api.session.get(url) as response:
             assert response.status == 200
-            assert time.monotonic() - started < PATIENCE_S + 2
+            assert time.monotonic() - started < PATIENCE_S
             stream.push(b"late\n")
             assert await response.content.readany() == b"late\n"
             stream.end()

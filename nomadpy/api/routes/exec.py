@@ -17,7 +17,7 @@ from nomadpy.acl.missing import HEADER
 from nomadpy.api.context import MEBIBYTE, Api
 from nomadpy.api.errors import refusal_reason
 from nomadpy.api.request import go_bool, query_options, token_of
-from nomadpy.errors import InvalidRequestError, NomadError, PermissionDeniedError
+from nomadpy.errors import InvalidRequestError, NomadError, PermissionDeniedError, TooLargeError
 from nomadpy.models import calls
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.methods import client
@@ -106,7 +106,12 @@ async def _bridge(socket: web.WebSocketResponse, stream: Stream) -> None:
                 elif message.type is WSMsgType.BINARY:
                     await stream.send(message.data)
         except NomadError as error:
-            failure.append(error)
+            if isinstance(error, TooLargeError):
+                failure.append(error)
+                return
+            # The stream has ended. to_client still delivers the rest of the output, and then the error if there is one.
+            async for _ in socket:
+                continue
 
     async with asyncio.TaskGroup() as group:
         ends = {
