@@ -200,7 +200,7 @@ def _test_all(words: list[str]) -> int:
     parser.add_argument("--suite", choices=list(SUITES), default="ci", help="which list of runs")
     chosen = parser.parse_args(words)
     limit, concurrency = chosen.time_limit, chosen.concurrency
-    reads, mutation = chosen.reads, chosen.mutation
+    reads, mutation, liveness = chosen.reads, chosen.mutation, chosen.liveness
     plans = SUITES[chosen.suite]
     for plan in plans:
         _check(chosen, plan.workload, plan.mutation or mutation)
@@ -209,6 +209,7 @@ def _test_all(words: list[str]) -> int:
         for plan in plans:
             chosen.time_limit = plan.seconds if limit is None else limit
             chosen.concurrency = plan.clients or concurrency
+            chosen.liveness = max(liveness, plan.liveness_s)
             chosen.reads = plan.reads if plan.reads != "default" else reads
             chosen.mutation = plan.mutation or mutation
             code, folder = run_one(chosen, plan.workload, plan.nemeses)

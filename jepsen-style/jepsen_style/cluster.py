@@ -177,10 +177,12 @@ class OwnCluster(LocalCluster):
         mutation: str = "",
         equipment: Sequence[Equipment] = (),
         extra: Mapping[str, str] | None = None,
+        spared: Sequence[str] = (),
     ) -> None:
-        """extra: lines for the configuration of each role, "server" and "client"."""
+        """extra: lines for the configuration of each role, "server" and "client". spared: see `Workload.spared`."""
         super().__init__(folder, servers=servers, clients=agents)
         self._extra.update(extra or {})
+        self.spared = spared
         self._mutation = mutation
         self._node_ids: dict[str, str] = {}
         self.hosts: dict[str, HostDaemon] = {}

@@ -10,10 +10,12 @@ from jepsen_style import overview, report
 from jepsen_style.checker.logs import check_logs
 from jepsen_style.checker.perf import check_liveness, check_perf, failures
 from jepsen_style.checker.recovery import check_recovery
+from jepsen_style.checker.stalls import check_stalls
 from jepsen_style.checker.struck import TOO_SHORT, check_struck
 from jepsen_style.runner import Run, Say, enough_s
 from jepsen_style.suites import proof_of
 from jepsen_style.workload.registry import WORKLOADS
+from jepsen_style.workload.soak import Soak
 from nomadpy.chaos.checker.result import VERDICTS, Result, worst
 from nomadpy.chaos.figures import faults
 from nomadpy.chaos.history import History, read_history
@@ -33,6 +35,8 @@ def judge(run: Run, history: History, logs: dict[str, str]) -> list[Result]:
     if logs:
         starved = any(what.startswith("cgroup-") for _, _, what in faults(history))
         results.append(check_logs(logs, starved=starved))
+        if isinstance(workload, Soak):
+            results.append(check_stalls(logs))
     if options.mutation and all(result.valid is not False for result in results):
         results.append(_not_found(options.mutation))
     return results

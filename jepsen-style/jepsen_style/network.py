@@ -13,6 +13,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar
 
+import psutil
+
 from jepsen_style.equipment import Equipment
 from jepsen_style.undo import UndoList
 
@@ -24,6 +26,21 @@ def _run(*words: str) -> None:
     done = subprocess.run(words, capture_output=True, text=True)
     if done.returncode:
         raise RuntimeError(f"{' '.join(words)}: {done.stderr.strip()}")
+
+
+def free_subnet(prefix: str) -> str:
+    """The first three numbers of a /24 below `prefix` in which this machine has no address.
+
+    The search begins at a number from the process id, so that runs that start together differ.
+    """
+    used = {
+        one.address.rpartition(".")[0] for each in psutil.net_if_addrs().values() for one in each
+    }
+    for step in range(250):
+        subnet = f"{prefix}.{(os.getpid() + step) % 250}"
+        if subnet not in used:
+            return subnet
+    raise RuntimeError(f"every subnet of {prefix}.0.0/16 is in use: try ./run jepsen heal")
 
 
 class Network(Equipment):
@@ -62,7 +79,7 @@ class Hosts(Network):
         super().__init__(folder, undo)
         # Interface names hold 15 characters; runs at the same time need subnets of their own.
         self._tag = f"nj{os.getpid() % 100000}"
-        self._subnet = f"10.77.{os.getpid() % 250}"
+        self._subnet = free_subnet("10.77")
         self._numbers: dict[str, int] = {}
 
     @classmethod

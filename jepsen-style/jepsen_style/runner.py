@@ -32,7 +32,6 @@ from nomadpy.clock import SystemClock
 from nomadpy.demo.client import until
 
 READY_S = 90.0
-OBSERVE_S = 0.2
 WEIGH_S = 1.0
 CLOCK = "clock"
 
@@ -149,6 +148,7 @@ def own_cluster(options: Options, say: Say, logs: Path) -> Iterator[OwnCluster]:
             mutation=options.mutation,
             equipment=equipment,
             extra=workload.configuration,
+            spared=workload.spared,
         )
         with cluster:
             try:
@@ -330,7 +330,7 @@ class Runner:
         """Who leads, as a node says, whenever that changes."""
         assert isinstance(name, str)
         last = None
-        while not self._over.wait(OBSERVE_S):
+        while not self._over.wait(self.workload.observe_s):
             asked = self._time.ns()
             said = self.cluster.leader_seen_by(name)
             if said != last:

@@ -20,6 +20,7 @@ class Plan(msgspec.Struct, frozen=True):
     """One run of a suite. nemeses: as --nemesis takes them. seconds: of work under faults. clients: 0 for the usual number.
 
     mutation, reads: what is broken on purpose. found_by: the checker that must find the run invalid; "" when it must be valid.
+    liveness_s: the least time of work after the faults.
     """
 
     workload: str
@@ -29,6 +30,7 @@ class Plan(msgspec.Struct, frozen=True):
     mutation: str = ""
     reads: Reads = "default"
     found_by: str = ""
+    liveness_s: float = 0.0
 
     @property
     def told(self) -> str:
@@ -59,6 +61,8 @@ _QUORUM = (
     "partition-deaf-leader",
 )
 
+_SOAK = "kill,kill-agent,stop-agent,restart-rolling,pause,partition"
+
 SUITES: dict[str, tuple[Plan, ...]] = {
     # Is everything in its place?
     "smoke": (
@@ -75,6 +79,7 @@ SUITES: dict[str, tuple[Plan, ...]] = {
         Plan("append", "combined,kill,pause,partition,packet,clock,disk-slow"),
     ),
     "quorum": tuple(Plan("register", name, clients=12) for name in _QUORUM),
+    "soak": (Plan("soak", _SOAK, 3600.0, liveness_s=25.0),),
     # A kit that always says "valid" proves nothing: each of these must be found invalid.
     "proofs": (
         Plan("register", "none", 10.0, reads="stale", found_by="register"),
@@ -143,6 +148,7 @@ SUITES: dict[str, tuple[Plan, ...]] = {
         ),
         Plan("deployments", "kill-leader,kill-agent,restart-all", 120.0),
         Plan("leaks", "kill-agent,docker-kill-container", 120.0),
+        Plan("soak", _SOAK, 300.0, liveness_s=25.0),
     ),
 }
 

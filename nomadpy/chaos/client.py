@@ -24,11 +24,12 @@ class OutcomeUnknownError(Exception):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """A status below 500. body: parsed JSON, or text. index: X-Nomad-Index, 0 for none."""
+    """A status below 500. body: parsed JSON, or text. index: X-Nomad-Index, 0 for none. raw: the body as sent."""
 
     status: int
     body: Any
     index: int
+    raw: bytes = b""
 
 
 class NodeClient:
@@ -71,7 +72,8 @@ class NodeClient:
             parsed = json.loads(raw)
         except ValueError:
             parsed = text
-        return Answer(response.status, parsed, int(response.headers.get("X-Nomad-Index") or 0))
+        index = int(response.headers.get("X-Nomad-Index") or 0)
+        return Answer(response.status, parsed, index, raw)
 
     def rows(self, path: str, prefix: str) -> list[Any]:
         """What a list has below a prefix. Raises as `send` does, and NotDoneError for a refusal."""

@@ -2,6 +2,9 @@
 
 A thread asks the event loop for a sign of life. When none comes in time, it takes the name of the current task and the
 loop's stack, and when the loop answers it logs both with the duration. An idle node spends about 0.1 % of a core on this.
+
+`cpu_ms` is the processor time of the process during the stall and the 50 ms before it. Far below `stalled_ms`, it means that
+the process waited: for a processor, or in a blocking call.
 """
 
 from __future__ import annotations
@@ -9,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
+import time
 from collections.abc import Mapping
 from types import FrameType
 
@@ -38,7 +42,7 @@ class Watchdog:
         self._clock = clock
         self._ended = threading.Event()
         self._thread: threading.Thread | None = None
-        self._logged_s: float | None = None
+        self._logged_s: dict[bool, float] = {}
         self._not_logged = 0
 
     def start(self) -> None:
@@ -65,10 +69,11 @@ class Watchdog:
         """Wait until the loop runs a timer. Raises RuntimeError when the loop is closed."""
         answered = threading.Event()
         answered_s = due_s = self._clock.monotonic() + ASK_EVERY_S
+        cpu_before_s = cpu_after_s = time.process_time()
 
         def answer() -> None:
-            nonlocal answered_s
-            answered_s = self._clock.monotonic()
+            nonlocal answered_s, cpu_after_s
+            answered_s, cpu_after_s = self._clock.monotonic(), time.process_time()
             answered.set()
 
         # The pause is the loop's own: a call that holds the interpreter would pass unseen while this thread sleeps.
@@ -88,26 +93,29 @@ class Watchdog:
                 if self._ended.is_set():
                     return
         if answered_s - due_s > STALL_S:
-            self._report(loop, answered_s - due_s, task, work)
+            self._report(loop, answered_s - due_s, cpu_after_s - cpu_before_s, task, work)
 
     def _report(
-        self, loop: asyncio.AbstractEventLoop, stalled_s: float, task: str, work: str
+        self, loop: asyncio.AbstractEventLoop, stalled_s: float, cpu_s: float, task: str, work: str
     ) -> None:
         stalled_ms = round(stalled_s * 1000)
         # The registry belongs to the loop's thread.
         loop.call_soon_threadsafe(self._metrics.observe, METRIC, stalled_ms)
         now_s = self._clock.monotonic()
-        if self._logged_s is not None and now_s - self._logged_s < LOG_EVERY_S:
+        # Each kind has its own limit, so that the many stalls of a busy machine do not hide one of ours.
+        worked = cpu_s > STALL_S
+        if worked in self._logged_s and now_s - self._logged_s[worked] < LOG_EVERY_S:
             self._not_logged += 1
             return
         log.warning(
             "event loop stalled",
             stalled_ms=stalled_ms,
+            cpu_ms=round(cpu_s * 1000),
             task=task,
             work=work,
             not_logged=self._not_logged,
         )
-        self._logged_s, self._not_logged = now_s, 0
+        self._logged_s[worked], self._not_logged = now_s, 0
 
 
 def other_frames() -> dict[int, FrameType]:

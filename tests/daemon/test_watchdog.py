@@ -18,8 +18,8 @@ from nomadpy.metrics import Registry
 
 
 def keep_busy(seconds: float) -> None:
-    end = time.monotonic() + seconds
-    while time.monotonic() < end:
+    end = time.thread_time() + seconds
+    while time.thread_time() < end:
         sum(range(100))
 
 
@@ -36,14 +36,15 @@ async def test_a_stall_is_logged_once_with_the_function_that_caused_it(
     task.set_name("the-task")
     watching = watchdog.Watchdog(metrics, SystemClock())
     watching.start()
-    for _ in range(2):
+    for stall in (time.sleep, keep_busy, keep_busy):
         await asyncio.sleep(0.1)
-        keep_busy(0.4)
+        stall(0.3)
     await asyncio.sleep(0.2)
     watching.stop()
-    assert len(logged) == 1
-    assert "keep_busy" in str(logged[0]["work"])
-    assert logged[0]["task"] == "the-task"
+    # A stall without work does not hide the next one with work.
+    assert [int(str(one["cpu_ms"])) >= 200 for one in logged] == [False, True]
+    assert "keep_busy" in str(logged[1]["work"])
+    assert logged[1]["task"] == "the-task"
     assert "event_loop_stall" in metrics.prometheus_text()
 
 

@@ -14,6 +14,7 @@ SIGNS = (
     "raft cannot go on",
     "Task exception was never retrieved",
     "This is a fault of nomadpy",
+    "the state of a server differs",
 )
 
 # What the kernel refuses when a node starves. Whether the node gets over it is for other checkers to see.

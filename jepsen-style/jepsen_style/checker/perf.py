@@ -41,7 +41,7 @@ def faults_until_answers(history: History) -> list[tuple[int, int, str]]:
     return found
 
 
-READS = frozenset({"read", "wait", "look", "settle", "end", "measure", "drain"})
+READS = frozenset({"read", "wait", "look", "settle", "end", "measure", "drain", "sample", "rows"})
 
 
 def is_write(call: Call) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 
 from jepsen_style.cluster import OwnCluster
-from jepsen_style.nemesis.base import Nemesis, Note
+from jepsen_style.nemesis.base import Nemesis, Note, killable
 from nomadpy.chaos.checker.monotonic import RESTARTS
 from nomadpy.entropy import Entropy
 
@@ -18,9 +18,12 @@ class _OneAgent(Nemesis):
         self._struck = ""
 
     def begin(self, source: Entropy) -> str:
-        self._struck = source.choice(self.cluster.agent_names)
+        self._struck = source.choice(self._candidates())
         self._strike(self._struck)
         return self._struck
+
+    def _candidates(self) -> list[str]:
+        return killable(self.cluster, self.cluster.agent_names)
 
     @abstractmethod
     def _strike(self, name: str) -> None: ...
@@ -51,6 +54,9 @@ class StopAgent(_OneAgent):
 
 class PauseAgent(_OneAgent):
     """SIGSTOP, then SIGCONT."""
+
+    def _candidates(self) -> list[str]:
+        return self.cluster.agent_names
 
     def _strike(self, name: str) -> None:
         self.cluster.pause(name)

@@ -44,3 +44,11 @@ def targets(cluster: OwnCluster, target: Target, source: Entropy) -> list[str]:
         return [cluster.leader() or names[0]]
     count = {"one": 1, "majority": len(names) // 2 + 1, "all": len(names)}[target]
     return sorted(names[:count])
+
+
+def killable(cluster: OwnCluster, names: list[str]) -> list[str]:
+    """Those of the nodes that the workload does not spare. Raises NothingToStrikeError when it spares all."""
+    found = [name for name in names if name not in cluster.spared]
+    if not found:
+        raise NothingToStrikeError(f"the workload spares {', '.join(names)}")
+    return found

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jepsen_style.cluster import OwnCluster
-from jepsen_style.nemesis.base import Nemesis, Note, targets
+from jepsen_style.nemesis.base import Nemesis, Note, killable, targets
 from jepsen_style.nemesis.disk import SYNCS, disks
 from jepsen_style.nemesis.process import Kill
 from nomadpy.chaos.checker.monotonic import RESTARTS
@@ -28,7 +28,7 @@ class PowerCut(Kill):
     """The power of some servers goes, and comes back at the end."""
 
     def begin(self, source: Entropy) -> str:
-        self._struck = targets(self.cluster, self._target, source)
+        self._struck = killable(self.cluster, targets(self.cluster, self._target, source))
         torn = source.choice(TORN)
         return f"{cut_power(self.cluster, self._struck, torn)}; torn {torn:g}"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 
 from jepsen_style.cluster import OwnCluster
-from jepsen_style.nemesis.base import Nemesis, Note, Target, targets
+from jepsen_style.nemesis.base import Nemesis, Note, Target, killable, targets
 from nomadpy.chaos.checker.monotonic import RESTARTS
 from nomadpy.clock import SystemClock
 from nomadpy.entropy import Entropy
@@ -27,7 +27,7 @@ class Kill(_OnTarget):
     """SIGKILL; started again at the end."""
 
     def begin(self, source: Entropy) -> str:
-        self._struck = targets(self.cluster, self._target, source)
+        self._struck = killable(self.cluster, targets(self.cluster, self._target, source))
         for name in self._struck:
             self.cluster.kill(name)
         return ", ".join(self._struck)
@@ -58,7 +58,7 @@ class RestartAll(Nemesis):
     """Every node is killed and started again at once."""
 
     def begin(self, source: Entropy) -> str:  # noqa: ARG002
-        for name in self.cluster.names:
+        for name in killable(self.cluster, self.cluster.names):
             self.cluster.kill(name)
         self.end()
         return "all at once"
@@ -79,7 +79,7 @@ class RollingRestart(Nemesis):
         self._thread: threading.Thread | None = None
 
     def begin(self, source: Entropy) -> str:
-        order = list(self.cluster.names)
+        order = killable(self.cluster, self.cluster.names)
         source.shuffle(order)
         self._thread = threading.Thread(target=self._roll, args=(order,), name="rolling-restart")
         self._thread.start()

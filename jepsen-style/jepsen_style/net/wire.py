@@ -18,7 +18,7 @@ import msgspec
 
 from jepsen_style.net.forwarder import MTU, Port, Setup, Table
 from jepsen_style.net.links import Counters, Link, Pair, laid_over
-from jepsen_style.network import Network
+from jepsen_style.network import Network, free_subnet
 from jepsen_style.undo import UndoList
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class Wire(Network):
         super().__init__(folder, undo)
         # Interface names hold 15 characters; runs at the same time need subnets of their own.
         self._tag = f"nj{os.getpid() % 100000}"
-        self._subnet = f"10.77.{os.getpid() % 250}"
+        self._subnet = free_subnet("10.77")
         self._numbers = {KIT: _KIT_NUMBER}
         self._layers: dict[str, dict[Pair, Link]] = {}
         self._process: subprocess.Popen[bytes] | None = None

@@ -28,7 +28,6 @@ NETWORK_EVERY = 4
 """Every so many clients have jobs with networks."""
 NETWORK_REST_S = 5.0
 """Making a network takes a second or two, and longer on a busy machine."""
-DRAIN_S = 40.0
 BRIDGE = [{"Mode": "bridge", "DynamicPorts": [{"Label": "http", "To": 80}]}]
 SHORT = ["/bin/sh", "-c", "sleep 1 & echo one; wait"]
 
@@ -42,6 +41,7 @@ class Leaks(OnAgents):
     )
     wants: ClassVar[frozenset[str]] = frozenset({Hosts.need})
     configuration: ClassVar[Mapping[str, str]] = {"server": QUICK_NODES}
+    drain_s: ClassVar[float] = 40.0
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix, reads)
@@ -96,9 +96,9 @@ class Leaks(OnAgents):
         return [Request(f="drain")] if first else []
 
     def _drain(self, client: NodeClient) -> Remains:
-        """Purge and collect all, and wait until nothing is left, or for DRAIN_S."""
+        """Purge and collect all, and wait until nothing is left, or for `drain_s`."""
         clock, pause = SystemClock(), threading.Event()
-        began, limit_s = clock.monotonic(), self.patience(DRAIN_S)
+        began, limit_s = clock.monotonic(), self.patience(self.drain_s)
         while True:
             waited = clock.monotonic() - began
             try:

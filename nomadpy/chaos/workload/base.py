@@ -51,6 +51,10 @@ class Workload(ABC):
     """Lines that the configuration of each role needs for it, "server" and "client"."""
     pace_s: ClassVar[float] = 0.0
     """How long a client rests before a request, beside what the rate says."""
+    spared: ClassVar[tuple[str, ...]] = ()
+    """The nodes that the kit's kills, restarts and power cuts leave out."""
+    observe_s: ClassVar[float] = 0.2
+    """How often the kit asks each server who leads."""
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         """prefix: of everything this run writes, so that runs do not meet."""

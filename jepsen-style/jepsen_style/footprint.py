@@ -1,0 +1,35 @@
+"""Measure what a daemon holds of its machine."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from pathlib import Path
+
+import psutil
+
+
+def footprint(pid: int, data_dir: Path) -> dict[str, float]:
+    """The figures of checker/growth.py. Raises psutil.Error when the process has ended."""
+    process = psutil.Process(pid)
+    sizes = _sizes(data_dir)
+    log = sum(size for path, size in sizes.items() if path.match("log/segment-*.log"))
+    return {
+        "pid": pid,
+        "memory_mb": round(process.memory_info().rss / 1e6, 1),
+        "descriptors": process.num_fds(),
+        "threads": process.num_threads(),
+        "disk_mb": round((sum(sizes.values()) - log) / 1e6, 1),
+        "raft_log_mb": round(log / 1e6, 1),
+    }
+
+
+def _sizes(folder: Path) -> dict[Path, int]:
+    sizes = {}
+    for parent, folders, files in os.walk(folder):
+        for name in (*folders, *files):
+            path = Path(parent, name)
+            # The daemon deletes files meanwhile.
+            with contextlib.suppress(OSError):
+                sizes[path] = path.lstat().st_size
+    return sizes

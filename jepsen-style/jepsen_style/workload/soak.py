@@ -1,0 +1,273 @@
+"""Register, change, scale and stop jobs of every type, slowly and for a long time."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import threading
+from collections.abc import Callable, Mapping
+from typing import Any, ClassVar, TypeVar
+
+import msgspec
+import psutil
+
+from jepsen_style.checker.convergence import ClusterState, JobState, check_convergence, differences
+from jepsen_style.checker.growth import check_rows, check_trend, rows_left
+from jepsen_style.checker.job_writes import KEPT_S, check_job_writes
+from jepsen_style.footprint import footprint
+from jepsen_style.processes import live_tasks
+from jepsen_style.workload.leaks import BRIDGE, SHORT, Leaks
+from jepsen_style.workload.on_agents import PROXY_PORTS, QUICK_NODES
+from nomadpy.chaos.checker.result import Result
+from nomadpy.chaos.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
+from nomadpy.chaos.history import History
+from nomadpy.chaos.workload.base import Outcome, Reads, Request
+from nomadpy.clock import SystemClock
+from nomadpy.entropy import Entropy
+from nomadpy.hcl.durations import SECOND
+from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
+from nomadpy.state import archive
+
+T = TypeVar("T")
+
+REST_S = 4.0
+SAMPLE_S = 5.0
+SETTLE_S = 180.0
+COLLECT_S = 30.0
+CHANGES = {
+    "rolling": {"run": 8, "scale": 8, "stop": 2, "purge": 1},
+    "batch": {"run": 3, "scale": 1, "stop": 1, "purge": 2},
+    "system": {"run": 6, "stop": 2, "purge": 1},
+    "sysbatch": {"run": 3, "stop": 1, "purge": 2},
+    "periodic": {"run": 8, "stop": 1, "purge": 1},
+    "parameterized": {"dispatch": 12, "run": 2, "stop": 1, "purge": 1},
+    # Never purged, so that one job is as old as the run.
+    "canary": {"run": 4, "scale": 8, "stop": 1},
+    "bridge": {"run": 2, "scale": 6, "stop": 2, "purge": 1},
+}
+"""The kinds of job, each with the weights of its changes."""
+
+# Buffers and thresholds are small, so that a daemon reaches its steady size within minutes.
+_SERVER = f"""server {{
+  job_gc_interval         = "20s"
+  job_gc_threshold        = "{KEPT_S}s"
+  eval_gc_threshold       = "30s"
+  batch_eval_gc_threshold = "30s"
+  deployment_gc_threshold = "30s"
+  state_check_interval    = "30s"
+  event_buffer_size       = 100
+}}
+"""
+_CLIENT = 'client {\n  gc_interval   = "20s"\n  gc_max_allocs = 25\n}\n'
+_UPDATE = {"MaxParallel": 1, "MinHealthyTime": SECOND, "HealthCheck": "task_states"}
+
+
+class _Owned(msgspec.Struct):
+    """A client's job. was_read: since its last change. runs: it was there and not stopped at that read."""
+
+    kind: str
+    key: str
+    was_read: bool = True
+    runs: bool = False
+    purged: bool = False
+
+
+class Soak(Leaks):
+    """The first client takes samples. Each other one owns a job: it changes and reads it in turns."""
+
+    name: ClassVar[str] = "soak"
+    about: ClassVar[str] = "jobs of all types for a long time: nothing lost, left or growing"
+    needs: ClassVar[frozenset[str]] = Leaks.needs | {"snapshots"}
+    configuration: ClassVar[Mapping[str, str]] = {
+        "server": QUICK_NODES + _SERVER,
+        "client": _CLIENT,
+    }
+    spared: ClassVar[tuple[str, ...]] = ("server-1", "agent-1")
+    observe_s: ClassVar[float] = 1.0
+    drain_s: ClassVar[float] = 120.0
+
+    def __init__(self, prefix: str, reads: Reads = "default") -> None:
+        super().__init__(prefix, reads)
+        self._owned: dict[int, _Owned] = {}
+        self._measured = False
+
+    def rest_s(self, worker: int) -> float:
+        if worker == 0:
+            return SAMPLE_S if self._measured else 0.1
+        # The clients begin one after another.
+        return REST_S if worker in self._owned else float(worker)
+
+    def request(self, worker: int, source: Entropy) -> Request:
+        if worker == 0:
+            return Request(f="sample" if self._measured else "measure")
+        owned = self._owned.get(worker)
+        if owned is not None and not owned.was_read:
+            return Request(f="read", key=owned.key)
+        self._made += 1
+        if owned is None or owned.purged:
+            kind = list(CHANGES)[(worker - 1) % len(CHANGES)]
+            owned = self._owned[worker] = _Owned(kind, f"{kind}-{self._made}")
+        changes = [f for f, weight in CHANGES[owned.kind].items() for _ in range(weight)]
+        f = source.choice(changes) if owned.runs else "run"
+        count = source.choice((1, 2, 3)) if "scale" in changes else 1
+        values = {
+            "run": {"kind": owned.kind, "mark": self._made, "count": count, "owner": worker},
+            "scale": {"count": count},
+        }
+        return Request(f=f, key=owned.key, value=values.get(f))
+
+    def learn(self, worker: int, request: Request, outcome: Outcome) -> None:
+        is_ok = outcome.type == "ok"
+        if worker == 0:
+            self._measured |= is_ok
+            return
+        owned = self._owned[worker]
+        owned.was_read = is_ok and request.f == "read"
+        owned.purged |= is_ok and request.f == "purge"
+        if owned.was_read:
+            owned.runs = outcome.value is not None and not outcome.value["stop"]
+
+    def perform(self, client: NodeClient, request: Request) -> Outcome:
+        reads: dict[str, Callable[[], object]] = {
+            "read": lambda: self._read_job(client, request.key),
+            "sample": self._sample,
+            "settle": lambda: self._poll(lambda: self._state(client), differences, SETTLE_S),
+            "rows": lambda: self._poll(lambda: self._rows(client), rows_left, COLLECT_S),
+        }
+        if request.f in reads:
+            return Outcome(type="ok", value=msgspec.to_builtins(reads[request.f]()))
+        path = f"/v1/job/{self.job_id(request.key)}"
+        match request.f:
+            case "run":
+                return self.register(client, self.job_of(request.key, **request.value))
+            case "scale":
+                body = {"Count": request.value["count"], "Target": {"Group": "group"}}
+                return _outcome(client.send("PUT", f"{path}/scale", body))
+            case "stop":
+                return _outcome(client.send("DELETE", path))
+            case "dispatch":
+                return _outcome(client.send("PUT", f"{path}/dispatch", {"Payload": "c29haw=="}))
+        return super().perform(client, request)
+
+    def finals(self) -> list[Request]:
+        drain = super().finals()
+        reads = [Request(f="read", key=owned.key) for owned in self._owned.values()]
+        return [*reads, Request(f="settle"), *drain, Request(f="rows")] if drain else []
+
+    def check(self, history: History) -> list[Result]:
+        return [
+            check_job_writes(history),
+            check_convergence(history),
+            *super().check(history),
+            check_rows(history),
+            check_trend(history, self.spared),
+        ]
+
+    # -- jobs ---------------------------------------------------------------------------------------------------
+
+    def job_of(self, key: str, *, kind: str, mark: int, count: int, owner: int) -> dict[str, Any]:
+        """A job of a kind of CHANGES. A new mark replaces its tasks."""
+        batch = {"kind": "batch", "command": SHORT}
+        arguments: dict[str, dict[str, Any]] = {
+            "rolling": {"Update": _UPDATE, "proxy_port": PROXY_PORTS + owner},
+            "canary": {"Update": {**_UPDATE, "Canary": 1, "AutoPromote": True}},
+            "bridge": {"Update": _UPDATE, "Networks": BRIDGE if self._has_networks() else None},
+            "system": {"kind": "system", "Update": _UPDATE},
+            "sysbatch": {"kind": "sysbatch", "command": SHORT},
+        }
+        job = self.job(key, count=count, env={"MARK": str(mark)}, **arguments.get(kind, batch))
+        job["TaskGroups"][0]["EphemeralDisk"] = {"SizeMB": 110}
+        if kind == "periodic":
+            job["Periodic"] = {"Spec": "*/20 * * * * * *"}
+        if kind == "parameterized":
+            job["ParameterizedJob"] = {"Payload": "required"}
+        return job
+
+    def _read_job(self, client: NodeClient, key: str) -> dict[str, Any] | None:
+        job_id = self.job_id(key)
+        children = [row["ID"] for row in self.ask(client, "/v1/jobs", prefix=f"{job_id}/").body]
+        # The search for leaks needs the ids, and servers collect them long before the end.
+        for one in (job_id, *children[-2:]):
+            allocs = self.ask(client, f"/v1/job/{one}/allocations").body
+            self._allocs.update([row["ID"] for row in allocs])
+        answer = self.ask(client, f"/v1/job/{job_id}")
+        if answer.status == 404:
+            return None
+        group = answer.body["TaskGroups"][0]
+        return {
+            "mark": int(group["Tasks"][0]["Env"]["MARK"]),
+            "count": group["Count"],
+            "stop": answer.body["Stop"],
+            "children": children,
+        }
+
+    # -- the whole cluster --------------------------------------------------------------------------------------
+
+    def _sample(self) -> dict[str, dict[str, float]]:
+        found = {}
+        for host in (self.cluster.hosts[name] for name in self.spared):
+            with contextlib.suppress(psutil.Error):
+                if host.alive:
+                    found[host.name] = footprint(host.pid, host.data)
+        return found
+
+    def _poll(self, look: Callable[[], T], faults: Callable[[T], list[str]], limit_s: float) -> T:
+        """Look until a result has no faults or the time is over; return the last one."""
+        clock, pause = SystemClock(), threading.Event()
+        deadline = clock.monotonic() + self.patience(limit_s)
+        while clock.monotonic() < deadline:
+            with contextlib.suppress(NotDoneError, OutcomeUnknownError):
+                if not faults(found := look()):
+                    return found
+            pause.wait(2.0)
+        return look()
+
+    def _state(self, client: NodeClient) -> ClusterState:
+        rows = self.ask(client, "/v1/jobs").body
+        jobs = [self.ask(client, f"/v1/job/{row['ID']}") for row in rows]
+        allocs = self.allocs(client, task_states="false")
+        unfinished = [
+            f"{kind} {row['ID']} of {row['JobID']} is {row[field]}"
+            for kind, field, statuses in (
+                ("evaluation", "Status", ("pending", "blocked")),
+                ("deployment", "Status", DEPLOYMENT_ACTIVE),
+                ("allocation", "ClientStatus", ("pending", "unknown")),
+            )
+            for row in self.ask(client, f"/v1/{kind}s").body
+            if row[field] in statuses
+        ]
+        return ClusterState(
+            agents=len(self.cluster.agent_names),
+            jobs=[_job_state(job.body, allocs) for job in jobs if job.status == 200],
+            tasks=[task.alloc for task in live_tasks(self.prefix)],
+            unfinished=unfinished,
+        )
+
+    def _rows(self, client: NodeClient) -> dict[str, int]:
+        """Collect, then count the rows of a snapshot: it has the tables that no route lists."""
+        self.clean(client)
+        client.send("PUT", "/v1/system/gc")
+        contents = archive.read(io.BytesIO(client.send("GET", "/v1/operator/snapshot").raw))
+        contents.state.close()
+        return contents.counts
+
+
+def _outcome(answer: Answer) -> Outcome:
+    if answer.status == 200:
+        return Outcome(type="ok", value=answer.body.get("DispatchedJobID"), version=answer.index)
+    # A version marks the refusal as a conflict: a job cannot be scaled during a deployment.
+    version = 0 if "active deployment" in str(answer.body) else None
+    return Outcome(type="fail", version=version, error=f"{answer.status} {answer.body}")
+
+
+def _job_state(job: dict[str, Any], allocs: list[dict[str, Any]]) -> JobState:
+    own = [row for row in allocs if row["JobID"] == job["ID"]]
+    is_parent = (job["Periodic"] or job["ParameterizedJob"]) and not job["ParentID"]
+    return JobState(
+        id=job["ID"],
+        kind="stopped" if job["Stop"] else "parent" if is_parent else job["Type"],
+        count=job["TaskGroups"][0]["Count"],
+        version=job["Version"],
+        running={row["ID"]: row["JobVersion"] for row in own if row["ClientStatus"] == "running"},
+        completed=sum(row["ClientStatus"] == "complete" for row in own),
+    )
