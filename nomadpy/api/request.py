@@ -24,6 +24,9 @@ from nomadpy.rpc.authorization import Capability
 
 T = TypeVar("T", bound=msgspec.Struct)
 
+LARGE_BODY_BYTES = 64 << 10
+"""A larger body is decoded in a thread: a job of this size takes about 10 ms."""
+
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 _FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False"})
 _DURATION = re.compile(r"[+-]?(?:(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:ns|us|µs|μs|ms|s|m|h))+")
@@ -232,8 +235,7 @@ async def raw_body(
             return {}
         raise InvalidRequestError("Request body is empty")
     try:
-        if len(data) > MEBIBYTE:
-            # Decoding tens of megabytes would hold up every other request.
+        if len(data) > LARGE_BODY_BYTES:
             return await asyncio.to_thread(decode_body, data, kind)
         return decode_body(data, kind)
     except RecursionError as cause:

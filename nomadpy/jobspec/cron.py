@@ -292,8 +292,11 @@ def _zone(name: str) -> ZoneInfo:
 
 def _next(schedule: Schedule, after: datetime, tz: ZoneInfo) -> datetime | None:
     """Return the first launch after `after`, both in UTC."""
-    # The same wall time may come twice, and a skipped one runs later than written: begin a little early.
-    start = after.astimezone(tz).replace(tzinfo=None) - _LARGEST_SHIFT
+    # Shortly before the clock is set back, earlier wall times are still to come.
+    start = min(
+        (after + ahead).astimezone(tz).replace(tzinfo=None) - ahead
+        for ahead in (timedelta(), _LARGEST_SHIFT)
+    )
     for day in _dates(schedule, start.date()):
         best: datetime | None = None
         for fold in (0, 1) if schedule.follows_clock else (0,):
@@ -322,10 +325,13 @@ def _dates(schedule: Schedule, start: date) -> Iterator[date]:
 
 def _times(schedule: Schedule, day: date, start: datetime) -> Iterator[datetime]:
     """The wall times of that day, from `start` on."""
+    first = start.time() if day == start.date() else time()
     for hour in schedule.hours:
-        if datetime.combine(day, time(hour, 59, 59)) < start:
+        if hour < first.hour:
             continue
         for minute in schedule.minutes:
+            if hour == first.hour and minute < first.minute:
+                continue
             for second in schedule.seconds:
                 local = datetime.combine(day, time(hour, minute, second))
                 if local >= start:

@@ -20,6 +20,8 @@ MAX_SERVICES = 1_000
 """Services and checks of a group, those of its tasks included."""
 MAX_META_BYTES = 131_072
 """The longest string that Linux passes to a process: metadata becomes environment variables."""
+LARGE_FROM = 50
+"""So many groups, tasks and services take several milliseconds to check."""
 
 _RULES = ("Constraints", "Affinities", "Spreads")
 _Block = Mapping[str, Any]
@@ -49,6 +51,13 @@ def size_errors(job: _Block) -> list[str]:
                 f"a group has {number} services and checks, more than the limit of {MAX_SERVICES}"
             ]
     return list(_long_meta(blocks))
+
+
+def is_large(job: _Block) -> bool:
+    """Whether a job in wire case takes long to check."""
+    groups = _blocks(job, "TaskGroups")[:LARGE_FROM]
+    blocks = [*groups, *(task for group in groups for task in _blocks(group, "Tasks"))]
+    return sum(1 + len(_blocks(block, "Services")) for block in blocks) >= LARGE_FROM
 
 
 def _blocks(holder: _Block, name: str) -> list[_Block]:

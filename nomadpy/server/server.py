@@ -113,7 +113,6 @@ class RaftServer(Replication, Protocol):
 _ENDPOINTS = (
     JobReads,
     JobGraphs,
-    JobWrites,
     JobChildren,
     JobPlan,
     JobPolicies,
@@ -135,7 +134,6 @@ _ENDPOINTS = (
     ServiceRegistrations,
     Proxies,
     Absent,
-    Search,
     FuzzySearch,
     Variables,
     RootKeys,
@@ -234,6 +232,8 @@ class Server:
         FrameworkStreams(services, self.authenticator)
         Operators(services, self.federation.peers)
         Quorum(services, self.autopilot, self.state_check)
+        JobWrites(services, run_blocking)
+        Search(services, run_blocking)
         Snapshots(services, run_blocking)
         Tokens(services, run_blocking)
         ServiceNames(services, run_blocking)

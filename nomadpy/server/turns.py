@@ -1,4 +1,4 @@
-"""Let a crowd of tasks continue a few at a time.
+"""Let a crowd of tasks, or of items of one task, continue a few at a time.
 
 The event loop runs everything that is ready before it reads its sockets again. When one write wakes ten thousand queries,
 heartbeats and raft would wait for all of them. With turns they wait for AT_ONCE.
@@ -8,8 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import collections
+from collections.abc import AsyncIterator, Iterable
+from typing import TypeVar
 
 AT_ONCE = 32
+IN_ONE_STEP = 100
+
+T = TypeVar("T")
 
 
 class Turns:
@@ -41,3 +46,11 @@ class Turns:
         self._given = 0
         while self._waiting and self._given < AT_ONCE:
             self.grant(self._waiting.popleft())
+
+
+async def in_steps(items: Iterable[T]) -> AsyncIterator[T]:
+    """Yield the items, and let other tasks run after every IN_ONE_STEP."""
+    for number, item in enumerate(items, 1):
+        yield item
+        if number % IN_ONE_STEP == 0:
+            await asyncio.sleep(0)

@@ -180,6 +180,10 @@ class Span(Generic[V_co]):
         both = keep if before is None else lambda row: before(row) and keep(row)
         return Span(self._places, self._row, low=self._low, high=self._high, keep=both)
 
+    def unfiltered(self) -> tuple[Span[V_co], Callable[[Any], bool] | None]:
+        """All rows between the two places, and the test of `where`. For readers that pause between rows that fail it."""
+        return Span(self._places, self._row, low=self._low, high=self._high), self._keep
+
     def between(self, low: Any, high: Any) -> Span[V_co]:
         """Only the rows at low <= place < high."""
         return Span(self._places, self._row, low=low, high=high, keep=self._keep)

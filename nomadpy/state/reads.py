@@ -302,6 +302,10 @@ class Reads:
         """All deployments, oldest first."""
         return ordered(self.rows(schema.DEPLOYMENTS), schema.DEPLOYMENTS, "created")
 
+    def deployments_by_prefix(self, prefix: str) -> Span[Deployment]:
+        """Deployments whose id begins with `prefix`."""
+        return prefixed(self.rows(schema.DEPLOYMENTS), prefix)
+
     def deployments_by_job(self, namespace: str, job_id: str) -> list[Deployment]:
         """Deployments of a job, newest first."""
         found = select(self.rows(schema.DEPLOYMENTS), "job", (namespace, job_id))
@@ -324,10 +328,6 @@ class Reads:
         if namespace is not None:
             return under(rows, namespace, prefix)
         return values(rows).where(lambda v: v.path.startswith(prefix)) if prefix else values(rows)
-
-    def variables_by_root_key(self, key_id: str) -> list[StoredVariable]:
-        """What one root key encrypted."""
-        return select(self.rows(schema.VARIABLES), "root_key", key_id)
 
     def locked_variables(self) -> list[StoredVariable]:
         """Variables that carry a lock, held or in its delay."""

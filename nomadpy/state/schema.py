@@ -45,6 +45,7 @@ from nomadpy.models.statuses import (
     DESIRED_TERMINAL,
     EVAL_TERMINAL,
 )
+from nomadpy.models.template_inputs import deploys_inputs
 from nomadpy.models.terminal import server_terminal, terminal
 from nomadpy.models.variable import StoredVariable
 from nomadpy.state.table import Amounts, OrderSpec, SumSpec, Table, TableSpec, table_of
@@ -118,6 +119,11 @@ def _live_job_of_deployment(deployment: Deployment) -> JobKey | None:
     return (deployment.namespace, deployment.job_id) if live else None
 
 
+def _dispatch_token(job: Job) -> tuple[str, str, str] | None:
+    token = job.dispatch_idempotency_token
+    return (job.namespace, job.parent_id, token) if token else None
+
+
 def _job_of_policy(policy: Policy) -> JobKey | None:
     bound = policy.job_acl
     return None if bound is None else (bound.namespace, bound.job_id)
@@ -172,6 +178,12 @@ JOBS: TableSpec[JobKey, Job] = TableSpec(
     indexes={
         "pool": lambda job: job.node_pool,
         "parent": lambda job: (job.namespace, job.parent_id) if job.parent_id else None,
+        "live_parent": lambda job: (
+            (job.namespace, job.parent_id) if job.parent_id and job.status != "dead" else None
+        ),
+        "dispatch_token": _dispatch_token,
+        "periodic": lambda job: True if job.periodic is not None else None,
+        "deploys_inputs": lambda job: deploys_inputs(job) or None,
         "every_node": lambda job: True if job.type in ("system", "sysbatch") else None,
         "scaled": lambda job: True if scaling_policies_of(job) else None,
         "sized": lambda job: (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, TypeVar
 
 from nomadpy.state.reads import Reads
-from nomadpy.state.table import Rows, Table, TableSpec
+from nomadpy.state.table import Rows, Table, TableSpec, select
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -41,6 +41,12 @@ class Snapshot(Reads):
     def rows(self, spec: TableSpec[K, V]) -> Rows[K, V]:
         """One table."""
         return self._tables[spec.name]
+
+    def live(self, spec: TableSpec[K, V]) -> list[V]:
+        """The evaluations, deployments or allocations that have not ended, by job; the others are not read."""
+        table = self._tables[spec.name]
+        jobs = sorted(table.index_keys("live_job"))
+        return [row for job in jobs for row in select(table, "live_job", job)]
 
     def table_index(self, *tables: str) -> int:
         """The highest index at which any of these tables was written."""

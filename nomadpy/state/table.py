@@ -263,6 +263,10 @@ class Table(Generic[K, V]):
         """How many rows are under one index key."""
         return len(self._indexes[index].get(index_key, _NO_MEMBERS))
 
+    def unordered(self, index: str, index_key: IndexKey) -> Iterator[V]:
+        """The rows under one index key, in no order that means anything; the first ones cost no sorting."""
+        return (self._rows[key] for key in self._indexes[index].get(index_key, _NO_MEMBERS))
+
     def index_keys(self, index: str) -> Iterator[Any]:
         """The keys of one index that have rows, in no order that means anything."""
         return (key for key, members in self._indexes[index].items() if members)

@@ -295,7 +295,7 @@ def test_lists_are_by_path_within_a_namespace() -> None:
     assert [w.path for w in state.variables("default", "a/")] == ["a/b", "a/c"]
     assert [w.path for w in state.variables(None, "a/")] == ["a/b", "a/c"]
     assert list(state.variables("other")) == []
-    assert len(state.variables_by_root_key("k1")) == 4
+    assert state.tables["variables"].count("root_key", "k1") == 4
 
 
 ids = st.sampled_from(["l1", "l2"])

@@ -130,7 +130,8 @@ def test_an_empty_history_proves_nothing() -> None:
 
 
 @pytest.mark.parametrize(
-    ("cpu_ms", "word", "valid"), [(3, "waiting", True), (90, "working", True), (900, "working", False)]
+    ("cpu_ms", "word", "valid"),
+    [(3, "waiting", True), (90, "working", True), (900, "working", False)],
 )
 def test_stalls_are_listed_by_cause_and_judged_by_processor_time(
     *, cpu_ms: int, word: str, valid: bool

@@ -32,7 +32,7 @@ from nomadpy.server.endpoints.acl_token_forms import (
     stored_token,
     token_stub,
 )
-from nomadpy.server.endpoints.base import Services, appears, written
+from nomadpy.server.endpoints.base import Services, appears, created_at, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.identity.token_readiness import require_readiness
 from nomadpy.server.reads.encoded import encode
@@ -230,7 +230,9 @@ class Tokens:
     def _written(self, accessor_id: str, index: int) -> Answer:
         """The token as an entry left it. accessor_id: of this try."""
         snapshot = self._core.snapshot()
-        token = snapshot.acl_token(accessor_id) or _made_at(snapshot.acl_tokens(), index)
+        token = snapshot.acl_token(accessor_id) or _made_at(
+            created_at(snapshot.acl_tokens_by_age(), index), index
+        )
         return written(shown_token(snapshot, token), index)
 
 

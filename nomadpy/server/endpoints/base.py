@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -18,7 +18,10 @@ from nomadpy.server.leader.duties import LeaderDuties
 from nomadpy.server.long_work import LongWork
 from nomadpy.server.peers.members import Members
 from nomadpy.server.reads.query import Queries
+from nomadpy.state.ordered import Span
 from nomadpy.state.snapshot import Snapshot
+
+T = TypeVar("T")
 
 _encode = msgspec.json.Encoder().encode
 
@@ -43,7 +46,12 @@ def evaluations_of(snapshot: Snapshot, proposed: Iterable[Evaluation], index: in
     ids = [e.id for e in proposed]
     if all(snapshot.eval(identity) is not None for identity in ids):
         return ids
-    return [e.id for e in snapshot.evals() if e.create_index == index]
+    return [e.id for e in created_at(snapshot.evals_by_age(), index)]
+
+
+def created_at(by_age: Span[T], index: int) -> Span[T]:
+    """The rows that the entry at `index` created. by_age: a table in the order of creation."""
+    return by_age.between((index, ""), (index + 1, ""))
 
 
 def evaluation_of(snapshot: Snapshot, proposed: Evaluation | None, index: int) -> str:

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-import msgspec
-
 from nomadpy.errors import ValidationError
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
@@ -69,15 +67,10 @@ class FuzzySearch:
             )
         chosen = permitted(call, request.options.namespace, context)
 
-        def reached(snapshot: Snapshot) -> Found:
-            return Found(index=snapshot.index, value=snapshot)
+        def read(snapshot: Snapshot) -> Found:
+            return Found(index=snapshot.index, value=_search(snapshot, call, request, chosen))
 
-        snapshot = (await self._queries.find(request.options, [("index",)], reached)).value
-        found = await self._long_work.do(lambda: _search(snapshot, call, request, chosen))
-        options = msgspec.structs.replace(request.options, min_index=0)
-        return await self._queries.answer(
-            options, [("index",)], lambda _: Found(index=snapshot.index, value=found)
-        )
+        return await self._queries.answer_beside(request.options, read, self._long_work.do)
 
 
 def _search(

@@ -17,7 +17,9 @@ from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.endpoints.job_writes import single
 from nomadpy.server.leader.periodic import launch
 from nomadpy.server.namespace_rules import rule_errors
+from nomadpy.state.schema import JOBS
 from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.table import select
 
 TRIES = 60
 
@@ -70,12 +72,12 @@ class JobChildren:
         for _attempt in range(TRIES):
             applied = await core.propose(command, request_id=named or request.options.request_id)
             now = core.snapshot()
-            found = [one for one in _children(now, parent) if one.create_index == applied.index]
+            found = _created_at(now, child, applied.index)
             if found or not named:
                 break
             # The log remembers a dispatch whose job was collected since, or is not in the snapshot that was restored.
             named = f"{named}/{applied.index}"
-        made = found[0] if found else child
+        made = found or child
         return _answer(
             made, evaluation_of(now, evaluation, applied.index), applied.index, applied.index
         )
@@ -110,15 +112,19 @@ class JobChildren:
             raise ValidationError(format_errors(broken))
 
 
-def _children(snapshot: Snapshot, parent: Job) -> list[Job]:
-    return snapshot.jobs_by_parent(parent.namespace, parent.id)
+def _created_at(snapshot: Snapshot, proposed: Job, index: int) -> Job | None:
+    """The child that the entry at `index` made: the proposed one, unless the request was a repetition."""
+    stored = snapshot.job(proposed.namespace, proposed.id)
+    if stored is not None:
+        return stored
+    changed_since = snapshot.jobs_by_change().rows((index, ""))
+    wanted = (index, proposed.parent_id)
+    return next((job for job in changed_since if (job.create_index, job.parent_id) == wanted), None)
 
 
 def _dispatched_by(snapshot: Snapshot, parent: Job, token: str) -> Job | None:
-    if not token:
-        return None
-    children = _children(snapshot, parent)
-    return next((job for job in children if job.dispatch_idempotency_token == token), None)
+    found = select(snapshot.rows(JOBS), "dispatch_token", (parent.namespace, parent.id, token))
+    return found[0] if found else None
 
 
 def _answer(child: Job, eval_id: str, eval_index: int, index: int) -> Answer:

@@ -369,12 +369,15 @@ def _alloc_status(alloc: Allocation) -> dict[str, Any]:
 def scale_status(snapshot: Snapshot, job: Job) -> JobScaleStatusResponse:
     """The body of /v1/job/:id/scale. It counts allocations, because the latest deployment may be of an older count."""
     events = snapshot.scaling_events(job.namespace, job.id)
-    allocs = snapshot.allocs_by_job(job.namespace, job.id)
+    by_group: dict[str, list[Allocation]] = {}
+    for alloc in snapshot.allocs_by_job(job.namespace, job.id):
+        by_group.setdefault(alloc.task_group, []).append(alloc)
     groups: dict[str, TaskGroupScaleStatus] = {}
     for group in job.task_groups or []:
-        placed = [a for a in allocs if a.task_group == group.name and not terminal(a)]
+        allocs = by_group.get(group.name, [])
+        placed = [a for a in allocs if not terminal(a)]
         health = [a.deployment_status.healthy for a in placed if a.deployment_status]
-        running = sum(a.task_group == group.name and a.client_status == "running" for a in allocs)
+        running = sum(a.client_status == "running" for a in allocs)
         groups[group.name] = TaskGroupScaleStatus(
             desired=group.count,
             placed=len(placed),

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Callable
+
 import msgspec
 
 from nomadpy.errors import InvalidRequestError, NotFoundError, ValidationError
 from nomadpy.fsm import commands
 from nomadpy.jobspec.faults import format_errors, format_warnings
+from nomadpy.jobspec.limits import is_large
 from nomadpy.jobspec.periodic import is_periodic
 from nomadpy.models import calls
 from nomadpy.models.allocation import DesiredTransition
@@ -22,11 +26,12 @@ from nomadpy.models.replies import (
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
 from nomadpy.server import new_evaluations
-from nomadpy.server.admission import admit, check_registration_enabled
+from nomadpy.server.admission import Admitted, admit, check_registration_enabled
 from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.group_scaling import scale_group
 from nomadpy.server.namespace_rules import rule_errors
 from nomadpy.server.preserved_fields import SCALED_COUNTS, reverted, with_preserved_fields
+from nomadpy.server.worker import RunBlocking
 from nomadpy.state.schema import ALLOCS
 from nomadpy.state.snapshot import Snapshot
 
@@ -34,7 +39,9 @@ from nomadpy.state.snapshot import Snapshot
 class JobWrites:
     """Handlers; all run on the leader."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: Services, run_blocking: RunBlocking) -> None:
+        """run_blocking: runs a function beside the event loop."""
+        self._run_blocking = run_blocking
         self._core = services.core
         self._enforcement = services.enforcement
         register = services.router.register
@@ -51,13 +58,7 @@ class JobWrites:
         """Create a job or give it a new version, and have it evaluated."""
         core = self._core
         snapshot = core.snapshot()
-        admitted = admit(
-            request.job,
-            core.settings,
-            snapshot,
-            namespace=request.options.namespace,
-            new_id=core.entropy.uuid,
-        )
+        admitted = await self._admit(request, snapshot, core.entropy.uuid)
         job = admitted.job
         check_registration_enabled(snapshot)
         counted = with_preserved_fields(
@@ -79,8 +80,23 @@ class JobWrites:
             warnings=format_warnings([*admitted.notes, *counted.lost, *unmet]),
         )
 
+    async def _admit(
+        self, request: calls.JobWrite, snapshot: Snapshot, new_id: Callable[[], str] | None = None
+    ) -> Admitted:
+        """Admit a large job beside the event loop; for a small one a thread costs more than the work."""
+        work = functools.partial(
+            admit,
+            request.job,
+            self._core.settings,
+            snapshot,
+            namespace=request.options.namespace,
+            new_id=new_id,
+        )
+        admitted: Admitted = await self._run_blocking(work) if is_large(request.job) else work()
+        return admitted
+
     def _changed_since(self, snapshot: Snapshot, job: Job) -> bool:
-        """Whether another version was registered while policies were evaluated."""
+        """Whether another version was registered while the job was checked."""
         then, now = (one.job(job.namespace, job.id) for one in (snapshot, self._core.snapshot()))
         return (then and then.job_modify_index) != (now and now.job_modify_index)
 
@@ -131,12 +147,7 @@ class JobWrites:
         faults: list[str] = []
         text = ""
         try:
-            warnings = admit(
-                request.job,
-                self._core.settings,
-                self._core.snapshot(),
-                namespace=request.options.namespace,
-            ).warnings
+            warnings = (await self._admit(request, self._core.snapshot())).warnings
         except (InvalidRequestError, ValidationError) as error:
             text = error.message
             faults = [line.strip()[2:] for line in text.splitlines() if line.strip()[:2] == "* "]

@@ -20,7 +20,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import logins
 from nomadpy.server.endpoints.acl_access import digest, registration
 from nomadpy.server.endpoints.acl_token_forms import shown_token
-from nomadpy.server.endpoints.base import Services, written
+from nomadpy.server.endpoints.base import Services, created_at, written
 from nomadpy.server.login.binding import bind, token_name
 from nomadpy.server.login.claims import Raw, map_claims
 from nomadpy.server.login.identity import check_claims
@@ -148,8 +148,7 @@ class Logins:
         if stored is None and once:
             raise used_twice()
         if stored is None:
-            found = (one for one in snapshot.acl_tokens() if one.create_index == applied.index)
-            stored = next(found, None)
+            stored = next(iter(created_at(snapshot.acl_tokens_by_age(), applied.index)), None)
         if stored is None:
             raise NotFoundError("ACL token not found")
         log.info("logged in", method=method.name, accessor_id=stored.accessor_id)

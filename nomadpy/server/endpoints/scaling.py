@@ -16,7 +16,7 @@ from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
-from nomadpy.state.ordered import SortedKeys, Span
+from nomadpy.server.reads.scaling_index import OwnedPolicy, ScalingIndex
 from nomadpy.state.snapshot import Snapshot
 
 
@@ -27,6 +27,7 @@ class Scaling:
         self._core = services.core
         self._queries = services.queries
         self._duties = services.duties
+        self._index = ScalingIndex(services.core.store)
         services.router.register(scaling.LIST_POLICIES, self.list)
         services.router.register(scaling.GET_POLICY, self.get)
         services.router.register(scaling.REPORT_TRAFFIC, self.report_traffic)
@@ -36,28 +37,27 @@ class Scaling:
         namespace, rights = request.options.namespace, context.principal.rights
         job_id, kind = request.flags.get("job", ""), request.flags.get("type", "")
 
-        def wanted(job: Job, policy: ScalingPolicy) -> bool:
+        listed: set[str] = set()
+
+        def wanted(row: OwnedPolicy) -> bool:
+            job, policy = row
             return (
                 job_id in ("", job.id)
                 and kind in ("", policy.type)
                 and namespace in (ALL_NAMESPACES, job.namespace)
-                and policy.id.startswith(request.options.prefix)
+                and policy.id not in listed
                 and may_list_scaling(rights, job.namespace)
             )
 
-        def read(snapshot: Snapshot) -> Listing[ScalingPolicyListStub]:
-            rows = {
-                policy.id: _stub(policy)
-                for job, policy in snapshot.scaling_policies()
-                if wanted(job, policy)
-            }
-            return Listing(
-                Span(SortedKeys.of(rows), rows.__getitem__),
-                request.options,
-                token=lambda row: row.id,
-                row=encode,
-            )
+        def stub(row: OwnedPolicy) -> bytes:
+            listed.add(row.policy.id)
+            return encode(_stub(row.shown()))
 
+        def read(_: Snapshot) -> Listing[OwnedPolicy]:
+            rows = self._index.by_prefix(request.options.prefix).where(wanted)
+            return Listing(rows, request.options, token=lambda row: row.policy.id, row=stub)
+
+        await self._index.prepare()
         return await self._queries.page(context, scaling.LIST_POLICIES, request, ("jobs",), read)
 
     async def get(self, context: CallContext, request: Read) -> Answer:
@@ -65,11 +65,13 @@ class Scaling:
         rights = context.principal.rights
 
         def read(snapshot: Snapshot) -> Found:
-            for job, policy in snapshot.scaling_policies():
-                if policy.id == request.id and may_list_scaling(rights, job.namespace):
-                    return Found(index=policy.modify_index, value=self._shown(job, policy))
+            for row in self._index.by_id(request.id):
+                if may_list_scaling(rights, row.job.namespace):
+                    policy = row.shown()
+                    return Found(index=policy.modify_index, value=self._shown(row.job, policy))
             return Found(index=snapshot.table_index("jobs"), missing="policy not found")
 
+        await self._index.prepare()
         return await self._queries.answer(request.options, [("table", "jobs")], read)
 
     def _shown(self, job: Job, policy: ScalingPolicy) -> ScalingPolicy:

@@ -13,6 +13,7 @@ from nomadpy.rpc.methods import search
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_namespaces, visible_pools, visible_to
+from nomadpy.server.worker import RunBlocking
 from nomadpy.state.snapshot import Snapshot
 
 LIMIT = 20
@@ -38,7 +39,9 @@ _BY_ROW = frozenset({"namespaces", "node_pools"})
 class Search:
     """The handler. `id` is the prefix, flags: context."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: Services, run_blocking: RunBlocking) -> None:
+        """run_blocking: runs a function beside the event loop."""
+        self._run_blocking = run_blocking
         self._queries = services.queries
         services.router.register(search.PREFIX, self.prefix)
 
@@ -60,7 +63,8 @@ class Search:
             )
             return Found(index=index, value=value)
 
-        return await self._queries.answer(request.options, [("index",)], read)
+        # It may pass over many rows of other namespaces.
+        return await self._queries.answer_beside(request.options, read, self._run_blocking)
 
 
 def check_context(context: str) -> str:
@@ -113,14 +117,20 @@ def ids_by_prefix(
         "allocs": lambda: (a.id for a in visible.filter(snapshot.allocs_by_prefix(even))),
         "evals": lambda: (e.id for e in visible.filter(snapshot.evals_by_prefix(even))),
         "nodes": lambda: (n.id for n in snapshot.nodes_by_prefix(even)),
-        "jobs": lambda: (j.id for j in visible.select(snapshot.jobs)),
-        "deployment": lambda: (d.id for d in visible.filter(snapshot.deployments())),
+        "jobs": lambda: (
+            j.id for j in visible.select(lambda name: snapshot.jobs_by_prefix(name, prefix))
+        ),
+        "deployment": lambda: (
+            d.id for d in visible.filter(snapshot.deployments_by_prefix(prefix))
+        ),
         "node_pools": lambda: (p.name for p in visible_pools(call, snapshot.node_pools())),
         "vars": lambda: (
             v.path for v in visible.select(lambda namespace: snapshot.variables(namespace, prefix))
         ),
         "namespaces": lambda: (n.name for n in visible_namespaces(call, snapshot.namespaces())),
-        "host_volumes": lambda: (v.id for v in visible.select(snapshot.host_volumes)),
+        "host_volumes": lambda: (
+            v.id for v in visible.select(lambda name: snapshot.host_volumes(name, prefix))
+        ),
         "scaling_policy": lambda: (
             policy.id for job, policy in snapshot.scaling_policies() if visible.shows(job)
         ),

@@ -7,7 +7,7 @@ changes its part little when instances come and go. The hash is Nomad's, so that
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
@@ -55,13 +55,14 @@ class ServiceRegistrations:
         visible = _visible(context, request)
         # The API does not cut this list into pages.
         options = msgspec.structs.replace(request.options, per_page=0, next_token="")
+        names = _Names()
 
         def read(snapshot: Snapshot) -> Listing[ServiceRegistration]:
             return Listing(
                 visible.select(snapshot.services),
                 options,
                 token=lambda row: (row.namespace, row.id),
-                row=lambda row: row,
+                row=names.add,
             )
 
         return await self._queries.page(
@@ -70,7 +71,7 @@ class ServiceRegistrations:
             request,
             (TABLE,),
             read,
-            body_of=lambda listing, _: encode(stubs(listing.rows)),
+            body_of=lambda _listing, _index: encode(names.stubs()),
         )
 
     async def get_service(self, context: CallContext, request: calls.Read) -> Answer:
@@ -150,22 +151,27 @@ def _visible(context: CallContext, request: calls.Read) -> Visible:
 # -- pure -------------------------------------------------------------------------------------------------
 
 
-def stubs(rows: Iterable[ServiceRegistration]) -> list[ServiceRegistrationListStub]:
+class _Names:
     """The names of services by namespace, each with the tags of all its instances."""
-    found: dict[str, dict[str, dict[str, None]]] = {}
-    for row in rows:
-        tags = found.setdefault(row.namespace, {}).setdefault(row.service_name, {})
+
+    def __init__(self) -> None:
+        self._tags: dict[str, dict[str, dict[str, None]]] = {}
+
+    def add(self, row: ServiceRegistration) -> None:
+        tags = self._tags.setdefault(row.namespace, {}).setdefault(row.service_name, {})
         tags.update(dict.fromkeys(row.tags or ()))
-    return [
-        ServiceRegistrationListStub(
-            namespace=namespace,
-            services=[
-                ServiceRegistrationStub(service_name=name, tags=list(tags))
-                for name, tags in sorted(services.items())
-            ],
-        )
-        for namespace, services in sorted(found.items())
-    ]
+
+    def stubs(self) -> list[ServiceRegistrationListStub]:
+        return [
+            ServiceRegistrationListStub(
+                namespace=namespace,
+                services=[
+                    ServiceRegistrationStub(service_name=name, tags=list(services[name]))
+                    for name in sorted(services)
+                ],
+            )
+            for namespace, services in sorted(self._tags.items())
+        ]
 
 
 def parse_choice(text: str) -> tuple[int, str]:

@@ -34,7 +34,9 @@ from nomadpy.server.measures.proxy_traffic import ProxyTraffic
 from nomadpy.server.measures.source import Group, Source, group_in, services_of
 from nomadpy.server.scaling_policies import drivers, evaluated, policy_of
 from nomadpy.server.settings import AutoscalerSettings
+from nomadpy.server.turns import in_steps
 from nomadpy.state.changes import ChangeSet
+from nomadpy.state.schema import JOBS, JobKey
 from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
@@ -100,20 +102,18 @@ class Autoscaler(Duty):
         self._settings = settings
         self._drivers = drivers(settings)
         self._groups: dict[GroupKey, _Watched] = {}
+        self._restored: Sequence[JobKey] = ()
         self._heap: list[tuple[float, GroupKey]] = []
         self._changed = asyncio.Event()
         self._busy = 0
         self._since_s = 0.0
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Take up every policy."""
+        """Note the jobs with policies; `run` takes them up in steps."""
         self.stop()
         self._traffic.began()
         self._since_s = self._core.clock.monotonic()
-        for job in {
-            (job.namespace, job.id): job for job, _ in snapshot.scaling_policies()
-        }.values():
-            self._follow(job)
+        self._restored = snapshot.rows(JOBS).members("scaled", True)
 
     def stop(self) -> None:
         """Drop what earlier evaluations asked for."""
@@ -161,6 +161,7 @@ class Autoscaler(Duty):
 
     async def run(self) -> None:
         """Evaluate what is due until cancelled."""
+        await self._follow_restored()
         async with asyncio.TaskGroup() as tasks:
             while True:
                 self._changed.clear()
@@ -182,6 +183,12 @@ class Autoscaler(Duty):
                     continue
 
     # -- which groups -----------------------------------------------------------------------------------
+
+    async def _follow_restored(self) -> None:
+        keys, self._restored = self._restored, ()
+        async for key in in_steps(keys):
+            if (job := self._core.snapshot().job(*key)) is not None:
+                self._follow(job)
 
     def _follow(self, job: Job) -> None:
         for name, group in evaluated(job).items():

@@ -11,7 +11,7 @@ and the moment when it is blocked is not missed.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from nomadpy.models.evaluation import Evaluation
 from nomadpy.scheduler.offers.job_share import held_back
@@ -93,6 +93,11 @@ class BlockedEvals:
         return self._take(
             lambda one: one.id in woken or (index > 0 and one.triggered_by == "max-plan-attempts")
         )
+
+    def quotas_got_room(self, quotas: Iterable[str], index: int) -> list[str]:
+        """Note that these quotas may have room since `index`; returns the quotas that hold up an evaluation."""
+        self._freed.update(dict.fromkeys(quotas, index))
+        return sorted({one.quota_limit_reached for one in self._by_job.values()} - {""})
 
     def unblock_all(self, index: int) -> list[Evaluation]:
         """The rules changed at `index` (the scheduler's settings): returns all evaluations."""

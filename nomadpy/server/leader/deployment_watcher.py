@@ -36,6 +36,7 @@ from nomadpy.server.deployments.rollback import rollback
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.rounds import counted
 from nomadpy.state.changes import ChangeSet
+from nomadpy.state.schema import DEPLOYMENTS
 from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
@@ -64,7 +65,7 @@ class DeploymentWatcher(Duty):
         self._seen.clear()
         self._deadline.clear()
         self._again.clear()
-        for deployment in snapshot.deployments():
+        for deployment in snapshot.live(DEPLOYMENTS):
             if deployment.status in DEPLOYMENT_ACTIVE:
                 self._dirty.add(deployment.id)
         self._wake.set()

@@ -31,6 +31,7 @@ from nomadpy.server.leader.rounds import counted
 from nomadpy.server.leader.shares import Shares
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.changes import Change, ChangeSet
+from nomadpy.state.schema import EVALS
 from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
@@ -62,7 +63,7 @@ class EvalQueue(Duty):
         self.blocked.set_enabled(True)
         if self._core.settings.fair_share == "dominant":
             self._shares.restore(snapshot)
-        for evaluation in sorted(snapshot.evals(), key=lambda e: e.create_index):
+        for evaluation in sorted(snapshot.live(EVALS), key=lambda e: (e.create_index, e.id)):
             self._take_evaluation(evaluation)
         for evaluation in self._quota_waits.restore(snapshot):
             self._enqueue(evaluation)
@@ -261,7 +262,7 @@ class EvalQueue(Duty):
             for evaluation in self.blocked.unblock_failed():
                 self._enqueue(evaluation)
             if self.broker.take_overflow():
-                for evaluation in self._core.snapshot().evals():
+                for evaluation in self._core.snapshot().live(EVALS):
                     if evaluation.status == "pending" and not self.broker.knows(evaluation.id):
                         self._enqueue(evaluation)
 

@@ -36,6 +36,7 @@ from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.rounds import counted
 from nomadpy.server.settings import ServerSettings
+from nomadpy.server.turns import in_steps
 from nomadpy.server.worker import RunBlocking
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.schema import ALLOCS, EVALS, JobKey
@@ -274,8 +275,8 @@ class Garbage(Duty):
             log.warning("garbage collection failed", error=error.message)
 
     async def _finish_purges(self) -> None:
-        snapshot = self._core.snapshot()
-        for key in list(self._purged):
+        async for key in in_steps(list(self._purged)):
+            snapshot = self._core.snapshot()
             if snapshot.job(*key) is not None:
                 # Registered again: what is left of the old one is the new one's history.
                 del self._purged[key]

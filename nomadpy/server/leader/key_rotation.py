@@ -33,7 +33,7 @@ from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.rounds import counted
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.changes import ChangeSet
-from nomadpy.state.schema import VariableKey
+from nomadpy.state.schema import VARIABLES, VariableKey
 from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
@@ -186,10 +186,10 @@ class KeyRotation(Duty):
         keyring, target = self._keyring, self._keyring.open(active)
         batch: list[Resealed] = []
         size = 0
+        variables = snapshot.tables[VARIABLES.name]
         for key in old:
-            variables = snapshot.variables_by_root_key(key.key_id)
-            source = keyring.open(key) if variables else key
-            for variable in variables:
+            source = keyring.open(key) if variables.count("root_key", key.key_id) else key
+            for variable in variables.unordered("root_key", key.key_id):
                 if len(batch) == BATCH or size > BATCH_BYTES:
                     return batch
                 name = (variable.namespace, variable.path)
@@ -219,7 +219,7 @@ def unused_keys(snapshot: Snapshot, settings: ServerSettings, *, now_ns: int) ->
     for key in snapshot.root_keys():
         if key.state != "inactive" or key.retired_time > now_ns - int(kept_s * _NS):
             continue
-        if snapshot.variables_by_root_key(key.key_id):
+        if snapshot.rows(VARIABLES).count("root_key", key.key_id):
             continue
         if is_needed(
             key, snapshot.root_keys(), ttl_s=settings.task_certificate_ttl_s, now_ns=now_ns
@@ -227,8 +227,8 @@ def unused_keys(snapshot: Snapshot, settings: ServerSettings, *, now_ns: int) ->
             continue
         # Its identities live as long as the allocations they were made for.
         if any(
-            a.create_index <= key.modify_index and a.client_status not in CLIENT_TERMINAL
-            for a in snapshot.allocs()
+            a.client_status not in CLIENT_TERMINAL
+            for a in snapshot.allocs_by_age().between(None, (key.modify_index + 1, ""))
         ):
             continue
         found.append(key.key_id)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+from collections.abc import Sequence
 
 from nomadpy import logs
 from nomadpy.errors import ConflictError, NomadError
@@ -19,8 +20,9 @@ from nomadpy.server import new_evaluations
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.rounds import counted
+from nomadpy.server.turns import in_steps
 from nomadpy.state.changes import ChangeSet
-from nomadpy.state.schema import JobKey
+from nomadpy.state.schema import JOBS, JobKey
 from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
@@ -39,16 +41,22 @@ class PeriodicJobs(Duty):
 
     def __init__(self, core: Core) -> None:
         self._core = core
+        self._restored: Sequence[JobKey] = ()
         self._next: dict[JobKey, int] = {}
         self._heap: list[tuple[int, JobKey]] = []
         self._changed = asyncio.Event()
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Take up every job where it was launched last."""
+        """Note the periodic jobs; `run` takes them up in steps."""
         self.stop()
-        for job in snapshot.jobs():
-            if job.periodic is not None:
-                key = (job.namespace, job.id)
+        self._restored = snapshot.rows(JOBS).members("periodic", True)
+
+    async def _plan_restored(self) -> None:
+        """Take up every job where it was launched last, unless a change has planned it since."""
+        keys, self._restored = self._restored, ()
+        async for key in in_steps(keys):
+            snapshot = self._core.snapshot()
+            if key not in self._next and (job := snapshot.job(*key)) is not None:
                 self._plan(key, job, snapshot.last_launch(*key) or job.submit_time)
 
     def stop(self) -> None:
@@ -72,6 +80,7 @@ class PeriodicJobs(Duty):
 
     async def run(self) -> None:
         """Launch what is due until cancelled."""
+        await self._plan_restored()
         while True:
             now_ns = self._core.clock.now_ns()
             due: list[tuple[int, JobKey]] = []
@@ -101,7 +110,7 @@ class PeriodicJobs(Duty):
         if job is None or not is_launched(job):
             self._next.pop(key, None)
             return
-        running = [child.id for child in snapshot.jobs_by_parent(*key) if child.status != "dead"]
+        running = [job_id for _, job_id in snapshot.rows(JOBS).members("live_parent", key)]
         full = snapshot.count_queued_children(*key) >= MAX_QUEUED
         try:
             if job.periodic is not None and running and (job.periodic.prohibit_overlap or full):

@@ -40,10 +40,11 @@ class QuotaWaits:
     def restore(self, snapshot: Snapshot) -> list[Evaluation]:
         """Look at every quota: whom the former leader had woken, nobody knows."""
         self._woken.clear()
+        waited_for = self._blocked.quotas_got_room(snapshot.rows(QUOTAS).keys(), snapshot.index)
         return [
             evaluation
-            for quota in snapshot.quotas()
-            for evaluation in self._wake(snapshot, quota.name, snapshot.index)
+            for name in waited_for
+            for evaluation in self._wake(snapshot, name, snapshot.index)
         ]
 
     def changed(self, snapshot: Snapshot, changes: ChangeSet) -> list[Evaluation]:

@@ -23,7 +23,7 @@ from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.rounds import counted
 from nomadpy.state.changes import ChangeSet
-from nomadpy.state.schema import JobKey
+from nomadpy.state.schema import JOBS, JobKey
 from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
@@ -87,7 +87,7 @@ class TemplateDeployments(Duty):
 
     def restore(self, snapshot: Snapshot) -> None:
         """Look at every job that may have reports without an answer."""
-        self._dirty = {(job.namespace, job.id) for job in snapshot.jobs() if deploys_inputs(job)}
+        self._dirty = set(snapshot.rows(JOBS).members("deploys_inputs", True))
         self._wake.set()
 
     def changed(self, changes: ChangeSet) -> None:

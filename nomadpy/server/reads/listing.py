@@ -55,7 +55,7 @@ class Listing(Generic[T]):
         if options.per_page < 0:
             raise InvalidRequestError("Expect a number for `per_page` query string parameter")
         self._matches = filter_expression.parse(options.filter) if options.filter else None
-        self._objects = objects
+        self._objects, self._keep = objects.unfiltered()
         self._options = options
         self._token = token
         self._row = row
@@ -68,8 +68,14 @@ class Listing(Generic[T]):
     def steps(self) -> Iterator[None]:
         """Do the work; pause at each value."""
         per_page, matches, shown = self._options.per_page, self._matches, self._shown
-        compared = size = 0
-        for number, obj in enumerate(self._begun(), 1):
+        compared = size = number = skipped = 0
+        for obj in self._begun():
+            if self._keep is not None and not self._keep(obj):
+                skipped += 1
+                if skipped % STEP == 0:
+                    yield
+                continue
+            number += 1
             if number % self._step == 0 or compared > COMPARISONS or size > STEP_BYTES:
                 compared = size = 0
                 yield

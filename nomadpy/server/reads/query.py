@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import io
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, TypeVar
 
 import msgspec
@@ -115,7 +115,21 @@ class Queries:
         self, options: QueryOptions, watched: list[Key], read: Callable[[Snapshot], Found]
     ) -> Answer:
         """Run `read` by the rules of `options`. `watched` are the keys whose change may change the result."""
-        found = await self.find(options, watched, read)
+        return self._answer(options, await self.find(options, watched, read))
+
+    async def answer_beside(
+        self,
+        options: QueryOptions,
+        read: Callable[[Snapshot], Found],
+        run: Callable[[Callable[[], Found]], Awaitable[Found]],
+    ) -> Answer:
+        """The same for a long read of the whole state. run: runs it beside the event loop."""
+        reached = await self.find(
+            options, [("index",)], lambda snapshot: Found(index=snapshot.index, value=snapshot)
+        )
+        return self._answer(options, await run(lambda: read(reached.value)))
+
+    def _answer(self, options: QueryOptions, found: Found) -> Answer:
         if found.missing:
             raise NotFoundError(found.missing, **self._headers(options, found.index))
         value = found.value

@@ -1,0 +1,103 @@
+"""Find scaling policies by their ids.
+
+Policies are parts of jobs, and an index of a table has one key for each row. So this index follows the change feed. It is
+built at its first use: most clusters never ask for a policy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import NamedTuple
+
+import msgspec
+
+from nomadpy.models.job import Job, scaling_policies_of
+from nomadpy.models.scaling import ScalingPolicy
+from nomadpy.server.turns import IN_ONE_STEP
+from nomadpy.state.changes import ChangeSet
+from nomadpy.state.ordered import Span
+from nomadpy.state.schema import JOBS, JobKey
+from nomadpy.state.store import StateStore
+from nomadpy.state.table import LAST_CHARACTER, Table, TableSpec, between, table_of
+
+_Key = tuple[str, str]
+"""The policy's id, then namespace and id of the job: dispatched jobs have the policies of their parent."""
+
+
+class OwnedPolicy(NamedTuple):
+    """A policy and the job that has it."""
+
+    job: Job
+    policy: ScalingPolicy
+
+    def shown(self) -> ScalingPolicy:
+        """The policy with the indexes of its job."""
+        return msgspec.structs.replace(
+            self.policy, create_index=self.job.create_index, modify_index=self.job.job_modify_index
+        )
+
+
+_SPEC: TableSpec[_Key, OwnedPolicy] = TableSpec(
+    "scaling_index", key_type=_Key, row_type=OwnedPolicy
+)
+
+
+class ScalingIndex:
+    """The policies of a store's newest state."""
+
+    def __init__(self, store: StateStore) -> None:
+        self._store = store
+        self._table: Table[_Key, OwnedPolicy] | None = None
+        self._missing: list[JobKey] = []
+        store.subscribe(self._changed)
+
+    def by_prefix(self, prefix: str) -> Span[OwnedPolicy]:
+        """The policies whose id begins with `prefix`, by id. Later writes do not change the result."""
+        return between(self._built(), (prefix, ""), (prefix + LAST_CHARACTER, ""))
+
+    def by_id(self, policy_id: str) -> Span[OwnedPolicy]:
+        """The policy in each job that has it."""
+        return between(self._built(), (policy_id, ""), (policy_id, LAST_CHARACTER))
+
+    async def prepare(self) -> None:
+        """Build the index in steps. Without this, the first lookup builds all of it at once."""
+        while self._table is None or self._missing:
+            self._built(IN_ONE_STEP)
+            await asyncio.sleep(0)
+
+    def _built(self, most_jobs: int | None = None) -> Table[_Key, OwnedPolicy]:
+        """The table after so many of the missing jobs were added; None adds all."""
+        jobs = self._store.snapshot().rows(JOBS)
+        if self._table is None:
+            self._table, self._missing = table_of(_SPEC), list(jobs.members("scaled", True))
+        if self._missing:
+            writer = self._table.writer()
+            for job_key in self._missing[:most_jobs]:
+                for key, row in _rows(jobs.get(job_key)):
+                    writer.put(key, row)
+            del self._missing[:most_jobs]
+            self._table = writer.commit()
+        return self._table
+
+    def _changed(self, changes: ChangeSet) -> None:
+        if changes.restored:
+            self._table = None
+        if self._table is None:
+            return
+        jobs = [change for change in changes.changes if change.table == JOBS.name]
+        if not jobs:
+            return
+        writer = self._table.writer()
+        for change in jobs:
+            for key, _ in _rows(change.before):
+                writer.delete(key)
+            for key, row in _rows(change.after):
+                writer.put(key, row)
+        self._table = writer.commit()
+
+
+def _rows(job: Job | None) -> list[tuple[_Key, OwnedPolicy]]:
+    if job is None:
+        return []
+    owner = f"{job.namespace}.{job.id}"
+    return [((policy.id, owner), OwnedPolicy(job, policy)) for policy in scaling_policies_of(job)]
