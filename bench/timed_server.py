@@ -1,0 +1,113 @@
+"""A real server in a thread of this process, whose work is measured in processor time.
+
+Processor time changes little on a busy machine. A hold is what the event loop computes between two looks at its sockets.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import selectors
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Coroutine, Iterator
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar
+
+from bench.reads import Connection
+from nomadpy import logs
+from nomadpy.clock import SystemClock
+from nomadpy.config.load import load
+from nomadpy.daemon.gc_tuning import collect_what_is_new
+from nomadpy.daemon.main import SWITCH_INTERVAL_S
+from nomadpy.daemon.process import Node
+from nomadpy.demo.client import until
+from nomadpy.demo.cluster import HOST, free_ports
+from nomadpy.state.snapshot import Snapshot
+
+T = TypeVar("T")
+START_S = 60.0
+
+
+class Cost(NamedTuple):
+    """Processor time of all threads of the server, and the longest hold."""
+
+    cpu_ms: float
+    hold_ms: float
+
+
+class _TimedSelector(selectors.DefaultSelector):
+    """Keeps the longest processor time between two calls."""
+
+    longest_s = 0.0
+    _returned_s = 0.0
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        self.longest_s = max(self.longest_s, time.thread_time() - self._returned_s)
+        ready = super().select(timeout)
+        self._returned_s = time.thread_time()
+        return ready
+
+
+class TimedServer:
+    """A leader with access control, and a client with a management token. The server ends with the process."""
+
+    def __init__(self, config_file: Path, base: str) -> None:
+        self._selector = _TimedSelector()
+        self._loop = asyncio.SelectorEventLoop(self._selector)
+        threading.Thread(target=self._loop.run_forever, daemon=True).start()
+        node = self.call(lambda: Node(load([str(config_file)], {}, False)))
+        assert node.server is not None
+        self.server = node.server.server
+        self._running = asyncio.run_coroutine_threadsafe(node.run(lambda: None), self._loop)
+        until(lambda: self.state.active_root_key(), seconds=START_S, what="a leader")
+        token = json.loads(Connection(base).send("PUT", "/v1/acl/bootstrap", b""))["SecretID"]
+        self.http = Connection(base, {"X-Nomad-Token": token})
+
+    @property
+    def state(self) -> Snapshot:
+        """The state at this moment."""
+        return self.server.core.snapshot()
+
+    def wait(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine on the event loop."""
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result()
+
+    def call(self, function: Callable[[], T]) -> T:
+        """Run a function on the event loop."""
+
+        async def called() -> T:
+            return function()
+
+        return self.wait(called())
+
+    def cost(self, step: Callable[[], object]) -> Cost:
+        """What the server spends while this thread takes a step."""
+        self._selector.longest_s = 0.0
+        before_s = time.process_time() - time.thread_time()
+        step()
+        # The iteration that answered has to end.
+        self.wait(asyncio.sleep(0))
+        used_s = time.process_time() - time.thread_time() - before_s
+        return Cost(used_s * 1000, self._selector.longest_s * 1000)
+
+
+@contextlib.contextmanager
+def timed_server() -> Iterator[TimedServer]:
+    """Start the server, and tune the interpreter as a daemon does. Once in a process."""
+    logs.configure("error")
+    collect_what_is_new(SystemClock())
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
+    http, rpc = free_ports(2)
+    with tempfile.TemporaryDirectory(prefix="nomadpy-timed-") as folder:
+        config_file = Path(folder, "server.hcl")
+        config_file.write_text(
+            f'data_dir = "{folder}/data"\nbind_addr = "{HOST}"\nacl {{\n  enabled = true\n}}\n'
+            f"ports {{\n  http = {http}\n  rpc = {rpc}\n}}\n"
+            'server {\n  enabled = true\n  bootstrap_expect = 1\n  min_heartbeat_ttl = "5m"\n}\n',
+            encoding="utf-8",
+        )
+        yield TimedServer(config_file, f"http://{HOST}:{http}")
