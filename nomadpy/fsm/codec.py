@@ -24,7 +24,16 @@ _ZLIB = 0x78
 
 def encode_entry(entry: Entry) -> bytes:
     """The bytes that go into the log: msgpack, or zlib of it when that is long."""
-    data = _encoder.encode(entry)
+    return compress(serialize(entry))
+
+
+def serialize(entry: Entry) -> bytes:
+    """The first half of `encode_entry`."""
+    return _encoder.encode(entry)
+
+
+def compress(data: bytes) -> bytes:
+    """The second half, which takes far longer and lets other threads run."""
     return data if len(data) <= COMPRESS_ABOVE else zlib.compress(data, 1)
 
 

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
@@ -13,7 +14,7 @@ from nomadpy.clock import Clock
 from nomadpy.entropy import Entropy
 from nomadpy.errors import LogFormatError, NomadError, NotLeaderError
 from nomadpy.fsm import formats
-from nomadpy.fsm.codec import EntryCodec
+from nomadpy.fsm.codec import EntryCodec, compress, serialize
 from nomadpy.fsm.commands import Applied, Command, Entry, LogFormatSet, PackedPlans, PlanResults
 from nomadpy.metrics import Registry
 from nomadpy.models.root_key import RootKey
@@ -24,6 +25,8 @@ from nomadpy.state.store import StateStore
 
 log = logs.get(__name__)
 
+THREAD_BYTES = 1 << 20
+"""A longer command, such as a job with large templates, is compressed beside the event loop."""
 PROPOSE_TIMEOUT_S = 10.0
 
 
@@ -141,17 +144,22 @@ class Core:
         )
         self.metrics.count("nomad.raft.apply")
         with self.metrics.timed("nomad.raft.commitTime"):
-            index, result = await self.raft.propose(self._encoded(entry), timeout_s=timeout_s)
+            data = await self._encoded(entry)
+            index, result = await self.raft.propose(data, timeout_s=timeout_s)
         if isinstance(result, NomadError):
             raise result
         if isinstance(result, Applied):
             return result
         return Applied(index=index, value=result)
 
-    def _encoded(self, entry: Entry) -> bytes:
-        plans = isinstance(entry.command, PlanResults)
-        packed = plans and self.log_format() >= formats.format_of(PackedPlans)
-        return self._codec.encode(entry, packed=packed)
+    async def _encoded(self, entry: Entry) -> bytes:
+        if isinstance(entry.command, PlanResults):
+            packed = self.log_format() >= formats.format_of(PackedPlans)
+            return self._codec.encode(entry, packed=packed)
+        data = serialize(entry)
+        if len(data) > THREAD_BYTES:
+            return await asyncio.to_thread(compress, data)
+        return compress(data)
 
     def require_leader(self) -> None:
         """Raise NotLeaderError unless this server leads; nothing has been done then."""
