@@ -24,6 +24,7 @@ from nomadpy.models.plan import AllocStop
 from nomadpy.models.terminal import terminal
 from nomadpy.scheduler.conclude import conclude
 from nomadpy.scheduler.decision import Decision
+from nomadpy.scheduler.distinct_stays import DistinctStays
 from nomadpy.scheduler.holds import holds, withhold
 from nomadpy.scheduler.job_nodes import in_datacenters, in_pool
 from nomadpy.scheduler.offers.job_share import FAIR_SHARE, Contention, allowance
@@ -61,11 +62,12 @@ def schedule_groups(
     """Return what to do about a service or batch job."""
     job = snapshot.job(evaluation.namespace, evaluation.job_id)
     allocs = list(snapshot.allocs_by_job(evaluation.namespace, evaluation.job_id))
+    feasible, distinct = _StayCheck(job, snapshot), DistinctStays(job, allocs, snapshot)
     reconciler = GroupReconciler(
         job,
         evaluation,
         snapshot,
-        _StayCheck(job, snapshot),
+        lambda alloc, group: feasible(alloc, group) and distinct.admit(alloc),
         now_ns=now_ns,
         entropy=entropy,
     )

@@ -23,6 +23,7 @@ from nomadpy.models.plan import AllocStop
 from nomadpy.models.terminal import terminal
 from nomadpy.scheduler.conclude import conclude
 from nomadpy.scheduler.decision import DELAYED_RESCHEDULING, Decision, follow_up
+from nomadpy.scheduler.distinct_stays import DistinctStays
 from nomadpy.scheduler.holds import holds, withhold_nodes
 from nomadpy.scheduler.job_nodes import in_datacenters
 from nomadpy.scheduler.outcome import Outcome, spare_needless
@@ -33,7 +34,7 @@ from nomadpy.scheduler.placement.preemption import Preemptor
 from nomadpy.scheduler.placement.quota_room import quota_room
 from nomadpy.scheduler.planned_allocs import new_allocation, updated_in_place
 from nomadpy.scheduler.reconcile.descriptions import UPDATING
-from nomadpy.scheduler.reconcile.nodes import NodeWork, reconcile_nodes
+from nomadpy.scheduler.reconcile.nodes import NodeWork, reconcile_nodes, stop_surplus
 from nomadpy.scheduler.reconcile.reschedule import delay, extended_tracker, next_attempt, policy_of
 from nomadpy.scheduler.reconcile.system_rollout import Rollout
 from nomadpy.scheduler.reconcile.updates import same_version
@@ -124,6 +125,7 @@ class _NodePass:
 
         targets = {row.node.id: row.node for row in view.rows}
         work = reconcile_nodes(job, targets, self._allocs, self._snapshot, feasible, self._next_try)
+        stop_surplus(work, DistinctStays(job, live, self._snapshot).admit)
         held = holds(job, self._allocs, self._snapshot)
         missing = withhold_nodes(work, held.groups) if held.groups else {}
         if missing:

@@ -141,3 +141,29 @@ def test_a_stop_in_the_same_pass_frees_its_room() -> None:
     job = make_job("web", make_group("new"))
     assert world.deploy(job).failed_tg_allocs == {}
     assert world.names(job) == ["web.new[0]"]
+
+
+def test_a_new_distinct_constraint_moves_only_what_breaks_it() -> None:
+    for rule in (constraint("", "distinct_hosts"), constraint("${meta.rack}", "distinct_property")):
+        world = World()
+        world.add_nodes(make_node("a", meta={"rack": "r1"}))
+        world.deploy(make_job("web", make_group(count=2)))
+        job = make_job("web", make_group(count=2), constraints=[rule])
+        before = {alloc.id for alloc in world.live(job)}
+        assert list(world.deploy(job).failed_tg_allocs) == ["group"]
+        assert {alloc.id for alloc in world.live(job)} == before
+        world.add_nodes(make_node("b", meta={"rack": "r2"}))
+        world.run(job)
+        found = sorted((alloc.node_id, alloc.id in before) for alloc in world.live(job))
+        assert found == [("a", True), ("b", False)]
+
+
+def test_a_system_job_keeps_to_a_distinct_property_that_is_added() -> None:
+    world = World()
+    world.add_nodes(*[make_node(name, meta={"rack": "r1"}) for name in "abc"])
+    world.deploy(make_job("sys", make_group(), type="system"))
+    rule = [constraint("${meta.rack}", "distinct_property", "2")]
+    job = make_job("sys", make_group(constraints=rule), type="system")
+    world.deploy(job)
+    world.run(job)
+    assert len(world.live(job)) == 2

@@ -143,6 +143,16 @@ def _judge(
         work.in_place.append(alloc)
 
 
+def stop_surplus(work: NodeWork, admit: Callable[[Allocation], bool]) -> None:
+    """Stop the allocations that a new distinct_* constraint leaves no room for."""
+    updated, work.in_place = work.in_place, []
+    for alloc in updated:
+        if admit(alloc):
+            work.in_place.append(alloc)
+        else:
+            _stop(work, alloc, NOT_NEEDED)
+
+
 def _done(alloc: Allocation, job: Job) -> bool:
     """Whether a sysbatch job has done its work on the node, as far as this version is concerned."""
     if job.type != "sysbatch" or not has_finished(alloc):
