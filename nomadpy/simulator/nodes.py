@@ -248,7 +248,8 @@ class SimulatedNodes:
         """Heartbeat for each node well within its time, spread over it."""
         while True:
             pause_s = ttl_s / 2 / len(nodes)
-            for node in nodes:
+            began_s, given_s = self._clock.monotonic(), []
+            for number, node in enumerate(nodes, 1):
                 beat = NodeHeartbeat(node_id=node.id, secret_id=node.secret_id, status="ready")
                 try:
                     try:
@@ -257,11 +258,13 @@ class SimulatedNodes:
                         reply = await self._call(
                             pool, node_methods.REGISTER, NodeRegister(node=node)
                         )
-                    ttl_s = _ttl_s(reply)
+                    given_s.append(_ttl_s(reply))
                 except NomadError as error:
                     log.warning("heartbeat failed", node=node.name, error=error.message)
                     await asyncio.sleep(RETRY_S)
-                await asyncio.sleep(pause_s)
+                await asyncio.sleep(max(0.0, began_s + number * pause_s - self._clock.monotonic()))
+            # Times differ by up to a factor of two between nodes.
+            ttl_s = min(given_s, default=ttl_s)
 
     async def _call(self, pool: Pool, method: Method[Q, R], request: Q) -> R:
         last: NomadError = UnreachableError("no server was asked")
