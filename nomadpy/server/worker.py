@@ -45,6 +45,8 @@ log = logs.get(__name__)
 ATTEMPTS = {"service": 5, "system": 5, "batch": 2, "sysbatch": 2}
 SNAPSHOT_WAIT_S = 10.0
 SHARED_ROUNDS = 2
+CANCELED_AT_ONCE = 200
+REDUNDANT = "canceled because a more recent eval covers the same changes of nodes"
 
 CORE_TYPE = "_core"
 """Nomad's name for garbage collection. Here it is a duty of the leader, whatever the workers do."""
@@ -120,6 +122,7 @@ class Worker(abc.ABC):
         queue, gate = self._parts.queue, self._parts.gate
         queue.wake()
         self._busy = True
+        of_nodes = [one.evaluation for one in held if one.evaluation.triggered_by == "node-update"]
         shared_left = SHARED_ROUNDS
         with self._parts.rounds.one(self._core.clock):
             while held:
@@ -128,11 +131,36 @@ class Worker(abc.ABC):
                 async with gate.shared() if shared else gate.alone():
                     held = await self._round(held, shared=shared)
                 shared_left -= 1
+            await self._cancel_redundant(of_nodes)
         self._busy = False
         queue.wake()
         async with queue.ready:
             # Acknowledging may have made the job's next evaluation ready.
             queue.ready.notify_all()
+
+    async def _cancel_redundant(self, done: list[Evaluation]) -> None:
+        """Thin out what waits behind these. A job on a thousand lost nodes would otherwise be scheduled a thousand times."""
+        core = self._core
+        redundant = [
+            waiting
+            for one in done
+            for waiting in self._broker.take_redundant(one.namespace, one.job_id)
+        ]
+        for at in range(0, len(redundant), CANCELED_AT_ONCE):
+            canceled = [
+                msgspec.structs.replace(one, status="canceled", status_description=REDUNDANT)
+                for one in redundant[at : at + CANCELED_AT_ONCE]
+                if not _over(core.snapshot(), one)
+            ]
+            try:
+                await core.propose(EvalUpsert(evals=canceled))
+            except NomadError:
+                # They may still be pending, so they are scheduled after all.
+                for one in redundant[at:]:
+                    self._broker.enqueue(
+                        one, now=core.clock.monotonic(), now_ns=core.clock.now_ns()
+                    )
+                return
 
     def _lane(self) -> Lane | None:
         """The nodes to prefer in a shared round; None when no other worker plans or is about to."""

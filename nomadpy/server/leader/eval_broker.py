@@ -124,13 +124,19 @@ class EvalBroker:
         """Whether the evaluation is anywhere in here."""
         return eval_id in self._known
 
-    def forget_job(self, namespace: str, job_id: str) -> list[str]:
-        """Drop what waits behind the job's running evaluation; returns the ids (they are to be cancelled)."""
-        dropped = [entry[2] for entry in self._waiting.pop((namespace, job_id), [])]
-        for eval_id in dropped:
-            self._evals.pop(eval_id, None)
-            self._known.pop(eval_id, None)
-        return dropped
+    def take_redundant(self, namespace: str, job_id: str) -> list[Evaluation]:
+        """Remove and return a job's waiting evaluations for changed nodes, except the newest, which covers all nodes."""
+        waiting = self._waiting.get((namespace, job_id), [])
+        of_nodes = sorted(
+            (one for *_, key in waiting if (one := self._evals[key]).triggered_by == "node-update"),
+            key=lambda one: (one.create_index, one.id),
+        )
+        redundant = of_nodes[:-1]
+        for one in redundant:
+            del self._evals[one.id], self._known[one.id]
+        waiting[:] = [entry for entry in waiting if entry[2] in self._evals]
+        heapq.heapify(waiting)
+        return redundant
 
     def forget(self, eval_id: str) -> None:
         """Drop an evaluation that was deleted; one that a worker has is left to that worker."""
