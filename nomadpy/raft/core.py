@@ -32,6 +32,7 @@ from nomadpy.raft.replication import Head, Outbox, Progress, ReadQueue, Waiter
 from nomadpy.raft.snapshots import Receiver, SnapshotHeader, SnapshotStore
 
 _MAX_APPLIED_A_ROUND = 2000
+_APPLYING_S = 0.01
 _APPLIED_BYTES_A_ROUND = 32 << 10
 """A round applies no further entry after these: one entry can hold thousands of changes."""
 _COMMIT_SPREAD_S = 0.002
@@ -235,11 +236,11 @@ class RaftCore(Replica):
         self._commit_before = commit
         if commit > applied:
             last = min(commit, applied + _MAX_APPLIED_A_ROUND)
-            size = 0
+            size, until_s = 0, self.clock.monotonic() + _APPLYING_S
             for entry in self.journal.slice(applied + 1, last):
                 self._apply(entry)
                 size += len(entry[0])
-                if size >= _APPLIED_BYTES_A_ROUND:
+                if size >= _APPLIED_BYTES_A_ROUND or self.clock.monotonic() >= until_s:
                     break
             self.on_applied(self.applied_index())
         self.more_to_do = commit > self.applied_index()
