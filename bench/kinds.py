@@ -74,7 +74,7 @@ def costs_at(
 ) -> dict[str, Cost]:
     """Fill the server, and measure each of STEPS."""
     _await_scheduler(server)
-    state, http = filled(server.state, kind, model, size), server.http
+    state, http = filled(server.state, kind, model, size), server.reconnect()
     gc.collect()
     found = {"duties": server.cost(lambda: _take_over(server, state))}
     query = kind.many + ("&" if "?" in kind.many else "?")

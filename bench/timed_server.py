@@ -65,7 +65,13 @@ class TimedServer:
         self._running = asyncio.run_coroutine_threadsafe(node.run(lambda: None), self._loop)
         until(lambda: self.state.active_root_key(), seconds=START_S, what="a leader")
         token = json.loads(Connection(base).send("PUT", "/v1/acl/bootstrap", b""))["SecretID"]
-        self.http = Connection(base, {"X-Nomad-Token": token})
+        self._connect = lambda: Connection(base, {"X-Nomad-Token": token})
+        self.http = self._connect()
+
+    def reconnect(self) -> Connection:
+        """Replace the connection: the server closes one that was idle for long."""
+        self.http = self._connect()
+        return self.http
 
     @property
     def state(self) -> Snapshot:
