@@ -13,6 +13,7 @@ import pwd
 import signal as signals
 from collections.abc import AsyncIterator, Mapping
 from typing import Any, Protocol
+from weakref import WeakValueDictionary
 
 from nomadpy import logs
 from nomadpy.agent.drivers import cgroups, terminal
@@ -123,7 +124,8 @@ class SupervisedDriver:
         self._cgroup_parent = cgroup_parent
         self._host_env = dict(os.environ if host_env is None else host_env)
         self._hierarchies = cgroups.detect()
-        self._clients: dict[str, SupervisorClient] = {}
+        # A client lives as long as a task or a start uses it.
+        self._clients: WeakValueDictionary[str, SupervisorClient] = WeakValueDictionary()
         self._tasks: dict[str, SupervisedTask] = {}
 
     async def recover(self, handle: TaskHandle, task: TaskConfig) -> None:

@@ -5,8 +5,11 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from server_world import job, running
 
-from nomadpy.server.reads.encoded import Body, EncodedRows, SharedBodies
+from nomadpy.models.calls import JobDeregister
+from nomadpy.rpc.methods import jobs
+from nomadpy.server.reads.encoded import MAX_BODIES, Body, EncodedRows, SharedBodies
 
 
 def test_a_row_is_encoded_again_only_when_a_part_of_it_is_another() -> None:
@@ -78,3 +81,25 @@ async def test_an_error_is_the_makers_own_and_the_others_try_themselves() -> Non
     with pytest.raises(ValueError, match="the first fails"):
         await first
     assert (await second).body == b"ok"
+
+
+async def test_small_bodies_are_limited_by_their_number() -> None:
+    async def make() -> Body:
+        return Body(b"[]")
+
+    bodies = SharedBodies()
+    for key in range(MAX_BODIES + 5):
+        await bodies.get(key, (1,), make)
+    assert len(bodies._entries) == MAX_BODIES
+
+
+async def test_encoded_rows_go_with_their_objects() -> None:
+    async with running() as world:
+        node, rows = await world.node(), world.leader.server.queries.rows
+        await world.evaluated((await world.register(job()))["EvalID"])
+        for method in (jobs.LIST, jobs.GET, jobs.ALLOCATIONS):
+            await world.get(method, "web")
+        assert len(rows._rows) == 3
+        await world.call(jobs.DEREGISTER, JobDeregister(job_id="web", purge=True))
+        await world.obeyed([node], lambda: not node.allocs())
+        assert (len(rows._rows), rows._bytes) == (0, 0)

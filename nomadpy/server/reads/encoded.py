@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Hashable, Iterable
 from typing import Any
 
 import msgspec
 
 MAX_ROW_BYTES = 96 << 20
 MAX_BODY_BYTES = 64 << 20
+MAX_BODIES = 1024
+"""An empty list has two bytes, and its entry about a thousand."""
 
 encode = msgspec.json.Encoder(order=None).encode
 
@@ -31,6 +33,7 @@ class EncodedRows:
         self._max = max_bytes
         self._rows: OrderedDict[Hashable, tuple[tuple[Any, ...], bytes]] = OrderedDict()
         self._bytes = 0
+        self._kinds: set[Hashable] = set()
         self.encoded = 0
         """How many rows were encoded so far."""
 
@@ -44,12 +47,22 @@ class EncodedRows:
             return known[1]
         body = encode(build(*parts))
         self.encoded += 1
+        self._kinds.add(kind)
         self._bytes += len(body) - (len(known[1]) if known is not None else 0)
         self._rows[place] = (parts, body)
         while self._bytes > self._max:
             _, (_, oldest) = self._rows.popitem(last=False)
             self._bytes -= len(oldest)
         return body
+
+    def forget(self, keys: Iterable[Hashable]) -> None:
+        """Drop the rows of deleted objects, which would keep these in memory. keys: as in their tables."""
+        if not self._rows:
+            return
+        for key in keys:
+            for kind in self._kinds:
+                if (known := self._rows.pop((kind, key), None)) is not None:
+                    self._bytes -= len(known[1])
 
     def clear(self) -> None:
         """Let go of the rows, and of the objects that they were made of."""
@@ -130,7 +143,7 @@ class SharedBodies:
     def _keep(self, entry: _Entry, body: Body) -> None:
         entry.body = body
         self._bytes += len(body.body)
-        while self._bytes > self._max:
+        while self._bytes > self._max or len(self._entries) > MAX_BODIES:
             self._remove(next(iter(self._entries)))
 
     def _remove(self, key: Hashable) -> None:

@@ -110,6 +110,7 @@ class Queries:
     def _changed(self, changes: ChangeSet) -> None:
         if changes.restored:
             self.rows.clear()
+        self.rows.forget(change.key for change in changes.changes if change.after is None)
 
     async def answer(
         self, options: QueryOptions, watched: list[Key], read: Callable[[Snapshot], Found]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import pwd
 import signal
@@ -42,6 +43,19 @@ async def test_a_task_runs_with_its_arguments_environment_and_folder(tmp_path: P
     await driver.destroy(task.id)
     with pytest.raises(TaskNotFoundError):
         await driver.wait(task.id)
+
+
+async def test_the_driver_keeps_nothing_of_a_destroyed_task(tmp_path: Path) -> None:
+    driver, task = make_driver(), make_task(tmp_path, "true")
+    await driver.start(task)
+    assert len(driver._clients) == 1
+    await driver.destroy(task.id)
+
+    def is_released() -> bool:
+        gc.collect()
+        return not driver._clients
+
+    await until(is_released, "the client is released")
 
 
 async def test_a_supervisor_is_small_and_leaves_when_it_has_nothing_to_do(
