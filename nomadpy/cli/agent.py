@@ -66,6 +66,7 @@ def agent(call: Call) -> int:
     try:
         from nomadpy.daemon import main
     finally:
+        gc.freeze()
         gc.enable()
 
     try:

@@ -11,6 +11,7 @@ from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import is_compressed
 from nomadpy.fsm.commands import Command
 from nomadpy.metrics import Registry
+from nomadpy.state.schema import ALLOCS
 
 _FSM: dict[type[Command], str] = {
     commands.JobRegister: "register_job",
@@ -99,6 +100,8 @@ _FSM: dict[type[Command], str] = {
 TIMERS = {command: f"nomad.nomad.fsm.{name}" for command, name in _FSM.items()}
 LARGE_ENTRY_BYTES = 2_048
 """Compressed. Such an entry may change a hundred rows or more."""
+MANY_ALLOCS = 1_000
+"""A smaller state is quick to scan."""
 
 
 class MeasuredStateMachine:
@@ -113,7 +116,11 @@ class MeasuredStateMachine:
         metrics = self._metrics
         started_s = metrics.monotonic()
         self._inner.last_command = None
-        large = is_compressed(data) and len(data) >= LARGE_ENTRY_BYTES
+        large = (
+            is_compressed(data)
+            and len(data) >= LARGE_ENTRY_BYTES
+            and len(self._inner.store.snapshot().rows(ALLOCS)) >= MANY_ALLOCS
+        )
         with without_cycles() if large else contextlib.nullcontext():
             result = self._inner.apply(index, data)
         took_ms = (metrics.monotonic() - started_s) * 1000

@@ -1,8 +1,10 @@
 """Tune Python's garbage collector so that it does not scan the whole state each time.
 
 Rows of the state live long and are freed by reference counting. A full collection that scans all of them blocks the event loop
-for a third of a second at 30,000 allocations. So the objects that survive a full collection are frozen (`gc.freeze`), and the
-next collection scans only newer ones. Everything is scanned, to find cycles among old objects, at most once an hour and only when
+for a third of a second at 30,000 allocations. So the objects that survive a slow collection are frozen (`gc.freeze`), and the
+next collection scans only newer ones. After a quick one nothing is frozen: connections and tasks end as cycles, which would stay.
+
+Everything is scanned, to find cycles among old objects, at most once an hour and only when
 the heap has grown beyond what the rows of the state account for: that pause takes seconds on a large server.
 
 Python starts a collection when it has made more objects than it has freed. Updates of the state free as many as they make,
@@ -15,6 +17,7 @@ import asyncio
 import contextlib
 import gc
 import sys
+import time
 from collections.abc import Callable, Iterator, Mapping
 
 from nomadpy.clock import Clock
@@ -30,8 +33,10 @@ GROWTH = 1.25
 BLOCKS_OF_A_ROW = 40
 """A heap with fewer blocks of memory for each row is mostly state. A running allocation has about 25."""
 YOUNG_EVERY_S = 0.1
-FREEZE_AFTER_S = 0.005
-"""When young collections have taken this long together, a full one takes at most about as long."""
+FULL_AFTER_S = 0.005
+"""When young collections have taken this long together, a full one follows."""
+SLOW_S = 0.008
+"""Processor time of a full collection after which the survivors are frozen."""
 _OLDEST = 2
 
 
@@ -40,14 +45,18 @@ def collect_what_is_new(clock: Clock, rows: Callable[[], int] = lambda: 0) -> Ca
     before = gc.get_threshold()
     gc.set_threshold(NEW_OBJECTS, *YOUNGER_FIRST)
     looked_at_all, smallest = clock.monotonic(), sys.getallocatedblocks()
+    began_s = 0.0
 
     def on_collection(phase: str, info: Mapping[str, int]) -> None:
-        nonlocal looked_at_all, smallest
+        nonlocal looked_at_all, smallest, began_s
         if info["generation"] != _OLDEST:
             return
         if phase == "stop":
-            gc.freeze()
-        elif clock.monotonic() - looked_at_all >= EVERYTHING_EVERY_S:
+            if time.thread_time() - began_s >= SLOW_S:
+                gc.freeze()
+            return
+        began_s = time.thread_time()
+        if clock.monotonic() - looked_at_all >= EVERYTHING_EVERY_S:
             looked_at_all, blocks = clock.monotonic(), sys.getallocatedblocks()
             if blocks >= max(GROWTH * smallest, BLOCKS_OF_A_ROW * rows()):
                 gc.unfreeze()
@@ -60,7 +69,7 @@ def collect_what_is_new(clock: Clock, rows: Callable[[], int] = lambda: 0) -> Ca
         gc.unfreeze()
 
     gc.callbacks.append(on_collection)
-    gc.collect()
+    gc.freeze()
     return end
 
 
@@ -87,7 +96,7 @@ async def collect_steadily(clock: Clock) -> None:
     spent_s = 0.0
     while gc.get_threshold()[0] == NEW_OBJECTS:
         await asyncio.sleep(YOUNG_EVERY_S)
-        if spent_s >= FREEZE_AFTER_S:
+        if spent_s >= FULL_AFTER_S:
             gc.collect()
             spent_s = 0.0
         else:

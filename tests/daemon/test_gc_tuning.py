@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from nomadpy.daemon import gc_tuning
 from nomadpy.daemon.gc_tuning import (
     EVERYTHING_EVERY_S,
     collect_steadily,
@@ -37,12 +38,24 @@ class Knot:
 
 
 @pytest.fixture
-def clock() -> Iterator[Hands]:
+def clock(monkeypatch) -> Iterator[Hands]:
+    """Tuning under which every collection counts as slow."""
+    monkeypatch.setattr(gc_tuning, "SLOW_S", 0)
     hands = Hands()
     end = collect_what_is_new(hands)
     yield hands
     end()
     gc.collect()
+
+
+def test_a_cycle_that_survived_a_quick_collection_goes_with_the_next(clock, monkeypatch) -> None:
+    monkeypatch.setattr(gc_tuning, "SLOW_S", 60)
+    knot = Knot()
+    gone = weakref.ref(knot)
+    gc.collect()
+    del knot
+    gc.collect()
+    assert gone() is None
 
 
 def test_what_survives_is_set_aside_and_new_cycles_are_collected(clock: Hands) -> None:

@@ -126,7 +126,8 @@ class NodeRanking:
     """The ranking of a view's nodes. filtered: cannot run the group. exhausted: lack room. order: the rest."""
 
     def __init__(self, view: NodeView, wanted: Wanted, able: Able) -> None:
-        self._view = view
+        # The view holds its rankings. A reference back would keep both until a scan of the whole heap.
+        self._rows, self._log = view.rows, view.log
         self._packing = wanted.score_in_lane
         self._ask = wanted.ask
         self.feasibility, self.filtered = able.feasibility, able.filtered
@@ -147,13 +148,13 @@ class NodeRanking:
 
     def catch_up(self) -> None:
         """Look again at the nodes whose use changed."""
-        log = self._view.log
+        log = self._log
         if self._read == len(log):
             return
         for place in set(log[self._read :]):
             if self.filtered.reason(place):
                 continue
-            row = self._view.rows[place]
+            row = self._rows[place]
             if self._exhausted(place, row):
                 self.order.discard(place)
             else:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from typing import Any
 
 import msgspec
@@ -269,3 +270,15 @@ def test_the_quick_check_of_a_plan_agrees_with_the_whole_one(
         assert world.table.plan_fits(node_id, wanted, known) == node_plan_fits(
             world.snapshot.node(node_id), world.snapshot.allocs_by_node(node_id), wanted
         )
+
+
+def test_a_dropped_view_is_freed_at_once_with_its_rankings() -> None:
+    world = World()
+    world.add_nodes(make_node("a"))
+    job = make_job("one", make_group("group", count=1))
+    world.register(job)
+    table = NodeTable()
+    schedule(world.evaluation(job), world.snapshot, now_ns=1, entropy=world.entropy, table=table)
+    view = weakref.ref(table.view(job))
+    table.clear()
+    assert view() is None
