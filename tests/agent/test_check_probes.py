@@ -272,6 +272,7 @@ def test_a_deployment_takes_warnings_where_the_job_says_so() -> None:
         assert is_healthy(one, record) is healthy
 
 
+@pytest.mark.real_time
 async def test_a_space_in_the_path_of_a_check_is_escaped(web: int) -> None:
     assert (
         await probe(spec(web, path="/200?query=SELECT 1&a=%2F", timeout=30 * SECOND))
