@@ -85,4 +85,7 @@ def _group(group: TaskGroup) -> list[str]:
 
 
 def _task(task: Task) -> list[str]:
-    return ["vault is not supported: the task will fail to start"] if task.vault else []
+    notes = ["vault is not supported: the task will fail to start"] if task.vault else []
+    if task.resources and task.resources.secrets_mb > 1:
+        notes.append("resources.secrets has no effect: the folder secrets/ holds 1 MiB")
+    return notes

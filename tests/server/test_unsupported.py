@@ -32,6 +32,8 @@ def test_what_is_only_stored_is_told_with_its_place() -> None:
     assert notes({"Update": update}, Type="service") == []
     (note,) = notes(task={"Vault": {"Policies": ["p"]}})
     assert note.startswith('group "g": task "t": vault is not supported')
+    (note,) = notes(task={"Resources": {"SecretsMB": 5}})
+    assert "resources.secrets has no effect" in note
     assert notes(task={"Templates": [{"EmbeddedTmpl": "x", "DestPath": "local/f"}]}) == []
 
 
