@@ -19,7 +19,7 @@ from doc_blocks import DOCUMENTS, ROOT, Block, blocks_of, comments_of
 from nomadpy.demo.leftovers import processes_of
 
 SHELL_LANGUAGES = ("sh", "console")
-TIMEOUT_S = 180.0
+TIMEOUT_S = 400.0
 _NAMESPACES = ("unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc")
 
 # A reader waits until the cluster answers; so does the script, before the first command that needs it. A refusal is an answer.

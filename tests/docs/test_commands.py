@@ -34,7 +34,7 @@ NOT_RUN = {
     "docs/ui.md": 2,
 }
 
-AT_ONCE = 4
+AT_ONCE = 3
 
 
 Runs = dict[Path, Future[tuple[int, str]]]

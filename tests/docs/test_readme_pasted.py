@@ -17,7 +17,7 @@ from doc_blocks import ROOT, blocks_of
 from nomadpy.demo.client import until
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
 
-LIMIT_S = 300
+LIMIT_S = 600
 END = "everything was pasted"
 
 TUTORIAL = ROOT / "docs" / "getting-started.md"

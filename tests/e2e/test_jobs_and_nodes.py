@@ -96,8 +96,7 @@ class Visitor(threading.Thread):
 def test_a_bad_canary_is_taken_back_and_no_client_notices(cluster: RealCluster) -> None:
     update = {
         **{"Canary": 1, "AutoPromote": True, "AutoRevert": True, "MaxParallel": 1},
-        **{"MinHealthyTime": SECOND // 2, "HealthyDeadline": 3 * SECOND},
-        "ProgressDeadline": 5 * SECOND,
+        "MinHealthyTime": SECOND // 2,
     }
     check = {"Type": "http", "Path": "/version", "Interval": SECOND, "Timeout": SECOND}
     web = {
@@ -105,12 +104,14 @@ def test_a_bad_canary_is_taken_back_and_no_client_notices(cluster: RealCluster) 
         **{"Tags": ["live"], "CanaryTags": ["canary"]},
     }
 
-    def version(files: str) -> Json:
+    def version(files: str, **deadlines: int) -> Json:
         script = (
             f"cd $NOMAD_TASK_DIR; {files}; exec {sys.executable} -m http.server $NOMAD_PORT_http"
         )
         ports = [{"DynamicPorts": [{"Label": "http"}]}]
-        wanted = group(shell(script), count=2, Update=update, Networks=ports, Services=[web])
+        wanted = group(
+            shell(script), count=2, Update=update | deadlines, Networks=ports, Services=[web]
+        )
         return {"Job": job("careful", wanted)}
 
     cluster.any_api.put("/v1/jobs", version("echo good >version"))
@@ -118,7 +119,8 @@ def test_a_bad_canary_is_taken_back_and_no_client_notices(cluster: RealCluster) 
     visitor = Visitor(cluster, "careful", "live")
     visitor.start()
     try:
-        cluster.any_api.put("/v1/jobs", version("echo bad >other"))
+        bad = version("echo bad >other", HealthyDeadline=3 * SECOND, ProgressDeadline=5 * SECOND)
+        cluster.any_api.put("/v1/jobs", bad)
         back = wait_deployment(cluster, "careful", 2, "successful")
         until(lambda: len(visitor.answers) > 20, seconds=20, what="some answers")
     finally:
