@@ -12,8 +12,8 @@ import msgspec
 
 from nomadpy.agent.proxy.messages import FDS_AT_ONCE, MAX_MESSAGE, SOCKET, Request, Status
 
-REQUEST_S = 30.0
 ACCEPT_PAUSE_S = 0.1
+REQUEST_S = 30.0
 """How long one request may take to arrive, and its answer to be taken."""
 
 Answer = tuple[Status, list[socket.socket]]

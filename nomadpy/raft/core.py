@@ -34,7 +34,7 @@ from nomadpy.raft.snapshots import Receiver, SnapshotHeader, SnapshotStore
 _MAX_APPLIED_A_ROUND = 2000
 _APPLYING_S = 0.01
 _APPLIED_BYTES_A_ROUND = 32 << 10
-"""A round applies no further entry after these: one entry can hold thousands of changes."""
+"""A round applies no further entry after this time or these bytes: one entry can hold thousands of changes."""
 _COMMIT_SPREAD_S = 0.002
 """After a commit, the next append informs the followers; if there is none, a heartbeat does after this time."""
 

@@ -513,3 +513,21 @@ async def test_an_idle_cluster_sends_little_and_keeps_its_term() -> None:
         assert leader.node.term == term
         assert (c.net.bytes_sent - sent) / 60 < 2000
         assert (int(leader.node.stats()["rounds"]) - rounds) / 60 < 40
+
+
+async def test_other_work_runs_between_entries_that_are_slow_to_apply(monkeypatch) -> None:
+    loop, seen = asyncio.get_running_loop(), []
+    apply = Values.apply
+
+    def slowly(machine, index, data):
+        loop._jump.now += 0.02
+        seen.append("entry")
+        loop.call_soon(seen.append, "other")
+        return apply(machine, index, data)
+
+    monkeypatch.setattr(Values, "apply", slowly)
+    async with cluster() as c:
+        await c.started(1)
+        leader = await c.leader()
+        await asyncio.gather(*(leader.node.propose(b"value") for _ in range(3)))
+    assert seen == ["entry", "other"] * 3

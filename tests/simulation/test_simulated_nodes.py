@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 import signal
 import subprocess
@@ -16,7 +17,9 @@ from nomadpy.demo.client import until
 from nomadpy.demo.cluster import LocalCluster
 from nomadpy.entropy import SeededEntropy
 from nomadpy.errors import ConfigError
-from nomadpy.simulator.nodes import HETEROGENEOUS, Shape, shapes, simulated
+from nomadpy.models.calls import NodeReply
+from nomadpy.simulator.loop import SimClock
+from nomadpy.simulator.nodes import HETEROGENEOUS, Shape, SimulatedNodes, shapes, simulated
 
 TRACE = "sn,cpu_milli,memory_mib,gpu,model\na,32000,262144,0,\nb,64000,131072,2,P100\n"
 
@@ -119,3 +122,22 @@ def test_live_nodes_join_over_tls_and_report_what_is_placed_on_them(tmp_path: Pa
         finally:
             crowd.send_signal(signal.SIGINT)
             assert crowd.wait(10) == 0
+
+
+async def test_static_nodes_keep_their_times_although_answers_are_slow(monkeypatch) -> None:
+    clock, entropy = SimClock(asyncio.get_running_loop()), SeededEntropy(1)
+    nodes = simulated("big", 50, datacenter="dc1", entropy=entropy)
+    deadlines, margins = {node.id: clock.monotonic() + 10 for node in nodes}, []
+
+    async def answer(_pool, _method, beat):
+        await asyncio.sleep(0.08)
+        ttl_s = 19 if beat.node_id == nodes[-1].id else 10
+        margins.append(deadlines[beat.node_id] - clock.monotonic())
+        deadlines[beat.node_id] = clock.monotonic() + ttl_s
+        return NodeReply(ttl_ns=ttl_s * 10**9)
+
+    crowd = SimulatedNodes(nodes, [], live=False, network=None, clock=clock, entropy=entropy)
+    monkeypatch.setattr(crowd, "_call", answer)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(crowd._keep_alive(None, nodes, 10), 60)
+    assert min(margins) > 0
