@@ -15,7 +15,7 @@ import rotation
 from nomadpy.simulator.scenario import run_seed
 
 FAILED: tuple[int, ...] = ()
-CHOSEN = rotation.seeds(300 if rotation.LONG else 20, failed=FAILED)
+CHOSEN = rotation.seeds(300 if rotation.LONG else 60, failed=FAILED)
 SEEDS = len(CHOSEN)
 
 
@@ -28,7 +28,7 @@ def test_acknowledged_jobs_reach_their_count_and_no_node_is_overfilled() -> None
     # The schedules must have been worth their name.
     assert sum(v.acknowledged for v in verdicts) > 30 * SEEDS
     kinds = {kind for v in verdicts for kind in v.faults}
-    wanted = {
+    assert SEEDS < 50 or kinds >= {
         "kill-leader",
         "power-all-servers",
         "isolate-leader",
@@ -39,8 +39,6 @@ def test_acknowledged_jobs_reach_their_count_and_no_node_is_overfilled() -> None
         "replace-server",
         "upgrade-server",
     }
-    # Few seeds may miss a rare kind.
-    assert SEEDS < 20 or len(wanted - kinds) <= (2 if SEEDS < 50 else 0)
     assert SEEDS < 50 or sum(v.restores for v in verdicts) > SEEDS // 10
 
 
