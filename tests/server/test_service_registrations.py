@@ -12,7 +12,8 @@ from nomadpy.errors import InvalidRequestError, NotFoundError, PermissionDeniedE
 from nomadpy.models import calls
 from nomadpy.models.service import ServiceRegistration
 from nomadpy.rpc.methods import allocs, jobs, nodes, service_registrations
-from nomadpy.server.endpoints.service_registrations import choose
+from nomadpy.server.endpoints.service_registrations import Choice, _Names
+from nomadpy.server.reads.listing import STEP
 
 
 def service(name: str, number: int = 1, **more: Any) -> ServiceRegistration:
@@ -66,6 +67,14 @@ async def test_lists_show_names_with_the_tags_of_all_instances() -> None:
             assert [row["ID"] for row in found] == ["_db-1", "_web-1", "_web-2"]
         with pytest.raises(NotFoundError, match="alloc not found"):
             await world.get(allocs.SERVICES, "11111111-2222-4333-8444-555555555555")
+
+
+def test_many_names_are_sorted_in_steps() -> None:
+    names, wanted = _Names(), [f"s{number:04}" for number in range(5 * STEP)]
+    for name in reversed(wanted):
+        names.add(service(name, namespace="default"))
+    assert len(list(names.sort())) == 5
+    assert [one.service_name for one in names.stubs[0].services] == wanted
 
 
 async def test_a_service_is_read_in_pages_and_filtered() -> None:
@@ -127,6 +136,13 @@ async def test_a_report_needs_the_secret_of_the_node() -> None:
 
 
 # -- choose -----------------------------------------------------------------------------------------------
+
+
+def choose(rows, text):
+    choice = Choice(text)
+    for row in rows:
+        choice.add(row)
+    return choice.rows()
 
 
 def test_a_key_always_gets_the_same_instances_and_loses_only_those_that_end() -> None:

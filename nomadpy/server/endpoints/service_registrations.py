@@ -7,7 +7,10 @@ changes its part little when instances come and go. The hash is Nomad's, so that
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+import heapq
+import itertools
+from collections.abc import Callable, Iterator
+from operator import itemgetter
 
 import msgspec
 
@@ -26,7 +29,7 @@ from nomadpy.rpc.methods import service_registrations
 from nomadpy.server.endpoints.base import Services, done
 from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.server.reads.encoded import encode
-from nomadpy.server.reads.listing import Listing
+from nomadpy.server.reads.listing import STEP, Listing
 from nomadpy.server.reads.visibility import Visible, visible_to
 from nomadpy.state import services as registered
 from nomadpy.state.ordered import Span
@@ -71,15 +74,16 @@ class ServiceRegistrations:
             request,
             (TABLE,),
             read,
-            body_of=lambda _listing, _index: encode(names.stubs()),
+            body_of=lambda _listing, _index: encode(names.stubs),
+            then=names.sort(),
         )
 
     async def get_service(self, context: CallContext, request: calls.Read) -> Answer:
         """The instances of one service; flags: choose."""
         visible, name = _visible(context, request), request.id
         wanted = request.flags.get("choose", "")
-        if wanted:
-            parse_choice(wanted)
+        choice = Choice(wanted) if wanted else None
+        shown: Callable[[ServiceRegistration], object] = choice.add if choice else encode
 
         def instances(snapshot: Snapshot) -> Span[ServiceRegistration]:
             if visible.namespace is not None:
@@ -91,11 +95,8 @@ class ServiceRegistrations:
                 instances(snapshot),
                 request.options,
                 token=lambda row: (row.namespace, row.id),
-                row=lambda row: row,
+                row=shown,
             )
-
-        def body(listing: Listing[ServiceRegistration], _: int) -> bytes:
-            return encode(choose(listing.rows, wanted) if wanted else listing.rows)
 
         watched: list[Key] | None = None
         if visible.namespace is not None:
@@ -106,7 +107,7 @@ class ServiceRegistrations:
             request,
             (TABLE,),
             read,
-            body_of=body,
+            body_of=(lambda _listing, _index: encode(choice.rows())) if choice else None,
             watched=watched,
         )
 
@@ -156,38 +157,46 @@ class _Names:
 
     def __init__(self) -> None:
         self._tags: dict[str, dict[str, dict[str, None]]] = {}
+        self.stubs: list[ServiceRegistrationListStub] = []
 
     def add(self, row: ServiceRegistration) -> None:
         tags = self._tags.setdefault(row.namespace, {}).setdefault(row.service_name, {})
         tags.update(dict.fromkeys(row.tags or ()))
 
-    def stubs(self) -> list[ServiceRegistrationListStub]:
-        return [
-            ServiceRegistrationListStub(
-                namespace=namespace,
-                services=[
-                    ServiceRegistrationStub(service_name=name, tags=list(services[name]))
-                    for name in sorted(services)
-                ],
+    def sort(self) -> Iterator[None]:
+        """Fill `stubs` in steps, when all instances are added."""
+        counter = itertools.count(1)
+        for namespace in sorted(self._tags):
+            tags, services = self._tags.pop(namespace), []
+            for name in sorted(tags):
+                services.append(
+                    ServiceRegistrationStub(service_name=name, tags=list(tags.pop(name)))
+                )
+                if next(counter) % STEP == 0:
+                    yield None
+            self.stubs.append(ServiceRegistrationListStub(namespace=namespace, services=services))
+
+
+class Choice:
+    """The instances that a key gets, of those that were added."""
+
+    def __init__(self, text: str) -> None:
+        """text: the value of `choose`. Raises InvalidRequestError."""
+        number, _, self._key = text.partition("|")
+        if not self._key or not number.isascii() or not number.isdigit() or len(number) > 9:
+            raise InvalidRequestError(
+                "failed to choose services: Parameter for choose must be in form '<number>|<key>'"
             )
-            for namespace, services in sorted(self._tags.items())
-        ]
+        self._number = int(number)
+        self._ranked: list[tuple[bytes, ServiceRegistration]] = []
 
+    def add(self, row: ServiceRegistration) -> None:
+        """Consider one more instance."""
+        self._ranked.append((_rank(row, self._key), row))
 
-def parse_choice(text: str) -> tuple[int, str]:
-    """The number and the key of `choose`. Raises InvalidRequestError."""
-    number, _, key = text.partition("|")
-    if not key or not number.isascii() or not number.isdigit() or len(number) > 9:
-        raise InvalidRequestError(
-            "failed to choose services: Parameter for choose must be in form '<number>|<key>'"
-        )
-    return int(number), key
-
-
-def choose(rows: Sequence[ServiceRegistration], text: str) -> list[ServiceRegistration]:
-    """The instances that a key gets. Raises InvalidRequestError."""
-    number, key = parse_choice(text)
-    return sorted(rows, key=lambda row: _rank(row, key))[:number]
+    def rows(self) -> list[ServiceRegistration]:
+        """The chosen ones, the best first."""
+        return [row for _, row in heapq.nsmallest(self._number, self._ranked, key=itemgetter(0))]
 
 
 def _rank(row: ServiceRegistration, key: str) -> bytes:

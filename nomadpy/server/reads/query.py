@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import asyncio
 import io
-from collections.abc import Awaitable, Callable
+import itertools
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Protocol, TypeVar
 
 import msgspec
@@ -167,11 +168,13 @@ class Queries:
         read: Callable[[Snapshot], Listing[Any]],
         *,
         body_of: Callable[[Listing[Any], int], bytes] | None = None,
+        then: Iterable[None] = (),
         watched: list[Key] | None = None,
     ) -> Answer:
         """Answer with one page of a list. tables: all that it depends on. watched: what of them; None is all.
 
-        body_of: makes the body of the page and its index; None sends the rows as a JSON array.
+        body_of: makes the body of the page and its index; None sends the rows as a JSON array. then: steps that follow
+        those of the list, and prepare the body.
 
         The page is made in steps, so that others are served meanwhile, and shared by all who ask for the same.
         """
@@ -185,7 +188,8 @@ class Queries:
 
         async def make() -> Body:
             listing, array = read(snapshot), _JsonList()
-            await self.pace.finish(listing.steps() if body_of else array.joining(listing))
+            steps = listing.steps() if body_of else array.joining(listing)
+            await self.pace.finish(itertools.chain(steps, then))
             if body_of is None:
                 return Body(array.body(listing.rows), listing.next_token)
             return Body(body_of(listing, found.index), listing.next_token)
