@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
+from urllib.parse import parse_qs, urlsplit
 
 import jwt
 import msgspec
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ed448, ed25519
 from identities import ISSUER, KEYS_URL, FakeWeb, Signer
 from server_world import World, body, running
 
@@ -244,6 +246,66 @@ async def test_keys_come_from_the_provider_and_may_be_rotated() -> None:
             await c.log_in(token=c.signed(Signer("newest")))
         assert caught.value.status == 502
         await c.log_in(token=c.signed(new))
+
+
+@pytest.mark.parametrize("kind", [ed25519.Ed25519PrivateKey, ed448.Ed448PrivateKey])
+async def test_keys_of_both_edwards_curves_are_read_from_a_key_set(kind: Any) -> None:
+    private = kind.generate()
+    jwk = jwt.algorithms.OKPAlgorithm.to_jwk(private.public_key(), as_dict=True)
+    for_encryption = {**jwk, "crv": "X448"}
+    async with cluster() as c:
+        web = FakeWeb({KEYS_URL: {"keys": [for_encryption, jwk]}})
+        c.world.leader.server.logins.providers.web = web
+        config = _with(
+            CONFIG, jwt_validation_pub_keys=None, jwks_url=KEYS_URL, signing_algs=["EdDSA"]
+        )
+        await c.method(_with(CI, config=config))
+        await c.rule(bind_name="deploy")
+        claims = {"iss": ISSUER, "aud": "nomad", "iat": c.now_s}
+        token = await c.log_in(token=jwt.encode(claims, private, algorithm="EdDSA"))
+        assert token["Policies"] == ["deploy"]
+
+
+async def test_an_id_token_needs_an_expiration_time_and_a_plain_jwt_does_not() -> None:
+    back = "http://localhost:4649/oidc/callback"
+    discovery = {
+        "issuer": ISSUER,
+        "jwks_uri": KEYS_URL,
+        "authorization_endpoint": f"{ISSUER}/authorize",
+        "token_endpoint": f"{ISSUER}/token",
+    }
+    web = FakeWeb(
+        {f"{ISSUER}/.well-known/openid-configuration": discovery, KEYS_URL: {"keys": [SIGNER.jwk]}}
+    )
+    config = AuthMethodConfig(
+        oidc_discovery_url=ISSUER,
+        oidc_client_id="nomad",
+        oidc_client_secret="secret",
+        allowed_redirect_uris=[back],
+        signing_algs=["ES256"],
+    )
+    async with cluster() as c:
+        c.world.leader.server.logins.providers.web = web
+        await c.method()
+        await c.rule(bind_name="deploy")
+        await c.method(_with(CI, name="sso", type="OIDC", config=config))
+        await c.rule(auth_method="sso", bind_name="deploy")
+
+        async def by_oidc(**claims: Any) -> Any:
+            web.documents[f"{ISSUER}/token"] = {"id_token": c.signed(nonce="n", **claims)}
+            same = {"auth_method_name": "sso", "redirect_uri": back, "client_nonce": "n"}
+            begin = login.AuthURL(request=login.AuthURLRequest(**same), options=WriteOptions())
+            url = body(await c.world.call(logins.AUTH_URL, begin))["AuthURL"]
+            (state,) = parse_qs(urlsplit(url).query)["state"]
+            request = login.CompleteAuthRequest(**same, state=state, code="c")
+            end = login.CompleteAuth(request=request, options=WriteOptions())
+            return body(await c.world.call(logins.COMPLETE_AUTH, end))
+
+        assert (await by_oidc())["Policies"] == ["deploy"]
+        for missing in (None, 0):
+            with pytest.raises(LoginDeniedError, match=r"missing expiration time \(exp\) claim"):
+                await by_oidc(exp=missing)
+        assert (await c.log_in(exp=None))["Policies"] == ["deploy"]
 
 
 async def test_keys_are_found_by_discovery() -> None:

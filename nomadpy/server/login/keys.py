@@ -68,8 +68,12 @@ def read_key_set(document: Any) -> list[Key]:
         # A symmetric key in a public document could be used by everybody.
         if row.get("use", "sig") != "sig" or row.get("kty") == "oct":
             continue
+        # PyJWT finds the algorithm of every other curve by itself.
+        algorithm = "EdDSA" if row.get("crv") == "Ed448" else None
         try:
-            public = jwt.PyJWK.from_dict({k: v for k, v in row.items() if k != "alg"}).key
+            public = jwt.PyJWK.from_dict(
+                {k: v for k, v in row.items() if k != "alg"}, algorithm
+            ).key
         except (jwt.PyJWTError, ValueError, TypeError, KeyError):
             continue
         keys.append(Key(str(row.get("kid", "")), public))

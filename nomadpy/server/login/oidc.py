@@ -189,6 +189,12 @@ class OidcLogins:
             )
         if claims.get("nonce") != state.nonce:
             raise LoginDeniedError("invalid nonce claim: the ID token is of another login")
+        # OpenID Connect Core 1.0, section 2, requires it. check_claims accepts a plain JWT without it.
+        if not claims.get("exp"):
+            raise LoginDeniedError(
+                "missing expiration time (exp) claim: OpenID Connect requires it in an ID token; "
+                "configure the identity provider to send it"
+            )
         check_claims(config, claims, self._core.clock.now_ns())
         return claims
 
