@@ -193,7 +193,7 @@ class Connection(asyncio.Protocol):
             if self._drained is not None:
                 await self._drained
         except asyncio.CancelledError:
-            transport.close()
+            self._close()
             raise
         except ConnectionError:
             transport.abort()
@@ -202,7 +202,7 @@ class Connection(asyncio.Protocol):
             transport.abort()
         self._idle_since = self._loop.time()
         if self._closing:
-            transport.close()
+            self._close()
         elif self._waiting:
             self._loop.call_soon(self._take_waiting)
         else:
@@ -212,7 +212,7 @@ class Connection(asyncio.Protocol):
         data, self._waiting = self._waiting, b""
         self._is_reading = False
         if self._closing:
-            self._transport.close()
+            self._close()
             return
         self._transport.resume_reading()
         self.data_received(data)
@@ -226,17 +226,22 @@ class Connection(asyncio.Protocol):
             return False
         self._closing = True
         if not self._is_reading:
-            self._transport.close()
+            self._close()
         return self._is_reading
 
     def cut(self) -> None:
         """End a read that takes too long."""
         self._reads.cancel()
-        self._transport.close()
+        self._close()
 
     def abort(self) -> None:
         """Discard what the client does not read."""
         self._transport.abort()
+
+    def _close(self) -> None:
+        """Close only once: after a second close, a TLS transport can no longer be aborted."""
+        if not self._transport.is_closing():
+            self._transport.close()
 
     # -- everything else -------------------------------------------------------------------------------------
 
@@ -287,6 +292,9 @@ class Connection(asyncio.Protocol):
 
     def _look(self) -> None:
         """Cut a client that sent no whole request in time, and close a connection that was idle for too long."""
+        if self._owner.config.tls and self._client and self._transport.is_closing():
+            # The end of TLS has its own time limit. aiohttp may have closed twice, and then the transport's methods fail.
+            return
         now = self._loop.time()
         idle_s = self._owner.config.keepalive_s
         due = self._idle_since + idle_s
@@ -299,6 +307,6 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
             return
         elif due <= now:
-            self._transport.close()
+            self._close()
             return
         self._timer = self._loop.call_at(due, self._look)

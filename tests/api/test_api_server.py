@@ -16,11 +16,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
-from serving import FakeCaller, FakeLocal, answer, serving
+from serving import FakeCaller, FakeLocal, FakeStream, answer, serving
 
 from nomadpy.api import ApiConfig, ApiServer, create_app
 from nomadpy.daemon import tls_buffers
 from nomadpy.errors import ConfigError
+from nomadpy.rpc.methods import client
 
 pytestmark = pytest.mark.real_time
 
@@ -246,3 +247,48 @@ async def test_a_file_at_the_address_of_a_unix_socket_is_kept(tmp_path: pathlib.
     with pytest.raises(ConfigError, match="in use"):
         await server.start()
     assert path.read_text() == "mine"
+
+
+async def test_stopping_cuts_a_tls_client_that_waits_and_does_not_react(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("nomadpy.api.server.STOP_S", 0.05)
+    context, mine = _contexts(tmp_path)
+    asked = asyncio.Event()
+
+    async def block(_: object) -> None:
+        asked.set()
+        await asyncio.Event().wait()
+
+    async with serving(FakeCaller(Job__List=block), tls=context) as api:
+        _, writer = await asyncio.open_connection(*api.host_port, ssl=mine)
+        writer.write(b"GET /v1/jobs?index=9 HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        await asked.wait()
+        writer.transport._ssl_protocol._transport.pause_reading()
+        try:
+            await api.server.stop()
+            async with asyncio.timeout(5):
+                while api.server.connections:
+                    await asyncio.sleep(0.01)
+        finally:
+            writer.transport.abort()
+
+
+async def test_a_tls_connection_that_was_closed_twice_causes_no_error_later(
+    tmp_path: pathlib.Path,
+) -> None:
+    context, mine = _contexts(tmp_path)
+    # The route closes the connection after the error, and aiohttp closes it again.
+    broken = FakeCaller(**{client.CAT_FILE.name: FakeStream([b"part", ConfigError("gone")])})
+    async with serving(broken, tls=context) as api:
+        _, writer = await asyncio.open_connection(*api.host_port, ssl=mine)
+        writer.transport._ssl_protocol._transport.pause_reading()
+        writer.write(b"GET /v1/client/fs/cat/a1?path=f HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        try:
+            async with asyncio.timeout(5):
+                while not broken.calls or api.server._runner.server.connections[0]._task_handler:
+                    await asyncio.sleep(0.01)
+            (connection,) = api.server._connections.open
+            connection._look()  # what its timer calls
+        finally:
+            writer.transport.abort()
