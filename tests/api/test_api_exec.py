@@ -144,3 +144,49 @@ async def test_a_client_that_goes_during_output_is_no_error_of_the_agent(
             while not stream.left:
                 await asyncio.sleep(0.02)
     assert [one.message for one in caplog.records if one.levelname == "ERROR"] == []
+
+
+async def test_a_command_that_takes_no_input_for_a_while_keeps_its_session(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("nomadpy.api.routes.exec.PING_S", 0.05)
+    monkeypatch.setattr("nomadpy.api.routes.exec._SILENT_PINGS", 10)
+
+    class Busy(FakeStream):
+        async def send(self, chunk: bytes) -> None:
+            await asyncio.Event().wait()
+
+    stream = Busy([], echo=True)
+    async with (
+        serving(FakeCaller(ClientAlloc__Exec=stream)) as api,
+        api.session.ws_connect(PATH, autoping=False) as socket,
+    ):
+        # The answers to pings would wait behind the input that the command has not taken.
+        await socket.send_str('{"stdin":{"data":"bHM="}}')
+        for _ in range(14):
+            assert (await socket.receive()).type is aiohttp.WSMsgType.PING
+        stream.push(b"done")
+        stream.end()
+        seen = [message.data async for message in socket]
+        assert "done" in seen
+        assert socket.close_code == 1000
+
+
+@pytest.mark.parametrize("answers", [True, False])
+async def test_a_quiet_client_keeps_its_session_only_if_it_answers_pings(
+    answers: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("nomadpy.api.routes.exec.PING_S", 0.05)
+    monkeypatch.setattr("nomadpy.api.routes.exec._SILENT_PINGS", 10)
+    stream = FakeStream([], echo=True)
+    async with (
+        serving(FakeCaller(ClientAlloc__Exec=stream)) as api,
+        api.session.ws_connect(PATH, autoping=False) as socket,
+    ):
+        pings = 0
+        while pings < 14 and (await socket.receive()).type is aiohttp.WSMsgType.PING:
+            pings += 1
+            if answers:
+                await socket.pong()
+        assert (pings == 14) is answers
+        assert socket.close_code != 1000

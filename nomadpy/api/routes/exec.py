@@ -24,6 +24,8 @@ from nomadpy.rpc.methods import client
 
 HANDSHAKE_S = 10.0
 PING_S = 30.0
+_SILENT_PINGS = 1.5
+"""A client that sends nothing for so many times PING_S, not even a pong, has gone."""
 _REASON_BYTES = 123  # what a close frame holds
 
 
@@ -66,7 +68,8 @@ async def _run(api: Api, request: web.Request, start: calls.ExecStart) -> web.St
     tty = go_bool(query.get("tty", ""), "tty")
     handshake = go_bool(query.get("ws_handshake", ""), "ws_handshake")
     _same_origin(request)
-    socket = web.WebSocketResponse(heartbeat=PING_S, max_msg_size=MEBIBYTE)
+    # aiohttp's heartbeat would also end a session whose pongs wait behind input that the command has not read yet.
+    socket = web.WebSocketResponse(receive_timeout=_SILENT_PINGS * PING_S, max_msg_size=MEBIBYTE)
     if not socket.can_prepare(request).ok:
         raise InvalidRequestError("this route is a websocket; send an upgrade request")
     await socket.prepare(request)
@@ -98,6 +101,17 @@ async def _bridge(socket: web.WebSocketResponse, stream: Stream) -> None:
         except NomadError as error:
             failure.append(error)
 
+    async def ping() -> None:
+        while True:
+            await asyncio.sleep(PING_S)
+            await socket.ping()
+
+    async def from_client() -> None:
+        try:
+            await to_node()
+        except TimeoutError:
+            failure.append(InvalidRequestError("the client did not answer a ping"))
+
     async def to_node() -> None:
         try:
             async for message in socket:
@@ -116,7 +130,8 @@ async def _bridge(socket: web.WebSocketResponse, stream: Stream) -> None:
     async with asyncio.TaskGroup() as group:
         ends = {
             group.create_task(to_client(), name="exec-to-client"),
-            group.create_task(to_node(), name="exec-to-node"),
+            group.create_task(from_client(), name="exec-to-node"),
+            group.create_task(ping(), name="exec-ping"),
         }
         # Whichever side ends first ends the session: a node that has finished has nothing more to hear, and
         # without a client the process must be told at once.
