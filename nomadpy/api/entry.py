@@ -109,6 +109,9 @@ class Entry:
             if not isinstance(answer, Reply):
                 response: web.StreamResponse = answer
                 return response
+            if request.writer.output_size and request.transport is not None:
+                # A stream failed after its head was sent. The client would read the error as a part of the body.
+                request.transport.close()
             if len(answer.body) > PIECE_BYTES and request.method != "HEAD":
                 return await _send_in_pieces(request, answer)
             return to_aiohttp(answer)

@@ -75,16 +75,20 @@ async def body_response(
     *,
     status: int = 200,
     content_type: str = JSON,
+    is_json: bool = True,
 ) -> Reply:
-    """Bytes as they are, pretty and compressed as the request wishes; an empty body has no Content-Type."""
-    headers["Vary"] = "Accept-Encoding"
+    """Bytes as they are, pretty and compressed as the request wishes; an empty body has no Content-Type.
+
+    is_json: False for a body that cannot be indented.
+    """
+    headers = {**headers, "Vary": "Accept-Encoding"}
     if not body:
         return Reply(status, headers)
     headers["Content-Type"] = content_type
     gzip = accepts_gzip(request)
     if gzip:
         headers["Content-Encoding"] = "gzip"
-    body = await in_form(body, pretty=_wants_pretty(request), gzip=gzip)
+    body = await in_form(body, pretty=is_json and _wants_pretty(request), gzip=gzip)
     return Reply(status, headers, body)
 
 

@@ -20,6 +20,7 @@ from nomadpy.acl.missing import HEADER, refusal
 from nomadpy.api.response import PATIENCE_S
 from nomadpy.errors import InvalidRequestError, NotFoundError
 from nomadpy.models.envelope import Answer
+from nomadpy.rpc.methods import events, inspection, operator
 from nomadpy.server.forward import ATTACH_WAIT_S
 
 pytestmark = pytest.mark.real_time
@@ -340,3 +341,87 @@ async def test_gzip_with_the_weight_0_is_not_used(accepted: str, packed: bool) -
         for path in ("/v1/status/leader", "/v1/jobs", "/v1/job/x"):
             _, headers, _ = await api.get(path, headers={"Accept-Encoding": accepted})
             assert ("Content-Encoding" in headers) == packed, path
+
+
+class Debugged(FakeLocal):
+    """A node with enable_debug."""
+
+    debug = True
+
+    def profile(self, name: str) -> bytes:
+        return b"process 7"
+
+
+PROFILES = ["/v1/agent/pprof/goroutine", "/debug/pprof/goroutine"]
+
+
+def profiling() -> FakeCaller:
+    return FakeCaller(**{inspection.PROFILE.name: Answer(body=b"process 7")})
+
+
+@pytest.mark.parametrize("path", PROFILES)
+async def test_a_profile_is_not_called_compressed_because_an_earlier_one_was(path: str) -> None:
+    async with serving(profiling(), Debugged()) as api:
+        _, _, body = await api.get(path, headers={"Accept-Encoding": "gzip"})
+        assert gzip.decompress(body) == b"process 7"
+        _, headers, body = await api.get(path)
+        assert (headers.get("Content-Encoding"), body) == (None, b"process 7")
+
+
+@pytest.mark.parametrize("path", PROFILES)
+async def test_pretty_leaves_a_profile_as_it_is(path: str) -> None:
+    async with serving(profiling(), Debugged()) as api:
+        status, _, body = await api.get(f"{path}?pretty")
+        assert (status, body) == (200, b"process 7")
+
+
+@pytest.mark.parametrize(("has", "lacks"), [("client", "server"), ("server", "client")])
+async def test_health_is_500_when_the_node_lacks_an_asked_role(has: str, lacks: str) -> None:
+    class OneRole(FakeLocal):
+        async def health(self) -> Any:
+            return msgspec.structs.replace(await super().health(), **{lacks: None})
+
+    async with serving(local=OneRole()) as api:
+        status, _, body = await api.get(f"/v1/agent/health?type={lacks}")
+        assert status == 500
+        assert json.loads(body) == {lacks: {"ok": False, "message": f"{lacks} not enabled"}}
+        status, _, body = await api.get("/v1/agent/health")
+        assert (status, list(json.loads(body))) == (200, [has])
+
+
+@pytest.mark.parametrize("size", [20, 1000])
+async def test_an_error_within_a_snapshot_ends_the_connection_and_is_not_in_the_file(
+    size: int,
+) -> None:
+    head = json.dumps({"Index": 7, "Size": size, "Digest": "sha-256=x"}).encode()
+    stream = FakeStream([head, b"part", NotFoundError("the server has gone")])
+    async with serving(FakeCaller(**{operator.SNAPSHOT_SAVE.name: stream})) as api:
+        reader, writer = await asyncio.open_connection(*api.host_port)
+        writer.write(b"GET /v1/operator/snapshot HTTP/1.1\r\nHost: a\r\n\r\n")
+        async with asyncio.timeout(5):
+            sent = await reader.read()
+        writer.close()
+        assert sent.partition(b"\r\n\r\n")[2] == b"part"
+
+
+async def test_a_defect_within_a_stream_ends_the_connection() -> None:
+    class Defective(FakeStream):
+        async def receive(self) -> bytes:
+            chunk = await super().receive()
+            if chunk is None:
+                raise ZeroDivisionError
+            return chunk
+
+    async with serving(FakeCaller(**{events.STREAM.name: Defective([b"{}\n"])})) as api:
+        reader, writer = await asyncio.open_connection(*api.host_port)
+        writer.write(b"GET /v1/event/stream HTTP/1.1\r\nHost: a\r\n\r\n")
+        async with asyncio.timeout(5):
+            sent = await reader.read()
+        writer.close()
+        assert sent.partition(b"\r\n\r\n")[2] == b"3\r\n{}\n\r\n"
+
+
+async def test_an_error_after_100_continue_is_answered() -> None:
+    async with serving() as api:
+        status, _, body = await api.ask("PUT", "/v1/jobs", json={}, expect100=True)
+        assert (status, body) == (400, b"Job must be specified")

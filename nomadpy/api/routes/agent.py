@@ -11,7 +11,7 @@ from nomadpy.api.reads import read
 from nomadpy.api.request import go_bool, require
 from nomadpy.api.response import body_response, json_response
 from nomadpy.errors import InvalidRequestError, UnsupportedError
-from nomadpy.models.operator import AgentSelf
+from nomadpy.models.operator import AgentHealth, AgentSelf
 from nomadpy.rpc.methods import status
 
 
@@ -30,17 +30,20 @@ async def members(api: Api, request: Request) -> Reply:
 
 
 async def health(api: Api, request: Request) -> Reply:
-    """GET /v1/agent/health?type=server|client: 500 with the same JSON as text when an asked role is not well."""
-    kinds = set(request.query.getall("type", ["server", "client"]))
+    """GET /v1/agent/health?type=server|client: 500 with the same JSON as text when an asked role is not well.
+
+    Without a type, the roles that the node has are asked. A named role that it lacks is not well.
+    """
+    kinds = set(request.query.getall("type", []))
     if unknown := kinds - {"server", "client"}:
         raise InvalidRequestError(
             f'unknown type "{sorted(unknown)[0]}"; use type=server or type=client'
         )
     state = await api.local.health()
     shown = {
-        name: part
+        name: part or AgentHealth(ok=False, message=f"{name} not enabled")
         for name, part in (("client", state.client), ("server", state.server))
-        if name in kinds and part is not None
+        if name in kinds or (not kinds and part is not None)
     }
     body = msgspec.json.encode(shown)
     if all(part.ok for part in shown.values()):

@@ -30,7 +30,7 @@ async def profile(api: Api, request: Request) -> Reply:
     asked = Inspect(node_id=node_id, server_id=server_id, profile=name, token=token_of(request))
     method = inspection.NODE_PROFILE if node_id else inspection.PROFILE
     body = (await api.caller.call(method, asked)).body
-    return await body_response(request, body, _NO_GUESS, content_type=TEXT)
+    return await body_response(request, body, _NO_GUESS, content_type=TEXT, is_json=False)
 
 
 async def own_profile(api: Api, request: Request) -> Reply:
@@ -38,7 +38,7 @@ async def own_profile(api: Api, request: Request) -> Reply:
     if not api.local.debug:
         return text_response(404, "")
     body = api.local.profile(request.match_info["name"])
-    return await body_response(request, body, _NO_GUESS, content_type=TEXT)
+    return await body_response(request, body, _NO_GUESS, content_type=TEXT, is_json=False)
 
 
 async def own_profiles(api: Api, _request: Request) -> Reply:
