@@ -42,6 +42,7 @@ _NS = {
     "h": 3_600_000_000_000,
 }
 _IDEMPOTENCY = "idempotency_token"
+_OF_EVERY_WRITE = frozenset({_IDEMPOTENCY, "namespace", "region", "pretty"})
 _BODY_DIGEST = web.RequestKey("body_digest", str)
 _MAX_UINT64 = (1 << 64) - 1
 _MAX_INT32 = (1 << 31) - 1
@@ -98,7 +99,8 @@ def _request_id(request: Request, namespace: str) -> str:
     if not token:
         return ""
     body = request.get(_BODY_DIGEST, "") if isinstance(request, web.BaseRequest) else ""
-    same = (request.method, request.rel_url.raw_path, namespace, body, token)
+    own = sorted(pair for pair in request.query.items() if pair[0] not in _OF_EVERY_WRITE)
+    same = (request.method, request.rel_url.raw_path, namespace, body, token, *own)
     return hashlib.sha256(msgspec.msgpack.encode(same)).hexdigest()[:32]
 
 

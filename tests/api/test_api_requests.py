@@ -443,3 +443,40 @@ async def test_only_a_repetition_of_the_same_write_has_the_same_request_id() -> 
         ]
         assert len({first, *others}) == 6
         assert await sent("/v1/jobs", {"Job": JOB}, "idempotency_token=") == ""
+
+
+async def test_a_write_with_other_parameters_is_no_repetition() -> None:
+    async with serving(FakeCaller(Job__Deregister=answer(REGISTERED))) as api:
+
+        async def sent(query: str) -> str:
+            await api.ask("DELETE", f"/v1/job/web?idempotency_token=t&{query}")
+            return str(api.caller.last.options.request_id)
+
+        stop, purge = await sent(""), await sent("purge=true&global=true")
+        assert stop != purge
+        assert await sent("global=true&purge=true") == purge
+        assert await sent("namespace=default&region=global&pretty") == stop
+
+
+@pytest.mark.parametrize(
+    ("query", "full"),
+    [("full", "true"), ("full=true", "true"), ("full=false", "false"), ("", None)],
+)
+async def test_full_without_a_value_is_a_full_rotation(query: str, full: str | None) -> None:
+    async with serving(FakeCaller(Keyring__Rotate=answer({}))) as api:
+        assert (await api.ask("PUT", f"/v1/operator/keyring/rotate?{query}"))[0] == 200
+        assert api.caller.last.flags.get("full") == full
+
+
+async def test_a_scaling_target_with_an_empty_job_means_the_job_in_the_path() -> None:
+    async with serving(FakeCaller(Job__Scale=answer(REGISTERED))) as api:
+        body = {"Count": 2, "Target": {"Job": "", "Group": "g"}}
+        assert (await api.ask("POST", "/v1/job/web/scale", json=body))[0] == 200
+        assert (api.caller.last.job_id, api.caller.last.group) == ("web", "g")
+
+
+async def test_the_count_of_evaluations_is_not_cut_into_pages() -> None:
+    async with serving(FakeCaller(Eval__Count=answer({"Count": 3}))) as api:
+        await api.get("/v1/evaluations/count?per_page=1&next_token=5.a&prefix=ab")
+        options = api.caller.last.options
+        assert (options.per_page, options.next_token, options.prefix) == (0, "", "ab")

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read
-from nomadpy.api.request import body_of, write_options
-from nomadpy.api.response import write_response
+from nomadpy.api.request import body_of, query_options, write_options
+from nomadpy.api.response import read_response, write_response
 from nomadpy.errors import InvalidRequestError
 from nomadpy.models import calls
 from nomadpy.rpc.methods import evals
@@ -22,8 +24,10 @@ async def list_evaluations(api: Api, request: Request) -> Reply:
 
 
 async def count(api: Api, request: Request) -> Reply:
-    """GET /v1/evaluations/count."""
-    return await read(api, request, evals.COUNT)
+    """GET /v1/evaluations/count: of all pages."""
+    options = msgspec.structs.replace(query_options(api, request), per_page=0, next_token="")
+    answer = await api.caller.call(evals.COUNT, calls.Read(options=options))
+    return await read_response(request, answer)
 
 
 async def read_evaluation(api: Api, request: Request) -> Reply:

@@ -224,7 +224,7 @@ async def _evaluate(api: Api, request: Request, job_id: str) -> Reply:
 async def _scale(api: Api, request: Request, job_id: str) -> Reply:
     body = await body_of(api, request, bodies.ScalingRequest)
     target = body.target or {}
-    if target.get("Job", job_id) != job_id:
+    if target.get("Job", "") not in ("", job_id):
         raise InvalidRequestError("job ID in payload did not match URL")
     if body.job_modify_index < 0:
         raise InvalidRequestError("json: JobModifyIndex must not be negative")

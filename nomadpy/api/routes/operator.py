@@ -8,10 +8,11 @@ from aiohttp import web
 from nomadpy.api.context import Api, Route, StreamRoute
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.reads import read, write
+from nomadpy.api.reads import read
 from nomadpy.api.request import (
     as_struct,
     body_of,
+    flags,
     go_bool,
     go_duration,
     go_uint,
@@ -33,15 +34,15 @@ async def raft_configuration(api: Api, request: Request) -> Reply:
 
 async def raft_remove_peer(api: Api, request: Request) -> Reply:
     """DELETE /v1/operator/raft/peer?id= or ?address=."""
-    flags = _one_server(request)
-    call = calls.Write(id=flags.pop("id", ""), options=write_options(api, request), flags=flags)
+    named = _one_server(request)
+    call = calls.Write(id=named.pop("id", ""), options=write_options(api, request), flags=named)
     return await write_response(request, await api.caller.call(operator.REMOVE_PEER, call))
 
 
 async def raft_transfer_leadership(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/operator/raft/transfer-leadership?id= or ?address=."""
-    flags = _one_server(request)
-    call = calls.Write(id=flags.pop("id", ""), options=write_options(api, request), flags=flags)
+    named = _one_server(request)
+    call = calls.Write(id=named.pop("id", ""), options=write_options(api, request), flags=named)
     return await write_response(request, await api.caller.call(operator.TRANSFER_LEADERSHIP, call))
 
 
@@ -156,9 +157,12 @@ async def keyring_list(api: Api, request: Request) -> Reply:
 
 async def keyring_rotate(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/operator/keyring/rotate; flags: full, algo, publish_time."""
-    return await write(
-        api, request, keyring.ROTATE, switches=("full",), words=("algo", "publish_time")
-    )
+    mine = flags(request, switches=("full",), words=("algo", "publish_time"))
+    if request.query.get("full") == "":
+        # Nomad needs no value for it.
+        mine["full"] = "true"
+    call = calls.Write(options=write_options(api, request), flags=mine)
+    return await write_response(request, await api.caller.call(keyring.ROTATE, call))
 
 
 async def keyring_delete(api: Api, request: Request) -> Reply:
