@@ -52,6 +52,13 @@ WRITE = {
     "namespace": ("string", "`default` unless given."),
     "idempotency_token": ("string", "A write with the same text is done once."),
 }
+_GROUPS = {
+    "Q": [f"read_{name}" for name in ("region", "namespace", "stale", "index", "wait")],
+    "P": [f"read_{name}" for name in ("filter", "per_page", "next_token", "reverse")],
+    "W": [f"write_{name}" for name in WRITE],
+    **{name: [f"read_{name}"] for name in READ},
+}
+"""The shared parameters that a word in the table stands for."""
 _HEADERS = {
     "X-Nomad-Index": "What to send as `index` to wait for something newer.",
     "X-Nomad-Lastcontact": "Milliseconds since the server heard of the leader.",
@@ -242,14 +249,13 @@ def openapi() -> dict[str, Any]:
 
 
 def _operation(method: str, facts: RouteFacts, known: dict[str, type[msgspec.Struct]]) -> Schema:
-    own = [one for one in facts.query if one not in ("Q", "W")]
+    own = [one for one in facts.query if one not in _GROUPS]
     parameters = [
         {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
         for name in re.findall(r"\{(\w+)\}", facts.path)
     ]
-    for macro, prefix, shared in (("Q", "read", READ), ("W", "write", WRITE)):
-        if macro in facts.query:
-            parameters += [{"$ref": f"#/components/parameters/{prefix}_{one}"} for one in shared]
+    shared = [name for word in facts.query for name in _GROUPS.get(word, ())]
+    parameters += [{"$ref": f"#/components/parameters/{name}"} for name in shared]
     for one in own:
         name, _, kind = one.rstrip("!").partition(":")
         parameters.append(_parameter(name, kind or "string", "", required=one.endswith("!")))
@@ -275,7 +281,9 @@ def _responses(method: str, facts: RouteFacts, known: dict[str, type[msgspec.Str
         found["200"] = _answer(facts.reply, known)
         if "Q" in facts.query and method == "GET":
             found["200"]["headers"] = {
-                name: {"$ref": f"#/components/headers/{name}"} for name in _HEADERS
+                name: {"$ref": f"#/components/headers/{name}"}
+                for name in _HEADERS
+                if name != "X-Nomad-Nexttoken" or "P" in facts.query
             }
     for status, (reply, text) in _MORE.get((method, facts.path), {}).items():
         found[status] = {**_answer(reply, known), "description": text}

@@ -1,7 +1,8 @@
 """routes.tsv: every route of the API, with what it takes and answers.
 
 edition: CE is a route of Nomad's open edition, ENT one that Nomad keeps for its Enterprise edition, own one that Nomad has not.
-query: Q are the options of reads, W those of writes, then the route's own: `name`, `name:bool`, `name:int`; `!` is required.
+query: only what the route honours. Q are the options of reads that can wait, P those of pages and filters, W those of writes;
+an option of reads may also stand alone (openapi.READ). Then the route's own: `name`, `name:bool`, `name:int`; `!` is required.
 body, reply: structs of nomadpy.models and nomadpy.api.bodies, `[]X` a list, `map[]X` a map by name,
 `{Name:X,...}` an object, with `+` one that has more, `?` an optional body. `json` has no fixed form; `refused` is 501 or an error that says why, `missing` always 404, `-` nothing, `204` that status.
 """

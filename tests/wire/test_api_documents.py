@@ -25,6 +25,22 @@ def test_the_document_names_each_operation_once() -> None:
     assert len(names) == len(set(names)) > 200
 
 
+def test_the_document_lists_pages_filters_and_waits_only_where_they_work() -> None:
+    paths = openapi()["paths"]
+
+    def shared(path: str) -> set[str]:
+        references = [one.get("$ref", "") for one in paths[path]["get"]["parameters"]]
+        return {one.partition("/read_")[2] for one in references if one}
+
+    place, waits = {"region", "namespace"}, {"stale", "index", "wait"}
+    pages = {"filter", "per_page", "next_token", "reverse"}
+    assert shared("/v1/allocations") == place | waits | pages | {"prefix"}
+    assert shared("/v1/node/pool/{pool}/nodes") == place | waits | pages
+    for path in ("/v1/job/{job}", "/v1/job/{job}/allocations", "/v1/node/{node}/allocations"):
+        assert shared(path) == place | waits
+    assert shared("/v1/client/fs/ls/{alloc}") == place
+
+
 def recorded() -> list[Any]:
     """Exchanges with a real Nomad that ended well, in JSON."""
     exchanges = [

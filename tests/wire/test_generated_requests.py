@@ -166,7 +166,7 @@ def schema() -> Any:
 def requests_to(operation: Any, facts: RouteFacts) -> st.SearchStrategy[Any]:
     """Requests that the document allows, and others that it does not where there is something to do wrong."""
     allowed = operation.as_strategy()
-    if not facts.query and facts.body == "-":
+    if set(facts.query) <= set(NOT_SENT) and facts.body == "-":
         return allowed
     return allowed | operation.as_strategy(schemathesis.GenerationMode.NEGATIVE)
 
