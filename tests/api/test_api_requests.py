@@ -310,8 +310,8 @@ async def test_a_write_becomes_its_call(
 async def test_statuses_with_a_body_asks_in_all_namespaces() -> None:
     async with serving(FakeCaller(Job__Statuses=answer([]))) as api:
         jobs = [{"Namespace": "default", "ID": "web"}]
-        await api.ask("POST", "/v1/jobs/statuses", json={"Jobs": jobs})
-        assert api.caller.last.options.namespace == "*"
+        await api.ask("POST", "/v1/jobs/statuses?namespace=other&per_page=1", json={"Jobs": jobs})
+        assert (api.caller.last.options.namespace, api.caller.last.options.per_page) == ("*", 0)
         assert json.loads(api.caller.last.flags["jobs"]) == jobs
         status, _, body = await api.ask("POST", "/v1/jobs/statuses", json={"Jobs": []})
         assert (status, body) == (400, b"no jobs in request")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import json
 from datetime import UTC, datetime
 from typing import Any
 
@@ -28,6 +29,25 @@ def parameterized(**rules: Any) -> dict[str, Any]:
 
 def children(world: World, parent: str) -> list[Job]:
     return sorted(world.state.jobs_by_parent("default", parent), key=lambda j: j.create_index)
+
+
+async def test_statuses_show_children_on_request_and_only_the_jobs_that_are_named() -> None:
+    async def statuses(**flags):
+        return [(r["ID"], r["ChildStatuses"]) for r in await world.get(jobs.STATUSES, flags=flags)]
+
+    async with running() as world:
+        await world.register(parameterized())
+        assert await statuses() == [("etl", [])]
+        await world.register(job("once", Type="batch", Update=None))
+        child = (await dispatch(world))["DispatchedJobID"]
+        await world.settled()
+        assert await statuses() == [("once", None), ("etl", ["pending"])]
+        assert (await statuses(include_children="true"))[0] == (child, None)
+        named = json.dumps(
+            [{"ID": "etl"}, {"ID": child}, {"ID": "gone"}, {"Namespace": "other", "ID": "once"}]
+        )
+        assert await statuses(jobs=named) == [("etl", ["pending"])]
+        assert dict(await statuses(jobs=named, include_children="true")).keys() == {"etl", child}
 
 
 async def test_a_dispatch_runs_the_job_with_its_payload_and_metadata() -> None:

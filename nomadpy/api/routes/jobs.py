@@ -35,7 +35,7 @@ from nomadpy.api.routes.job_parsing import parse
 from nomadpy.api.routing import raw_tail
 from nomadpy.errors import InvalidRequestError
 from nomadpy.models import calls
-from nomadpy.models.envelope import ALL_NAMESPACES, DEFAULT_NAMESPACE, Answer, WriteOptions
+from nomadpy.models.envelope import ALL_NAMESPACES, Answer, WriteOptions
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import jobs
 
@@ -74,8 +74,8 @@ async def list_statuses(api: Api, request: Request) -> Reply:
         mine["jobs"] = msgspec.json.encode(body.jobs).decode()
         if body.include_children:
             mine["include_children"] = "true"
-        if options.namespace == DEFAULT_NAMESPACE:
-            options = msgspec.structs.replace(options, namespace=ALL_NAMESPACES)
+        # Each job has its own namespace, and all come in one page.
+        options = msgspec.structs.replace(options, namespace=ALL_NAMESPACES, per_page=0)
     call = calls.Read(options=options, flags=mine)
     return await read_response(request, await api.caller.call(jobs.STATUSES, call))
 

@@ -6,13 +6,15 @@ import functools
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
+
 from nomadpy.errors import InvalidRequestError
 from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.diff import diff_jobs
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.calls import Read
 from nomadpy.models.deployment import Deployment
-from nomadpy.models.envelope import Answer
+from nomadpy.models.envelope import DEFAULT_NAMESPACE, Answer
 from nomadpy.models.job import Job, TaskGroupScaleStatus
 from nomadpy.models.replies import JobScaleStatusResponse, JobVersionsResponse
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
@@ -26,7 +28,7 @@ from nomadpy.server.reads.encoded import encode, itself
 from nomadpy.server.reads.listing import ALL_ROWS, Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import Visible, visible_to
-from nomadpy.state.ordered import Span
+from nomadpy.state.ordered import SortedKeys, Span
 from nomadpy.state.schema import EVALS, JobKey
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.watch import Key
@@ -111,19 +113,19 @@ class JobReads:
         )
 
     async def statuses(self, context: CallContext, request: Read) -> Answer:
-        """What a dashboard shows of each job."""
+        """What a dashboard shows of each job, the newest change first; flags: include_children, jobs."""
         visible = visible_to(context, request.options)
-
-        prefix = request.options.prefix
+        prefix, named = request.options.prefix, request.flags.get("jobs")
+        with_children = truth(request.flags, "include_children")
 
         def read(snapshot: Snapshot) -> Listing[Job]:
-            # The newest change first. An index alone is no place: one entry may change several jobs.
+            rows = _named_jobs(snapshot, named) if named else snapshot.jobs_by_change()
             return Listing(
-                visible.filter(snapshot.jobs_by_change()).where(
-                    lambda job: not job.parent_id and job.id.startswith(prefix)
+                visible.filter(rows).where(
+                    lambda job: (with_children or not job.parent_id) and job.id.startswith(prefix)
                 ),
                 request.options,
-                token=lambda job: (job.modify_index, f"{job.namespace}.{job.id}"),
+                token=_place_by_change,
                 row=lambda job: encode(job_status(snapshot, job)),
                 descending=True,
                 # A row has all allocations of its job.
@@ -307,6 +309,36 @@ def jobs_of(snapshot: Snapshot, visible: Visible, prefix: str) -> Span[Job]:
     return visible.select(lambda namespace: snapshot.jobs_by_prefix(namespace, prefix))
 
 
+def _place_by_change(job: Job) -> tuple[int, str]:
+    # An index alone is no place: one entry may change several jobs.
+    return job.modify_index, f"{job.namespace}.{job.id}"
+
+
+def _named_jobs(snapshot: Snapshot, named: str) -> Span[Job]:
+    """Those of a JSON list of {Namespace, ID} that exist. Raises InvalidRequestError."""
+    try:
+        names = msgspec.json.decode(named, type=list[dict[str, str]])
+    except msgspec.MsgspecError as cause:
+        raise InvalidRequestError(f"jobs is no list of namespaces and ids: {cause}") from cause
+    found = (
+        snapshot.job(one.get("Namespace") or DEFAULT_NAMESPACE, one.get("ID", "")) for one in names
+    )
+    by_place = {_place_by_change(job): job for job in found if job is not None}
+    return Span(SortedKeys.of(by_place), by_place.__getitem__)
+
+
+def _child_statuses(snapshot: Snapshot, job: Job) -> list[str] | None:
+    """The status of each job that this one launched or dispatched; None for a job that does neither."""
+    if job.parent_id or (job.periodic is None and job.parameterized_job is None):
+        return None
+    summary = snapshot.job_summary(job.namespace, job.id)
+    if summary is None or (children := summary.children) is None:
+        return []
+    return (
+        ["pending"] * children.pending + ["running"] * children.running + ["dead"] * children.dead
+    )
+
+
 def job_status(snapshot: Snapshot, job: Job) -> dict[str, Any]:
     """One row of /v1/jobs/statuses."""
     deployment = snapshot.latest_deployment(job.namespace, job.id)
@@ -343,7 +375,7 @@ def job_status(snapshot: Snapshot, job: Job) -> dict[str, Any]:
         "Stop": job.stop,
         "IsPack": "pack.name" in (job.meta or {}),
         "GroupCountSum": sum(group.count for group in job.task_groups or []),
-        "ChildStatuses": None,
+        "ChildStatuses": _child_statuses(snapshot, job),
         "LatestDeployment": summary,
         "Allocs": [_alloc_status(a) for a in allocs],
     }
