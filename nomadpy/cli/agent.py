@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import signal
 
 from nomadpy.cli.command import Call, command
 from nomadpy.cli.errors import CliError
@@ -61,6 +62,8 @@ def agent(call: Call) -> int:
     given = {name.replace("-", "_"): value for name, value in call.options.given.items()}
     if "servers" in given:
         given["servers"] = [a for word in given["servers"] for a in word.split(",") if a]
+    # A reload during the start must not end the agent. Tasks would inherit SIG_IGN, and do not inherit a handler.
+    signal.signal(signal.SIGHUP, lambda _number, _frame: None)
     # Everything is imported there, and all of it stays: looking for garbage meanwhile is a fifth of the start.
     gc.disable()
     try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import os
 import signal
 import socket
 import ssl
@@ -25,6 +26,23 @@ def test_sigterm_ends_a_development_agent_well_and_leaves_nothing(tmp_path: Path
         assert agent.exit_code() == 0
         assert list(agent.temporary.glob("nomadpy-dev-*")) == []
         assert "Traceback" not in agent.output
+
+
+def test_sighup_while_the_configuration_is_read_does_not_end_the_agent(tmp_path: Path) -> None:
+    slow = tmp_path / "slow.hcl"
+    os.mkfifo(slow)
+    writers = []
+
+    def is_read() -> bool:
+        with contextlib.suppress(OSError):
+            writers.append(os.open(slow, os.O_WRONLY | os.O_NONBLOCK))
+        return bool(writers)
+
+    with AgentProcess(tmp_path, "", "-dev", "-config", str(slow)) as agent:
+        agent.until(is_read, "the agent to open its configuration")
+        agent.signal(signal.SIGHUP)
+        os.close(writers[0])
+        agent.until_ready()
 
 
 def test_a_named_data_dir_is_kept_and_taken_up_by_the_next_agent(tmp_path: Path) -> None:
