@@ -26,7 +26,8 @@ _PAGE = """<!DOCTYPE html>
 <html lang="en"><head><meta charset="utf-8"><title>{title}</title></head>
 <body style="font-family: sans-serif; margin: 4em"><h1>{title}</h1><p>{text}</p></body></html>
 """
-_DONE = ("Signed in", "You can close this window and go on in the terminal.")
+# The servers have not seen the provider's answer yet, and may refuse it.
+_DONE = ("Go on in the terminal", "It says whether you are signed in. You can close this window.")
 _FAILED = ("Not signed in", "The terminal says why. You can close this window.")
 _UNKNOWN = ("Not expected", "This answer belongs to no login that waits here.")
 
