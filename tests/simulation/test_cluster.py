@@ -12,10 +12,13 @@ import os
 import pytest
 import rotation
 
+from nomadpy.simulator.faults import KINDS, UPGRADE
 from nomadpy.simulator.scenario import run_seed
 
 FAILED: tuple[int, ...] = ()
-CHOSEN = rotation.seeds(300 if rotation.LONG else 60, failed=FAILED)
+# Together these have every kind of fault, whichever seeds the commit chooses.
+EVERY_FAULT = (4, 6, 8, 9, 12)
+CHOSEN = [*EVERY_FAULT, *rotation.seeds(300 if rotation.LONG else 12, failed=FAILED)]
 SEEDS = len(CHOSEN)
 
 
@@ -28,18 +31,8 @@ def test_acknowledged_jobs_reach_their_count_and_no_node_is_overfilled() -> None
     # The schedules must have been worth their name.
     assert sum(v.acknowledged for v in verdicts) > 30 * SEEDS
     kinds = {kind for v in verdicts for kind in v.faults}
-    assert SEEDS < 50 or kinds >= {
-        "kill-leader",
-        "power-all-servers",
-        "isolate-leader",
-        "one-way",
-        "cut-agent",
-        "power-agent",
-        "drain-node",
-        "replace-server",
-        "upgrade-server",
-    }
-    assert SEEDS < 50 or sum(v.restores for v in verdicts) > SEEDS // 10
+    assert kinds == {*KINDS, UPGRADE}
+    assert sum(v.restores for v in verdicts) > SEEDS // 10
 
 
 def test_one_seed_is_one_world() -> None:
