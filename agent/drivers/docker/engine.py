@@ -21,13 +21,19 @@ import aiohttp
 import msgspec
 
 from nomadpy.agent.drivers.base import DriverError
+from nomadpy.agent.drivers.docker.connection import Connection
 from nomadpy.agent.drivers.docker.policy import TLSPolicy
 from nomadpy.pki.pem import client_context, load_certificate
 
 DEFAULT_ENDPOINT = "unix:///var/run/docker.sock"
 CALL_TIMEOUT_S = 60.0
 CONNECT_TIMEOUT_S = 5.0
+DAEMON_ERROR = "daemon"
+"""The stream of a log message that is the daemon's own: it could not read its files."""
 _STREAM_NAMES = {0: "stdin", 1: "stdout", 2: "stderr"}
+_LOG_ERROR = b"Error grabbing logs: "
+# By scheme: the port without TLS and with it.
+_DEFAULT_PORTS = {"tcp": (2375, 2376), "http": (80, 443), "https": (443, 443)}
 _FRAME_HEADER = 8
 _STAMP = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d+))?(Z|[+-]\d\d:\d\d)")
 
@@ -200,8 +206,8 @@ class DockerEngine:
                 "POST", "/images/load", {"quiet": "1"}, data=file, timeout_s=None
             ) as answer:
                 async for message in _json_lines(answer):
-                    if "error" in message:
-                        raise EngineError(str(message["error"]))
+                    if reason := _failure(message):
+                        raise EngineError(reason)
 
     # -- streams -------------------------------------------------------------------------------
 
@@ -213,8 +219,8 @@ class DockerEngine:
             "POST", "/images/create", params, headers=headers, timeout_s=None
         ) as answer:
             async for message in _json_lines(answer):
-                if "error" in message:
-                    raise EngineError(str(message["error"]), recoverable=True)
+                if reason := _failure(message):
+                    raise EngineError(reason, recoverable=True)
                 yield message
 
     async def logs(
@@ -234,9 +240,7 @@ class DockerEngine:
         if frames := parser.end():
             yield frames
 
-    async def exec_attach(
-        self, exec_id: str, *, tty: bool
-    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    async def exec_attach(self, exec_id: str, *, tty: bool) -> Connection:
         """Start the prepared program; the connection becomes its input and output.
 
         With a terminal the output is raw, else it is framed: see `read_frame`.
@@ -246,22 +250,22 @@ class DockerEngine:
             f"POST /exec/{exec_id}/start HTTP/1.1\r\nHost: docker\r\nContent-Type: application/json\r\n"
             f"Connection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: {len(body)}\r\n\r\n"
         )
-        reader, writer = await self._connect()
+        connection = await self._connect()
         try:
-            writer.write(head.encode() + body)
             async with asyncio.timeout(CALL_TIMEOUT_S):
-                answer = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
+                await connection.write(head.encode() + body)
+                answer = (await connection.read_until(b"\r\n\r\n")).decode("latin-1")
                 status = int(answer.split(" ", 2)[1])
                 if status not in (101, 200):
-                    text = (await reader.read(4096)).decode("utf-8", "replace")
+                    text = (await connection.read()).decode("utf-8", "replace")
                     raise EngineError(_message(text), answer_status=status)
         except (OSError, TimeoutError, asyncio.IncompleteReadError) as error:
-            writer.close()
+            connection.close()
             raise EngineUnreachableError(f"docker at {self.endpoint}: {error}") from error
         except BaseException:
-            writer.close()
+            connection.close()
             raise
-        return reader, writer
+        return connection
 
     # -- inside --------------------------------------------------------------------------------
 
@@ -333,15 +337,21 @@ class DockerEngine:
             self._session = aiohttp.ClientSession(connector=connector, auto_decompress=True)
         return self._session
 
-    async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    async def _connect(self) -> Connection:
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 if self._is_unix():
-                    return await asyncio.open_unix_connection(self._path())
-                parts = urlsplit(self.endpoint)
-                return await asyncio.open_connection(
-                    parts.hostname, parts.port or 2375, ssl=self._ssl()
-                )
+                    return Connection(*await asyncio.open_unix_connection(self._path()))
+                parts = urlsplit(self._tcp_base())
+                context = self._ssl()
+                connection = Connection(*await asyncio.open_connection(parts.hostname, parts.port))
+                try:
+                    if context is not None:
+                        await connection.start_tls(context, str(parts.hostname))
+                except BaseException:
+                    connection.close()
+                    raise
+                return connection
         except (OSError, TimeoutError) as error:
             raise EngineUnreachableError(f"docker at {self.endpoint}: {error}") from error
 
@@ -356,11 +366,29 @@ class DockerEngine:
         return self.endpoint.removeprefix("unix://")
 
     def _tcp_base(self) -> str:
-        scheme = "https" if self._tls.cert or self._tls.ca else "http"
-        return f"{scheme}://{urlsplit(self.endpoint).netloc}"
+        """The URL with host and port, Docker's defaults filled in. Raises EngineUnreachableError."""
+        tls = self._uses_tls()
+        try:
+            parts = urlsplit(self.endpoint if "://" in self.endpoint else f"tcp://{self.endpoint}")
+            port = parts.port or _DEFAULT_PORTS[parts.scheme][tls]
+            supported = parts.scheme in _DEFAULT_PORTS
+        except (ValueError, KeyError):
+            supported = False
+        if not supported:
+            raise EngineUnreachableError(
+                f"docker endpoint {self.endpoint!r} is not supported: use unix:///PATH or tcp://HOST:PORT"
+            )
+        login, at, _ = parts.netloc.rpartition("@")
+        host = parts.hostname or "localhost"
+        if ":" in host:
+            host = f"[{host}]"
+        return f"{'https' if tls else 'http'}://{login}{at}{host}:{port}"
+
+    def _uses_tls(self) -> bool:
+        return bool(self._tls.cert or self._tls.ca) or self.endpoint.startswith("https://")
 
     def _ssl(self) -> ssl.SSLContext | None:
-        if not (self._tls.cert or self._tls.ca):
+        if not self._uses_tls():
             return None
         context = client_context(self._tls.ca)
         if self._tls.cert:
@@ -368,11 +396,11 @@ class DockerEngine:
         return context
 
 
-async def read_frame(reader: asyncio.StreamReader) -> tuple[str, bytes] | None:
+async def read_frame(connection: Connection) -> tuple[str, bytes] | None:
     """One frame of a connection without a terminal: (stream, bytes); None at its end."""
     try:
-        header = await reader.readexactly(_FRAME_HEADER)
-        data = await reader.readexactly(int.from_bytes(header[4:], "big"))
+        header = await connection.read_exactly(_FRAME_HEADER)
+        data = await connection.read_exactly(int.from_bytes(header[4:], "big"))
     except asyncio.IncompleteReadError:
         return None
     return _STREAM_NAMES.get(header[0], "stdout"), data
@@ -452,6 +480,9 @@ _LONGEST_STAMP = 40
 
 
 def _stamped(stream: str, message: bytes) -> LogFrame:
+    # A terminal's log has no streams, so the text decides. Output of the container begins with its time.
+    if message.startswith(_LOG_ERROR):
+        return LogFrame(DAEMON_ERROR, 0, message)
     stamp, _, data = message.partition(b" ")
     try:
         return LogFrame(stream, parse_timestamp(stamp.decode("ascii")), data)
@@ -469,6 +500,11 @@ async def _json_lines(answer: aiohttp.ClientResponse) -> AsyncIterator[dict[str,
                 yield json.loads(line)
     if buffer.strip():
         yield json.loads(buffer)
+
+
+def _failure(message: dict[str, Any]) -> str:
+    """The error in a progress message, "" for none. API 1.48 deprecates `error` for `errorDetail`."""
+    return str((message.get("errorDetail") or {}).get("message") or message.get("error") or "")
 
 
 def _message(text: str) -> str:

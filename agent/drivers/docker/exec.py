@@ -6,11 +6,20 @@ import asyncio
 from collections.abc import AsyncIterator
 
 from nomadpy import logs
-from nomadpy.agent.drivers.base import ExecInput, ExecOutput
-from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError, read_frame
+from nomadpy.agent.drivers.base import DriverError, ExecInput, ExecOutput
+from nomadpy.agent.drivers.docker.engine import (
+    DockerEngine,
+    EngineError,
+    EngineUnreachableError,
+    read_frame,
+)
 from nomadpy.agent.drivers.session import Put, pump_inputs
 
 log = logs.get(__name__)
+
+EXIT_WITHIN_S = 2.0
+"""How long after the end of the output the daemon may take to know the exit code."""
+_POLL_S = 0.05
 
 
 async def run_command(
@@ -31,20 +40,22 @@ async def run_command(
         "Cmd": command,
     }
     exec_id = await engine.exec_create(container, body)
-    reader, writer = await engine.exec_attach(exec_id, tty=tty)
+    connection = await engine.exec_attach(exec_id, tty=tty)
 
     async def write(data: bytes) -> None:
         try:
-            writer.write(data)
-            await writer.drain()
-        except ConnectionError:
+            await connection.write(data)
+        except OSError:
             log.debug("input after the end of an exec session", container=container[:12])
 
     async def close() -> None:
         if tty:
             await write(b"\x04")
-        elif writer.can_write_eof():
-            writer.write_eof()
+            return
+        try:
+            connection.end_input()
+        except OSError:
+            log.debug("input closed after the end of an exec session", container=container[:12])
 
     async def resize(height: int, width: int) -> None:
         try:
@@ -52,19 +63,35 @@ async def run_command(
         except EngineError as error:
             log.debug("terminal not resized", container=container[:12], reason=error.message)
 
+    broken: OSError | None = None
     try:
         async with asyncio.TaskGroup() as group:
             typing = group.create_task(
                 pump_inputs(inputs, write=write, close=close, resize=resize), name="exec-input"
             )
-            if tty:
-                while data := await reader.read(32768):
-                    await put(ExecOutput(channel="stdout", data=data))
-            else:
-                while (frame := await read_frame(reader)) is not None:
-                    await put(ExecOutput(channel=frame[0], data=frame[1]))
+            try:
+                if tty:
+                    while data := await connection.read():
+                        await put(ExecOutput(channel="stdout", data=data))
+                else:
+                    while (frame := await read_frame(connection)) is not None:
+                        await put(ExecOutput(channel=frame[0], data=frame[1]))
+            except OSError as error:
+                # Raised after the group, which would wrap it.
+                broken = error
             typing.cancel()
     finally:
-        writer.close()
-    facts = await engine.exec_inspect(exec_id)
-    await put(ExecOutput(channel="exit", exit_code=int(facts.get("ExitCode") or 0)))
+        connection.close()
+    if broken is not None:
+        raise EngineUnreachableError(f"docker at {engine.endpoint}: {broken}") from broken
+    await put(ExecOutput(channel="exit", exit_code=await _exit_code(engine, exec_id)))
+
+
+async def _exit_code(engine: DockerEngine, exec_id: str) -> int:
+    """Raises DriverError when the command outlives its connection."""
+    for _ in range(round(EXIT_WITHIN_S / _POLL_S)):
+        facts = await engine.exec_inspect(exec_id)
+        if not facts.get("Running") and facts.get("ExitCode") is not None:
+            return int(facts["ExitCode"])
+        await asyncio.sleep(_POLL_S)
+    raise DriverError("Docker closed the session without an exit code: the command may still run")

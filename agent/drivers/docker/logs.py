@@ -17,6 +17,7 @@ import msgspec
 
 from nomadpy import logs
 from nomadpy.agent.drivers.docker.engine import (
+    DAEMON_ERROR,
     DockerEngine,
     EngineError,
     EngineUnreachableError,
@@ -168,6 +169,7 @@ class LogFollower:
         self._max_bytes = max_bytes
         self._position_path = position_path
         self._persisted_at = 0.0
+        self._last_error = b""
         self.batches = 0
         """How many batches of messages came so far: it stands still when nothing comes."""
 
@@ -235,6 +237,12 @@ class LogFollower:
 
     def _take(self, streams: dict[str, _Stream], frames: list[LogFrame]) -> None:
         self.batches += 1
+        for frame in frames:
+            # The error comes again with every connection.
+            if frame.stream == DAEMON_ERROR and frame.data != self._last_error:
+                self._last_error = frame.data
+                reason = frame.data.decode(errors="replace").strip()
+                log.warning("docker cannot read a log", container=self._container, reason=reason)
         for name, stream in streams.items():
             stream.retry()
             stream.take([frame for frame in frames if frame.stream == name])

@@ -173,3 +173,30 @@ def test_lines_of_a_terminal_lose_their_times() -> None:
     frames += parser.end()
     assert [f.data for f in frames] == [b"one\r\n", b"two"]
     assert parser.end() == []
+
+
+@pytest.mark.parametrize("tty", [False, True])
+def test_an_error_of_the_daemon_is_not_output_and_repeats_no_line(
+    tmp_path: Path, tty: bool
+) -> None:
+    messages = [(1, b"2026-11-23T00:21:33Z one\n"), (3, b"Error grabbing logs: unexpected EOF\n")]
+    raw = b"".join(
+        data if tty else bytes([stream, 0, 0, 0]) + len(data).to_bytes(4, "big") + data
+        for stream, data in messages
+    )
+    frames = (_TerminalLog() if tty else _FramedLog()).feed(raw)
+    position = str(tmp_path / "state/position")
+    LogFollower.begin(str(tmp_path / "t"), position)
+    for _agent in range(2):
+        follower = LogFollower(
+            Imagined(frames, 2, None),  # type: ignore[arg-type]
+            SystemClock(),
+            container="c",
+            tty=tty,
+            prefix=str(tmp_path / "t"),
+            max_files=9,
+            max_bytes=1000,
+            position_path=position,
+        )
+        asyncio.run(follower.run())
+    assert text(tmp_path, "stdout") == "one\n"
