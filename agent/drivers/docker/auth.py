@@ -63,7 +63,7 @@ async def _from_variable(auth: TaskAuth, preparing: Preparing) -> TaskAuth:
 
 
 def registry_header(image: str, task_auth: TaskAuth | None, policy: AuthPolicy) -> str:
-    """The header for these credentials of a job, else for those of the operator's helper or config file; blocking.
+    """The header for these credentials of a job, else for those of the operator's helper, else config file; blocking.
 
     Raises DriverError when a helper or file cannot be read.
     """
@@ -81,12 +81,14 @@ def registry_header(image: str, task_auth: TaskAuth | None, policy: AuthPolicy) 
     from docker import auth, errors
 
     try:
+        registry, _ = auth.resolve_repository_name(image)
+        found = None
         if policy.helper:
             config = auth.AuthConfig({"credsStore": policy.helper})
-        else:
+            found = auth.resolve_authconfig(config, registry)
+        if policy.config and not found:
             config = auth.load_config(policy.config, _config_file(policy.config))
-        registry, _ = auth.resolve_repository_name(image)
-        found = auth.resolve_authconfig(config, registry)
+            found = auth.resolve_authconfig(config, registry)
     except (errors.DockerException, OSError, ValueError) as error:
         raise DriverError(f"failed to find docker auth for {image!r}: {error}") from error
     except (KeyError, TypeError, AttributeError) as error:
@@ -102,7 +104,9 @@ def _config_file(path: str) -> Any:
     """Docker's library takes a file with a byte-order mark for one without credentials. None leaves the file to it."""
     try:
         return json.loads(read_text(Path(path).read_bytes()))
-    except (OSError, ValueError):
+    except (OSError, ValueError) as error:
+        # The library says nothing: it takes the user's own file or no credentials.
+        log.warning("docker auth config is unreadable", path=path, error=str(error))
         return None
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import json
 import os
 from pathlib import Path
 
@@ -30,3 +32,22 @@ def test_a_config_file_of_another_form_is_a_driver_error(tmp_path: Path, text: s
     config.write_text(text)
     with pytest.raises(DriverError, match="failed to find docker auth"):
         registry_header("web", None, AuthPolicy(config=str(config)))
+
+
+def test_the_config_file_serves_registries_that_the_helper_does_not_know(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    helper = tmp_path / "docker-credential-cloud"
+    helper.write_text(
+        '#!/bin/sh\n[ "$(cat)" = cloud.test ] && exec echo \'{"Username": "bob", "Secret": "s"}\'\n'
+        "echo credentials not found in native keychain; exit 1\n"
+    )
+    helper.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    config = tmp_path / "config.json"
+    ann = {"auth": base64.b64encode(b"ann:pw").decode()}
+    config.write_text(json.dumps({"auths": {"own.test": ann, "cloud.test": ann}}))
+    policy = AuthPolicy(config=str(config), helper="cloud")
+    assert b"bob" in base64.urlsafe_b64decode(registry_header("cloud.test/web", None, policy))
+    assert b"ann" in base64.urlsafe_b64decode(registry_header("own.test/web", None, policy))
+    assert registry_header("other.test/web", None, policy) == ""
