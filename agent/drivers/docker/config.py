@@ -131,6 +131,9 @@ def container_spec(
         )
     network = f"container:{network_of}" if joins else config.network_mode or "bridge"
     publishes = network not in ("host", "none") and not network.startswith("container:")
+    if config.mac_address and publishes:
+        # Daemons read it here from API 1.44 on, and from 1.52 on only here.
+        endpoint["MacAddress"] = config.mac_address
     logging = _logging(config, policy)
     host: dict[str, Any] = {
         "Binds": _binds(config, task, policy, resolve),

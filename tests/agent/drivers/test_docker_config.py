@@ -373,3 +373,11 @@ def test_a_ulimit_that_is_not_one_or_two_numbers_is_a_fault(value: str) -> None:
     assert config_faults({"image": "i", "ulimit": {"nofile": value}}) == [
         f"ulimit nofile={value!r} must be SOFT or SOFT:HARD"
     ]
+
+
+def test_a_mac_address_is_set_where_old_and_new_daemons_read_it() -> None:
+    mac = "02:42:ac:11:00:63"
+    body = spec({"mac_address": mac}).body
+    assert body["MacAddress"] == mac
+    assert body["NetworkingConfig"]["EndpointsConfig"] == {"bridge": {"MacAddress": mac}}
+    assert "NetworkingConfig" not in spec({"mac_address": mac, "network_mode": "host"}).body
