@@ -65,8 +65,10 @@ class DanglingContainers:
         """Remove those that are there now. Raises DriverError."""
         running = await self._engine.containers_with(f"{LABEL_PREFIX}alloc_id")
         created_before_s = self._clock.now_ns() / 1e9 - self._grace_s
+        # Containers mount resolved paths.
+        alloc_dir = await asyncio.to_thread(os.path.realpath, self._alloc_dir)
         found = await asyncio.to_thread(
-            dangling, running, self._alloc_dir, created_before_s, os.path.exists
+            dangling, running, alloc_dir, created_before_s, os.path.exists
         )
         for container in found:
             name = container["Names"][0].lstrip("/")

@@ -45,3 +45,25 @@ async def test_containers_go_when_the_directory_of_their_allocation_is_gone(
     for container in containers.values():
         await driver._engine.remove(container)
     await driver.close()
+
+
+async def test_orphans_are_found_when_the_data_directory_is_a_symbolic_link(
+    docker_host: str, tmp_path: Path
+) -> None:
+    # The agent gives tasks resolved paths, and the driver the configured one.
+    lost = tmp_path / "disk/lost"
+    (tmp_path / "link").symlink_to("disk")
+    policy = GCPolicy(dangling_containers=DanglingPolicy(creation_grace="0s"))
+    driver = DockerDriver(
+        SystemClock(),
+        DockerPolicy(endpoint=docker_host, gc=policy, disable_log_collection=True),
+        alloc_dir=str(tmp_path / "link"),
+    )
+    task = make_task(lost, "sleep 300")
+    container = (await driver.start(task)).handle.state["container_id"]
+    shutil.rmtree(lost)
+    await driver._dangling.collect()
+    running = await driver._engine.containers_with("com.hashicorp.nomad.alloc_id")
+    await driver.destroy(task.id)
+    await driver.close()
+    assert container not in {found["Id"] for found in running}
