@@ -28,7 +28,7 @@ from nomadpy.agent.drivers.docker import config as docker_config
 from nomadpy.agent.drivers.docker import join as docker_join
 from nomadpy.agent.drivers.docker import stats as docker_stats
 from nomadpy.agent.drivers.docker.dangling import DanglingContainers
-from nomadpy.agent.drivers.docker.end import end_of
+from nomadpy.agent.drivers.docker.end import end_of, is_stop_signal
 from nomadpy.agent.drivers.docker.engine import (
     DockerEngine,
     EngineError,
@@ -286,6 +286,7 @@ class DockerDriver:
     async def stop(self, task_id: str, *, signal: str, timeout_s: float) -> None:
         """Signal the first process of the container, as its image wants it, then SIGKILL all of it."""
         task = self._find(task_id)
+        task.signalled = True
         if not await self._kill(task, signal or await self._stop_signal(task)):
             return
         try:
@@ -299,6 +300,7 @@ class DockerDriver:
     async def signal(self, task_id: str, signal: str) -> None:
         """Signal the first process. Raises DriverError with the daemon's reason."""
         task = self._find(task_id)
+        task.signalled = task.signalled or is_stop_signal(signal)
         if not await self._kill(task, signal):
             raise DriverError(f"task {task_id} has ended")
 
@@ -451,7 +453,6 @@ class DockerDriver:
 
     async def _kill(self, task: _Task, signal: str) -> bool:
         """Send a signal; False when the container does not run."""
-        task.signalled = True
         try:
             await self._engine.kill(task.container, signal)
         except EngineError as error:

@@ -22,16 +22,22 @@ log = logs.get(__name__)
 RETRY_FIRST_S = 0.2
 RETRY_MOST_S = 5.0
 STOP_SIGNALS = frozenset(("2", "3", "9", "15"))
+_STOP_SIGNAL_NAMES = frozenset(("INT", "QUIT", "KILL", "TERM"))
 INTERRUPTED_WITHIN_S = 60
 INTERRUPTED = "Docker or one of its users stopped the container, so its work may not be done"
 
 
 class Ending(Protocol):
-    """A container of ours. signalled: whether we sent it a signal; then an end is no surprise."""
+    """A container of ours. signalled: whether we asked it to stop; then an end is no surprise."""
 
     container: str
     config: TaskConfig
     signalled: bool
+
+
+def is_stop_signal(signal: str) -> bool:
+    """Whether a signal, by number or name as the daemon takes it, asks a program to end."""
+    return signal in STOP_SIGNALS or signal.upper().removeprefix("SIG") in _STOP_SIGNAL_NAMES
 
 
 async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:

@@ -167,3 +167,23 @@ async def test_the_user_of_an_image_reads_its_secrets(docker_host: str, tmp_path
     await driver.close()
     await asyncio.to_thread(subprocess.run, [*docker, "rmi", f"{image}:1"], check=True)
     assert log_text(tmp_path) == "hush"
+
+
+@pytest.mark.parametrize("ours", [False, True])
+async def test_a_reload_signal_does_not_hide_that_another_stopped_the_container(
+    docker_host: str, tmp_path: Path, ours: bool
+) -> None:
+    driver = make_driver(docker_host)
+    script = "trap 'echo hup' HUP; trap 'exit 0' TERM; echo up; while :; do sleep 0.1; done"
+    task = make_task(tmp_path, script)
+    started = await driver.start(task)
+    await until(lambda: "up" in log_text(tmp_path))
+    await driver.signal(task.id, "SIGHUP")
+    if ours:
+        await driver.signal(task.id, "term")
+    else:
+        await driver._engine.kill(started.handle.state["container_id"], "SIGTERM")
+    result = await driver.wait(task.id)
+    await driver.destroy(task.id)
+    await driver.close()
+    assert (result.exit_code, result.successful) == (0, ours)
