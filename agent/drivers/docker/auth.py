@@ -19,6 +19,8 @@ from nomadpy.hcl.text_files import read_text
 
 log = logs.get(__name__)
 
+HELPER_TIMEOUT_S = 60.0
+
 
 async def find_header(
     image: str, config: DockerTaskConfig, policy: AuthPolicy, preparing: Preparing
@@ -30,13 +32,26 @@ async def find_header(
         auth = config.auth
         if auth is not None and auth.variable:
             auth = await _from_variable(auth, preparing)
-        return await asyncio.to_thread(registry_header, image, auth, policy)
+        return await _in_time(image, auth, policy)
     except DriverError as error:
         if not config.auth_soft_fail:
             raise
         log.warning("pulling without credentials", image=image, reason=error.message)
         preparing.tell(f"Pulling without credentials: {error.message}")
         return ""
+
+
+async def _in_time(image: str, auth: TaskAuth | None, policy: AuthPolicy) -> str:
+    """Docker's library waits for a credential helper without a limit."""
+    try:
+        async with asyncio.timeout(HELPER_TIMEOUT_S):
+            return await asyncio.to_thread(registry_header, image, auth, policy)
+    except TimeoutError as error:
+        raise DriverError(
+            f"failed to find docker auth for {image!r}: the credential helper did not answer "
+            f"within {HELPER_TIMEOUT_S:g} seconds; run it by hand on the node",
+            recoverable=True,
+        ) from error
 
 
 async def _from_variable(auth: TaskAuth, preparing: Preparing) -> TaskAuth:

@@ -407,8 +407,12 @@ def _binds(
                 raise ConfigRefusedError("volumes are not enabled; cannot use volume driver")
         else:
             source = _host_path(source, task, policy, resolve)
-        options = [*mode, *([label] if label and not mode else [])]
-        binds.append(":".join([source, _target(target, task), *options]))
+        options = [option for part in mode for option in part.split(",")]
+        if label and not {"z", "Z"} & set(options):
+            options.append(label)
+        binds.append(
+            f"{source}:{_target(target, task)}" + (f":{','.join(options)}" if options else "")
+        )
     return binds + [
         _labelled_bind(v, task, label) for v in task.volumes if v.selinux_label or label
     ]

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from nomadpy.agent.drivers.base import DriverError
-from nomadpy.agent.drivers.docker.auth import registry_header
-from nomadpy.agent.drivers.docker.policy import AuthPolicy
+from nomadpy.agent.drivers.docker.auth import find_header, registry_header
+from nomadpy.agent.drivers.docker.policy import AuthPolicy, DockerTaskConfig
 
 
 @pytest.mark.parametrize("printed", ["{}", "null", '{"Username": "ann"}'])
@@ -51,3 +51,14 @@ def test_the_config_file_serves_registries_that_the_helper_does_not_know(
     assert b"bob" in base64.urlsafe_b64decode(registry_header("cloud.test/web", None, policy))
     assert b"ann" in base64.urlsafe_b64decode(registry_header("own.test/web", None, policy))
     assert registry_header("other.test/web", None, policy) == ""
+
+
+@pytest.mark.real_time
+async def test_a_helper_that_hangs_fails_the_pull_with_the_reason(tmp_path, monkeypatch) -> None:
+    helper = tmp_path / "docker-credential-slow"
+    helper.write_text("#!/bin/sh\nsleep 0.5\n")
+    helper.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.setattr("nomadpy.agent.drivers.docker.auth.HELPER_TIMEOUT_S", 0.1)
+    with pytest.raises(DriverError, match="did not answer within"):
+        await find_header("web", DockerTaskConfig(image="web"), AuthPolicy(helper="slow"), None)

@@ -381,3 +381,10 @@ def test_a_mac_address_is_set_where_old_and_new_daemons_read_it() -> None:
     assert body["MacAddress"] == mac
     assert body["NetworkingConfig"]["EndpointsConfig"] == {"bridge": {"MacAddress": mac}}
     assert "NetworkingConfig" not in spec({"mac_address": mac, "network_mode": "host"}).body
+
+
+@pytest.mark.parametrize(("mode", "sent"), [("", ":z"), (":ro", ":ro,z"), (":ro,Z", ":ro,Z")])
+def test_a_volume_gets_the_selinux_label_unless_it_has_its_own(mode: str, sent: str) -> None:
+    policy = DockerPolicy(volumes=VolumesPolicy(enabled=True, selinuxlabel="z"))
+    made = container_spec(task({"volumes": [f"/srv/v:/data{mode}"]}), policy, image="i")
+    assert f"/srv/v:/data{sent}" in made.body["HostConfig"]["Binds"]
