@@ -8,6 +8,7 @@ Errors before the upgrade are HTTP answers; later ones are close frames, 1011 fo
 from __future__ import annotations
 
 import asyncio
+import contextlib
 
 import msgspec
 from aiohttp import WSCloseCode, WSMsgType, web
@@ -102,9 +103,10 @@ async def _bridge(socket: web.WebSocketResponse, stream: Stream) -> None:
             failure.append(error)
 
     async def ping() -> None:
-        while True:
-            await asyncio.sleep(PING_S)
-            await socket.ping()
+        with contextlib.suppress(ConnectionError):  # the client has gone
+            while True:
+                await asyncio.sleep(PING_S)
+                await socket.ping()
 
     async def from_client() -> None:
         try:
