@@ -1,15 +1,17 @@
-"""The recorded beginning of a fault is never after it struck."""
+"""The recorded beginning of a fault is never after it struck, and its end is told as it was."""
 
 from __future__ import annotations
 
 import asyncio
+import os
 import shlex
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from nomadpy.chaos.keeper import Fault, Told
+from nomadpy.chaos.keeper import LENGTH, Fault, Told
 from nomadpy.chaos.keeping import Keeping
 from nomadpy.clock import SystemClock
 
@@ -43,3 +45,25 @@ def test_a_fault_of_a_node_begins_with_the_request(tmp_path: Path) -> None:
     loaded, struck = map(float, (tmp_path / "times").read_text().split())
     assert told.event == "began"
     assert loaded < told.at < struck
+
+
+# The fault has ended by itself, and the keeper's signal comes while Python shuts down.
+SIGNALLED_LATE = """
+import os, signal
+from nomadpy.cli.main import main
+from nomadpy.cli.node.faults import FaultApi
+from nomadpy.cli.operator import fault
+
+class Late:
+    def __del__(self, kill=os.kill, pid=os.getpid(), number=int(signal.SIGTERM)):
+        kill(pid, number)
+
+FaultApi.begin = lambda *_: {"Node": "n", "Fault": "kill-task"}
+fault._await_end, late = lambda *_: None, Late()
+raise SystemExit(main(["operator", "fault", "-wait", "kill-task=web"]))
+"""
+
+
+def test_a_fault_that_ends_with_the_time_limit_counts_as_undone() -> None:
+    line, given = [sys.executable, "-c", SIGNALLED_LATE], {**os.environ, LENGTH: "1"}
+    assert subprocess.run(line, env=given, check=False).returncode == 0

@@ -24,6 +24,7 @@ LEAD_S = 0.5
 """Some faults strike this long after the node's answer."""
 OVERDUE_S = 70.0
 """How long a fault may be listed after its time. An agent has a minute to end for a restart."""
+_STOPS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 @command(
@@ -48,7 +49,7 @@ def fault(call: Call) -> int:
         raise UsageError(f'-for "{words}" is not a duration such as 5s')
     signals: list[int] = []
     if call.options.on("wait"):
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        for number in _STOPS:
             signal.signal(number, lambda got, _: signals.append(got))
     settings, fallbacks = call.client.settings, call.options.many("fallback")
     asked_at = SystemClock().monotonic()
@@ -57,6 +58,10 @@ def fault(call: Call) -> int:
     say(_named(begun) + (f", asked at {asked_at:.6f}" if LENGTH in os.environ else ""))
     if call.options.on("wait"):
         _await_end(FaultApi(settings, fallbacks, LOOK_S), begun, duration_ns / 1e9, signals)
+        if LENGTH in os.environ:
+            # Python drops its handlers while it exits. `nomadpy chaos` would take a death by signal for a fault that goes on.
+            for number in _STOPS:
+                signal.signal(number, signal.SIG_IGN)
     return 0
 
 
