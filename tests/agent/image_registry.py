@@ -89,11 +89,9 @@ class Registry:
         connection.sendall(data[:at])
         self.halves += not self.flows.is_set()
         while not self.flows.wait(0.02):
-            readable, _, _ = select.select([connection], [], [], 0)
-            if readable and not connection.recv(1, socket.MSG_PEEK):
+            if not _is_sent(data[at : at + 1], connection):
                 self.dropped += 1
                 return
-            connection.sendall(data[at : at + 1])
             at += 1
         connection.sendall(data[at:])
 
@@ -107,6 +105,18 @@ class Registry:
             return _MANIFEST, self._manifests[path]
         blob = self._blobs.get(path.rsplit("/", 1)[-1])
         return None if blob is None else ("application/octet-stream", blob)
+
+
+def _is_sent(data: bytes, connection: socket.socket) -> bool:
+    """False when the other side has hung up. One that has unread bytes does so with a reset."""
+    try:
+        readable, _, _ = select.select([connection], [], [], 0)
+        if readable and not connection.recv(1, socket.MSG_PEEK):
+            return False
+        connection.sendall(data)
+    except ConnectionError:
+        return False
+    return True
 
 
 def _layer(says: str) -> bytes:

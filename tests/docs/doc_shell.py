@@ -124,7 +124,8 @@ def _kill(pid: int) -> None:
 
 
 def _environment() -> dict[str, str]:
-    kept = {k: v for k, v in os.environ.items() if not k.startswith(("NOMAD_", "PYTEST_"))}
+    # This runs in a thread, while pytest sets and deletes a variable of its own.
+    kept = {k: os.environ[k] for k in list(os.environ) if not k.startswith(("NOMAD_", "PYTEST_"))}
     return {**kept, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
 
 

@@ -59,8 +59,10 @@ def runs(
 
 @pytest.mark.real_time
 @pytest.mark.parametrize("document", WITH_COMMANDS, ids=name_of)
-def test_every_command_of_the_document_works(document: Path, runs: Runs) -> None:
-    status, output = runs[document].result()
+def test_every_command_of_the_document_works(document: Path, runs: Runs, tmp_path: Path) -> None:
+    # A second try runs the commands again.
+    begun = runs.pop(document, None)
+    status, output = begun.result() if begun else run(script_of(document), tmp_path)
     assert status == 0, f"{name_of(document)}: exit code {status}\n{output[-6000:]}"
 
 
