@@ -2,12 +2,16 @@
 
 One entry is under way at a time, and what arrives meanwhile makes the next. So a single report waits for nothing, and
 thousands of them do not fill the log in front of the writes of users.
+
+A node keeps its place in the queue when its agent stops waiting and sends again. Otherwise, in a backlog that is longer
+than agents wait, each report would reach the front as its time ends, and be written again and again without an answer.
 """
 
 from __future__ import annotations
 
 import asyncio
-import collections
+import heapq
+import itertools
 from collections.abc import Iterable
 
 import msgspec
@@ -27,6 +31,7 @@ _ENDLESS = ("service", "system")
 
 
 class _Report(msgspec.Struct, frozen=True):
+    node_id: str
     updates: list[Allocation]
     size: int
     written: asyncio.Future[int]
@@ -37,15 +42,25 @@ class AllocReports:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._queue: collections.deque[_Report] = collections.deque()
+        self._numbers = itertools.count()
+        self._queue: list[tuple[int, int]] = []
+        """A heap: the place of a report's node, and the report's number."""
+        self._waiting: dict[int, _Report] = {}
+        self._places: dict[str, int] = {}
         self._wake = asyncio.Event()
 
-    async def write(self, updates: list[Allocation]) -> int:
+    async def write(self, node_id: str, updates: list[Allocation]) -> int:
         """Write one node's updates, and return the index of their entry. Raises as `Core.propose` does."""
         written: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        self._queue.append(_Report(updates, len(msgspec.msgpack.encode(updates)), written))
+        number, size = next(self._numbers), len(msgspec.msgpack.encode(updates))
+        self._waiting[number] = _Report(node_id, updates, size, written)
+        heapq.heappush(self._queue, (self._places.setdefault(node_id, number), number))
         self._wake.set()
-        return await written
+        try:
+            return await written
+        finally:
+            # An agent that has stopped waiting sends its updates again.
+            self._waiting.pop(number, None)
 
     async def run(self) -> None:
         """Write reports until cancelled."""
@@ -54,16 +69,19 @@ class AllocReports:
             self._wake.clear()
             while batch := self._take_batch():
                 await self._write_batch(batch)
+            self._places.clear()
 
     def _take_batch(self) -> list[_Report]:
         batch: list[_Report] = []
         size = 0
-        while self._queue and (not batch or size + self._queue[0].size <= ENTRY_BYTES):
-            report = self._queue.popleft()
-            # An agent that has stopped waiting sends its updates again.
-            if not report.written.cancelled():
+        while self._queue:
+            if (report := self._waiting.get(self._queue[0][1])) is not None:
+                if batch and size + report.size > ENTRY_BYTES:
+                    break
                 batch.append(report)
                 size += report.size
+                self._places.pop(report.node_id, None)
+            heapq.heappop(self._queue)
         return batch
 
     async def _write_batch(self, batch: list[_Report]) -> None:

@@ -1,6 +1,8 @@
 """What thousands of agents and readers cost when they come at once, counted without a clock."""
 
 import asyncio
+import random
+from types import SimpleNamespace
 
 import pytest
 from server_world import job, running
@@ -60,11 +62,42 @@ async def test_every_report_of_an_entry_that_was_not_written_fails():
     async with running(3) as world, asyncio.TaskGroup() as tasks:
         reports = alloc_reports.AllocReports(world.followers[0].server.core)
         writer = tasks.create_task(reports.run())
-        writes = [asyncio.ensure_future(reports.write([Allocation(id=one)])) for one in "ab"]
+        writes = [asyncio.ensure_future(reports.write(one, [Allocation(id=one)])) for one in "ab"]
         for write in writes:
             with pytest.raises(NomadError):
                 await write
         writer.cancel()
+
+
+async def test_a_backlog_longer_than_agents_wait_writes_each_report_about_once(monkeypatch):
+    monkeypatch.setattr(alloc_reports, "ENTRY_BYTES", 1)
+    chance, entries = random.Random(1), []
+
+    async def propose(command):
+        entries.append(command)
+        await asyncio.sleep(0.1)
+        return SimpleNamespace(index=len(entries))
+
+    async def agent(name):
+        await asyncio.sleep(chance.uniform(0, 10))
+        while True:
+            try:
+                async with asyncio.timeout(10):
+                    return await reports.write(name, [Allocation(id=name)])
+            except TimeoutError:
+                await asyncio.sleep(chance.uniform(0.2, 1))
+
+    async with running() as world, asyncio.TaskGroup() as tasks:
+        core = world.leader.server.core
+        reports = alloc_reports.AllocReports(
+            SimpleNamespace(
+                propose=propose, snapshot=core.snapshot, clock=core.clock, entropy=core.entropy
+            )
+        )
+        writer = tasks.create_task(reports.run())
+        await asyncio.gather(*(agent(f"n{number}") for number in range(600)))
+        writer.cancel()
+    assert 600 <= len(entries) < 630
 
 
 async def test_an_agent_is_woken_by_what_servers_want_and_not_by_its_own_reports():

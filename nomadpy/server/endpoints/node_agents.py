@@ -249,4 +249,6 @@ class NodeAgents:
             for update in request.allocs
             if (alloc := snapshot.alloc(update.id)) is not None and alloc.node_id == request.node_id
         ]
-        return calls.IndexReply(index=await self._reports.write(mine) if mine else snapshot.index)
+        return calls.IndexReply(
+            index=await self._reports.write(request.node_id, mine) if mine else snapshot.index
+        )
