@@ -95,18 +95,19 @@ class There(asyncio.Protocol):
     def __init__(self, here): self.here = here
     def connection_made(self, transport):
         self.here.there = transport
-        self.here.transport.resume_reading()
+        transport.write(self.here.early)
     def data_received(self, data): self.here.transport.write(data)
     def connection_lost(self, error): self.here.transport.close()
 class Here(asyncio.Protocol):
-    there = None
+    there, early = None, b""
     def connection_made(self, transport):
         self.transport = transport
-        transport.pause_reading()
         loop = asyncio.get_running_loop()
         self.task = loop.create_task(
             loop.create_connection(lambda: There(self), "127.0.0.1", int(sys.argv[2])))
-    def data_received(self, data): self.there.write(data)
+    def data_received(self, data):
+        if self.there: self.there.write(data)
+        else: self.early += data
     def connection_lost(self, error):
         if self.there: self.there.close()
 async def main():
