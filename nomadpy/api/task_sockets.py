@@ -7,9 +7,13 @@ sockets are as open as the ports of the API: to everybody, or to nobody where a 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import errno
 import os
 import socket
 import ssl
+import stat
+from collections.abc import Iterator
 
 from aiohttp import web
 
@@ -52,7 +56,9 @@ class TaskSockets:
         server, name = self._open.pop(folder, (None, ""))
         if server is not None:
             server.close()
-            _unlink(f"{folder}/{name}")
+            # What the task has put in its place goes with the allocation's directory.
+            with contextlib.suppress(OSError), _pinned(folder, os.O_DIRECTORY) as place:
+                os.unlink(f"{place}/{name}")
 
     async def stop(self) -> None:
         """Close all; tasks that run on find their sockets again when the next agent process has taken them up."""
@@ -80,26 +86,31 @@ async def admit_task(api: Api, request: Request) -> None:
 
 
 def _bind(folder: str, name: str) -> socket.socket:
-    """A listening socket in a directory, whose path may be longer than the 107 bytes that an address holds."""
-    place = os.open(folder, os.O_PATH | os.O_DIRECTORY)
-    path = f"/proc/self/fd/{place}/{name}"
+    """A listening socket in a directory that a running task may write, so no link is followed."""
     listening = socket.socket(socket.AF_UNIX)
     try:
-        _unlink(path)
-        listening.bind(path)
-        # Who may enter the directory may ask.
-        os.chmod(path, 0o666)  # noqa: S103
+        with _pinned(folder, os.O_DIRECTORY) as place:
+            path = f"{place}/{name}"
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(path)
+            listening.bind(path)
+            with _pinned(path) as bound:
+                if not stat.S_ISSOCK(os.stat(bound).st_mode):
+                    raise OSError(errno.ENOTSOCK, f"{name} was replaced while it was made")
+                # Who may enter the directory may ask.
+                os.chmod(bound, 0o666)  # noqa: S103
         listening.listen(BACKLOG)
     except BaseException:
         listening.close()
         raise
-    finally:
-        os.close(place)
     return listening
 
 
-def _unlink(path: str) -> None:
+@contextlib.contextmanager
+def _pinned(path: str, flags: int = 0) -> Iterator[str]:
+    """A path that keeps naming what `path` is now, not a link's target. It fits the 107 bytes of a socket's address."""
+    descriptor = os.open(path, os.O_PATH | os.O_NOFOLLOW | flags)
     try:
-        os.unlink(path)
-    except FileNotFoundError:
-        return
+        yield f"/proc/self/fd/{descriptor}"
+    finally:
+        os.close(descriptor)

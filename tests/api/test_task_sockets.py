@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import socket
 import ssl
+import stat
 import tempfile
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -80,3 +82,52 @@ async def test_without_access_control_a_task_may_no_more_than_a_client_without_c
         status, text = await ask(tmp_path)
         assert status == 403
         assert "only with access control" in text
+
+
+async def test_a_link_that_replaces_the_new_socket_does_not_open_a_file_of_the_host(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A task still runs when a new agent process makes its socket, and it may write the directory."""
+    private, folder = tmp_path / "private", tmp_path / "secrets"
+    private.touch(0o600)
+    folder.mkdir()
+    bind = socket.socket.bind
+
+    def bind_and_replace(listening: socket.socket, address: str) -> None:
+        bind(listening, address)
+        (folder / "api.sock").unlink()
+        (folder / "api.sock").symlink_to(private)
+
+    monkeypatch.setattr(socket.socket, "bind", bind_and_replace)
+    async with serving() as sockets:
+        with pytest.raises(OSError, match=r"api\.sock was replaced"):
+            await sockets.open(str(folder), "api.sock")
+    assert stat.S_IMODE(private.stat().st_mode) == 0o600
+
+
+async def test_a_directory_that_became_a_link_leaves_the_socket_of_another_task_alone(
+    tmp_path: Path,
+) -> None:
+    own, other = tmp_path / "own", tmp_path / "other"
+    async with serving() as sockets:
+        for folder in (own, other):
+            folder.mkdir()
+            await sockets.open(str(folder), "api.sock")
+        own.rename(tmp_path / "moved")
+        own.symlink_to(other)
+        sockets.close(str(own))
+        with pytest.raises(NotADirectoryError):
+            await sockets.open(str(own), "api.sock")
+        assert (await ask(other))[0] == 200
+        assert stat.S_IMODE((other / "api.sock").stat().st_mode) == 0o666
+
+
+async def test_a_directory_in_the_place_of_the_socket_does_not_fail_the_stop(
+    tmp_path: Path,
+) -> None:
+    async with serving() as sockets:
+        await sockets.open(str(tmp_path), "api.sock")
+        (tmp_path / "api.sock").unlink()
+        (tmp_path / "api.sock").mkdir()
+        sockets.close(str(tmp_path))
+    assert (tmp_path / "api.sock").is_dir()
