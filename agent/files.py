@@ -16,6 +16,7 @@ from pathlib import Path
 
 from nomadpy.errors import DefiniteError, InvalidRequestError, NotFoundError
 from nomadpy.models import gotime
+from nomadpy.models.agent_folders import AGENT_FOLDERS
 from nomadpy.models.stats import AllocFileInfo, StreamFrame
 
 FRAME_BYTES = 64 * 1024
@@ -24,7 +25,6 @@ HEARTBEAT_S = 1.0
 FILE_DELETED = "file deleted"
 FILE_TRUNCATED = "file truncated"
 
-_HIDDEN = (".nomadpy",)
 _SNIFF_BYTES = 512
 _TYPES = (
     (b"%PDF-", "application/pdf"),
@@ -113,7 +113,7 @@ class AllocFiles:
     # -- in a thread ------------------------------------------------------------------------------
 
     def _entries(self, path: str) -> list[AllocFileInfo]:
-        handle, _ = self._find(path, "open")
+        handle, inside = self._find(path, "open")
         try:
             if not stat.S_ISDIR(os.fstat(handle).st_mode):
                 raise FileAccessError(f"readdirent {self._absolute(path)}: not a directory")
@@ -123,7 +123,7 @@ class AllocFiles:
         try:
             found = []
             for name in sorted(os.listdir(folder)):
-                if name in _HIDDEN:
+                if inside == "." and name in AGENT_FOLDERS:
                     continue
                 try:
                     status = os.stat(name, dir_fd=folder, follow_symlinks=False)
@@ -179,7 +179,7 @@ class AllocFiles:
         if inside == ".." or inside.startswith("../"):
             os.close(handle)
             raise FileAccessError("Path escapes the alloc directory")
-        if inside.split("/")[0] in _HIDDEN:
+        if inside.split("/")[0] in AGENT_FOLDERS:
             os.close(handle)
             raise NotFoundError(f"{verb} {absolute}: no such file or directory")
         return handle, inside

@@ -1,15 +1,45 @@
-"""Make and remove directories whose contents a task controls. Every function blocks."""
+"""Make, read and remove directories whose contents a task controls. Every function blocks."""
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import shutil
+import stat
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
+
+
+class OutsideError(OSError):
+    """A path or a link in it leads out of the directory that it must stay in."""
+
+
+@contextlib.contextmanager
+def pinned_file(path: str, root: str) -> Iterator[str]:
+    """A path that keeps naming the regular file at `path`, whatever a task puts there meanwhile.
+
+    Links are followed as long as they end below `root`. Raises OutsideError, or OSError for what is missing or no regular
+    file: opening a named pipe would block.
+    """
+    below = os.path.join(os.path.realpath(root), "")
+    outside = OutsideError(errno.EACCES, f"it is outside {root}", path)
+    # Before opening, so that the error does not tell which files the host has.
+    if not os.path.realpath(path).startswith(below):
+        raise outside
+    descriptor = os.open(path, os.O_PATH)
+    try:
+        pinned = f"/proc/self/fd/{descriptor}"
+        if not os.readlink(pinned).startswith(below):
+            raise outside
+        if not stat.S_ISREG(os.fstat(descriptor).st_mode):
+            raise OSError(errno.EINVAL, "it is no regular file", path)
+        yield pinned
+    finally:
+        os.close(descriptor)
 
 
 def open_below(top: Path, names: Sequence[str], owner: tuple[int, int] | None = None) -> int:

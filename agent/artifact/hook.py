@@ -16,10 +16,8 @@ from nomadpy.agent.artifact.settings import ArtifactError
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
 from nomadpy.agent.task_dir import owner_of
 from nomadpy.agent.task_env import TaskEnvironment
+from nomadpy.models.agent_folders import ARTIFACTS_DIR
 from nomadpy.models.task_blocks import TaskArtifact
-
-FOLDER = ".artifacts"
-"""In the allocation's directory: work that is under way, and names of what was done."""
 
 
 class ArtifactHook(TaskHook):
@@ -35,7 +33,7 @@ class ArtifactHook(TaskHook):
         artifacts = subject.task.artifacts
         if not artifacts:
             return Prepared()
-        folder = Path(subject.paths.task).parent / FOLDER
+        folder = Path(subject.paths.task).parent / ARTIFACTS_DIR
         environment = await subject.environment()
         owner = await asyncio.to_thread(owner_of, subject.task.user)
         said = False

@@ -31,7 +31,6 @@ from nomadpy.agent.drivers.capabilities import DEFAULT_CAPS, grant, last_known
 from nomadpy.agent.drivers.config_schema import decode, faults
 from nomadpy.agent.drivers.exec_config import ExecTaskConfig
 from nomadpy.agent.drivers.supervised import (
-    STATE_DIR,
     SupervisedDriver,
     SupervisedTask,
     key_of,
@@ -39,6 +38,7 @@ from nomadpy.agent.drivers.supervised import (
 )
 from nomadpy.agent.drivers.supervisor import process, tasks
 from nomadpy.clock import Clock
+from nomadpy.models.agent_folders import STATE_DIR
 
 SEEN = TaskPaths(alloc="/alloc", task="/", local="/local", secrets="/secrets", logs="/alloc/logs")
 # Its name among those of its own state directory, where it is the only one.

@@ -32,11 +32,11 @@ from nomadpy.agent.drivers.supervisor.client import SupervisorClient, Supervisor
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
 from nomadpy.agent.stats import ProcessSampler
 from nomadpy.clock import Clock
+from nomadpy.models.agent_folders import STATE_DIR
 from nomadpy.models.stats import ResourceUsage, TaskResourceUsage
 
 log = logs.get(__name__)
 
-STATE_DIR = ".nomadpy"
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 # A task inherits the agent's environment, less what can open doors.
 WITHHELD_ENVVARS = (

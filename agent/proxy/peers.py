@@ -16,6 +16,7 @@ import ssl
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from nomadpy.agent.folders import pinned_file
 from nomadpy.agent.proxy.listening import ACCEPTED_AT_ONCE, FULL, PAUSE_S
 from nomadpy.agent.proxy.loop import RelaySelector
 from nomadpy.agent.proxy.relay import End, Relay, prepare
@@ -44,7 +45,7 @@ class Certificates:
         self._made: dict[tuple[str, bool], tuple[int, ssl.SSLContext]] = {}
 
     def context(self, resident: Resident, *, server: bool) -> ssl.SSLContext:
-        """The context of an allocation. Raises PeerError when none of its tasks has a certificate."""
+        """The context of an allocation. Raises OSError: none of its tasks has a certificate, or one has spoilt its files."""
         for folder in resident.secrets:
             path = os.path.join(folder, CERTIFICATE)
             try:
@@ -71,8 +72,14 @@ def _context(folder: str, *, server: bool) -> ssl.SSLContext:
     # What counts is the URI of the certificate, which is compared after the handshake.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
-    context.load_verify_locations(os.path.join(folder, BUNDLE))
-    context.load_cert_chain(os.path.join(folder, CERTIFICATE), os.path.join(folder, KEY))
+    with (
+        pinned_file(os.path.join(folder, BUNDLE), folder) as bundle,
+        pinned_file(os.path.join(folder, CERTIFICATE), folder) as certificate,
+        pinned_file(os.path.join(folder, KEY), folder) as key,
+    ):
+        context.load_verify_locations(bundle)
+        # Without a password, OpenSSL would ask for that of an encrypted key on the terminal.
+        context.load_cert_chain(certificate, key, password=b"")
     return context
 
 

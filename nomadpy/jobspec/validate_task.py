@@ -8,6 +8,7 @@ from nomadpy.jobspec.durations import format_duration, go_quote
 from nomadpy.jobspec.faults import format_errors, nested
 from nomadpy.jobspec.validate_placement import affinity_faults, constraint_faults
 from nomadpy.jobspec.validate_service import task_service_faults
+from nomadpy.models.agent_folders import AGENT_FOLDERS
 from nomadpy.models.job import TaskGroup
 from nomadpy.models.resources import Resources
 from nomadpy.models.task import Task
@@ -57,8 +58,8 @@ def _shape(task: Task) -> list[str]:
         faults.append("Task name cannot include null characters")
     elif (length := len(task.name.encode("utf-8", "replace"))) > MAX_NAME_BYTES:
         faults.append(f"Task name is too long: {length} bytes, at most {MAX_NAME_BYTES}")
-    elif task.name in ("alloc", ".", ".."):
-        # A task's folder lies beside the allocation's shared one, which has this name.
+    elif task.name in ("alloc", ".", "..", *AGENT_FOLDERS):
+        # A task's folder lies beside the allocation's shared one and those of the agent.
         faults.append(f"Task name cannot be {go_quote(task.name)}")
     if not task.driver:
         faults.append("Missing task driver")

@@ -113,6 +113,18 @@ async def test_links_may_lead_inside_and_never_outside(root: Path) -> None:
         await files.stat("/.nomadpy/sock")
 
 
+async def test_keys_of_downloads_are_hidden_and_folders_of_a_task_are_not(root: Path) -> None:
+    for folder in (root / ".artifacts", root / "task/local/.artifacts"):
+        folder.mkdir()
+        (folder / "key").write_text("key")
+    files = AllocFiles(str(root))
+    assert [entry.name for entry in await files.entries("/")] == ["alloc", "task"]
+    with pytest.raises(NomadError, match="no such file"):
+        await read(files, "/.artifacts/key")
+    assert ".artifacts" in [entry.name for entry in await files.entries("/task/local")]
+    assert await read(files, "/task/local/.artifacts/key") == b"key"
+
+
 async def test_pipes_sockets_and_devices_are_not_read(root: Path) -> None:
     files = AllocFiles(str(root))
     os.mkfifo(root / "task/local/pipe")

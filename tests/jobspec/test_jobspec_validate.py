@@ -93,6 +93,7 @@ def faults_of(**over: Any) -> str:
         ({"task": {"Name": "a/b"}}, "Task name cannot include slashes"),
         ({"task": {"Name": "é" * 121}}, "Task name is too long: 242 bytes, at most 240"),
         ({"task": {"Name": "alloc"}}, 'Task name cannot be "alloc"'),
+        ({"task": {"Name": ".nomadpy"}}, 'Task name cannot be ".nomadpy"'),
         ({"task": {"Resources": {"CPU": 0}}}, "minimum CPU value is 1; got 0"),
         ({"task": {"Resources": {"CPU": 10, "Cores": 1}}}, "Task can only ask for 'cpu' or 'cores' resource, not both."),
         ({"task": {"Resources": {"MemoryMB": 100, "MemoryMaxMB": 50}}}, "MemoryMaxMB value (50) should be larger than MemoryMB value (100)"),

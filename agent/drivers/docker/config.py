@@ -31,6 +31,7 @@ from nomadpy.agent.drivers.docker.policy import (
     LoggingConfig,
     Mount,
 )
+from nomadpy.models.agent_folders import AGENT_FOLDERS
 from nomadpy.models.resources import PortMapping
 
 _MEGABYTE = 1024 * 1024
@@ -395,10 +396,14 @@ def _binds(
         (task.paths.local, SEEN.local),
         (task.paths.secrets, SEEN.secrets),
     )
+    root = posixpath.dirname(posixpath.normpath(task.paths.alloc))
     binds = []
     for source, target in standard:
         if ":" in source:
             raise ConfigRefusedError(f"a colon in {source!r} cannot be mounted")
+        # A container that mounts a folder above can put a link there, which Docker would follow.
+        if resolve(source) != posixpath.join(resolve(root), posixpath.relpath(source, root)):
+            raise ConfigRefusedError(f"{source} was replaced by a link; start a new allocation")
         binds.append(f"{source}:{target}" + (f":{label}" if label else ""))
     for volume in config.volumes:
         source, target, *mode = volume.split(":")
@@ -519,9 +524,17 @@ def _host_path(
     path = posixpath.normpath(posixpath.join(task.paths.task, source))
     root = posixpath.dirname(posixpath.normpath(task.paths.alloc))
     real, real_root = resolve(path), resolve(root)
-    if not policy.volumes.enabled and not f"{real}/".startswith(f"{real_root}/"):
+    if policy.volumes.enabled:
+        return real
+    first = posixpath.relpath(real, real_root).partition("/")[0]
+    if first == "..":
         raise ConfigRefusedError(
             f"volumes are not enabled; cannot mount host path {source!r} outside the allocation"
+        )
+    if first in (".", *AGENT_FOLDERS):
+        raise ConfigRefusedError(
+            f"volumes are not enabled; cannot mount {source!r}, which holds files of the agent."
+            " Mount ../alloc or the folder of a task instead"
         )
     return real
 

@@ -43,8 +43,8 @@ from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 from nomadpy.agent.drivers.docker.seccomp import with_profiles
 from nomadpy.agent.drivers.docker.user import give_secrets
 from nomadpy.agent.drivers.session import Put, merge
-from nomadpy.agent.drivers.supervised import STATE_DIR
 from nomadpy.clock import Clock
+from nomadpy.models.agent_folders import STATE_DIR
 from nomadpy.models.stats import ResourceUsage
 
 log = logs.get(__name__)

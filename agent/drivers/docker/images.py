@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import collections
+import contextlib
 import os
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -22,6 +23,7 @@ from nomadpy.agent.drivers.docker.auth import find_header
 from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 from nomadpy.agent.drivers.docker.pulls import Pulls
+from nomadpy.agent.folders import OutsideError, pinned_file
 from nomadpy.clock import Clock
 
 log = logs.get(__name__)
@@ -146,12 +148,12 @@ class Images:
     # -- pulling -------------------------------------------------------------------------------
 
     async def _load(self, task: TaskConfig, name: str) -> None:
-        path = os.path.join(task.paths.local, name)
-        root = os.path.dirname(task.paths.alloc)
-        if not f"{await asyncio.to_thread(os.path.realpath, path)}/".startswith(f"{root}/"):
-            raise DriverError(f"load {name!r} leaves the allocation's directory")
+        file = pinned_file(os.path.join(task.paths.local, name), os.path.dirname(task.paths.alloc))
         try:
-            await self._engine.load(path)
+            with contextlib.ExitStack() as opened:
+                await self._engine.load(await asyncio.to_thread(opened.enter_context, file))
+        except OutsideError as error:
+            raise DriverError(f"load {name!r} leaves the allocation's directory") from error
         except (OSError, EngineError) as error:
             raise DriverError(f"Failed to load image {name!r}: {error}") from error
 

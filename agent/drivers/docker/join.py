@@ -28,6 +28,7 @@ from nomadpy.agent.drivers.docker.config import (
 )
 from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
 from nomadpy.agent.drivers.docker.policy import DockerTaskConfig
+from nomadpy.models.agent_folders import STATE_DIR
 
 ENTER_TIMEOUT_S = 10.0
 SUFFIX = "-network"
@@ -169,7 +170,7 @@ def _body(task: TaskConfig, config: DockerTaskConfig, image: str, path: str) -> 
 
 def _write_program(task: TaskConfig) -> str:
     """Put the program beside the allocation's files, once for each task; returns its path."""
-    folder = os.path.join(os.path.dirname(task.paths.alloc.rstrip("/")), ".nomadpy")
+    folder = os.path.join(os.path.dirname(task.paths.alloc.rstrip("/")), STATE_DIR)
     os.makedirs(folder, exist_ok=True)
     path = os.path.join(folder, f"{task.task}.join")
     if not os.path.exists(path):

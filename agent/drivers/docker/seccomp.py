@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import posixpath
 
 import msgspec
@@ -12,6 +11,7 @@ from nomadpy.agent.drivers.base import DriverError, TaskConfig, translated
 from nomadpy.agent.drivers.config_schema import decode
 from nomadpy.agent.drivers.docker.config import SEEN
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
+from nomadpy.agent.folders import OutsideError, pinned_file
 from nomadpy.hcl.text_files import read_text
 
 MOST_BYTES = 1 << 20
@@ -51,18 +51,18 @@ def _read(option: str, task: TaskConfig, policy: DockerPolicy) -> str:
 
 def _file(name: str, task: TaskConfig, policy: DockerPolicy) -> str:
     inside = translated(name, SEEN, task.paths)
-    path = os.path.realpath(posixpath.join(task.paths.task, inside))
-    root = os.path.realpath(posixpath.dirname(task.paths.alloc))
-    if not policy.volumes.enabled and not path.startswith(f"{root}/"):
-        raise DriverError(
-            f"security_opt: the seccomp profile {name!r} is outside the allocation, which needs volumes"
-            " enabled in the docker plugin. Bring it with an artifact, or write it in place of its path"
-        )
+    path = posixpath.join(task.paths.task, inside)
+    root = "/" if policy.volumes.enabled else posixpath.dirname(task.paths.alloc)
     try:
-        with open(path, "rb") as file:
+        with pinned_file(path, root) as pinned, open(pinned, "rb") as file:
             data = file.read(MOST_BYTES + 1)
         if len(data) <= MOST_BYTES:
             return read_text(data)
+    except OutsideError as error:
+        raise DriverError(
+            f"security_opt: the seccomp profile {name!r} is outside the allocation, which needs volumes"
+            " enabled in the docker plugin. Bring it with an artifact, or write it in place of its path"
+        ) from error
     except (OSError, ValueError) as error:
         raise DriverError(
             f"security_opt: the seccomp profile {name!r} cannot be read: {error}"

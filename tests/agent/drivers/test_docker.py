@@ -398,6 +398,20 @@ async def test_a_container_removed_behind_our_back_is_an_error(
     await driver.close()
 
 
+async def test_a_container_that_links_its_local_folder_to_the_host_is_not_started_again(
+    docker_host: str, tmp_path: Path
+) -> None:
+    driver = make_driver(docker_host)
+    script = "busybox mv /own/local /own/moved && busybox ln -s /etc /own/local"
+    task = make_task(tmp_path, script, more={"volumes": [".:/own"]})
+    await driver.start(task)
+    assert (await driver.wait(task.id)).successful
+    await driver.destroy(task.id)
+    with pytest.raises(DriverError, match="web/local was replaced by a link"):
+        await driver.start(task)
+    await driver.close()
+
+
 async def test_host_paths_need_volumes_and_a_symbolic_link_does_not_help(
     docker_host: str, tmp_path: Path
 ) -> None:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import docker
 import pytest
 from container_tasks import log_text, make_driver, make_task, until
 from docker_daemon import IMAGE, PrivateDocker
@@ -56,6 +59,26 @@ async def test_latest_is_asked_for_at_every_start_and_another_tag_or_a_digest_on
     assert (await says(driver, tmp_path, digest))[0] == "two\n"
     assert images.asked == []
     assert (await says(driver, tmp_path, fixed, force_pull=True))[0] == "two\n"
+    await driver.close()
+
+
+async def test_an_image_is_loaded_only_from_a_regular_file_of_the_allocation(
+    docker_host: str, tmp_path: Path, images: Registry
+) -> None:
+    driver = make_driver(docker_host)
+    root, name = tmp_path / "allocation", images.push("packed", "1.0", says="packed\n")
+    await says(driver, root, name)
+    with contextlib.closing(docker.APIClient(docker_host)) as client:
+        (tmp_path / "image.tar").write_bytes(b"".join(client.get_image(name)))
+        client.remove_image(name)
+    images.forget()
+    (root / "web/local/link.tar").symlink_to(tmp_path / "image.tar")
+    os.mkfifo(root / "web/local/pipe.tar")
+    for file, reason in (("link.tar", "leaves the allocation"), ("pipe.tar", "no regular file")):
+        with pytest.raises(DriverError, match=reason):
+            await says(driver, root, name, load=file)
+    (tmp_path / "image.tar").rename(root / "web/local/image.tar")
+    assert await says(driver, root, name, load="image.tar") == ("packed\n", [])
     await driver.close()
 
 

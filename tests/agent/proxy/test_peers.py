@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -223,3 +224,27 @@ def test_strangers_and_impostors_are_refused(tmp_path: Path) -> None:
         instance.close()
 
     run(test)
+
+
+@pytest.mark.parametrize("linked", ["files", "directory"])
+def test_a_task_cannot_link_to_the_certificate_of_another(tmp_path: Path, linked: str) -> None:
+    jobs = Jobs(tmp_path)
+    jobs.resident("friend")
+    stranger = jobs.resident("stranger")
+    own, other = tmp_path / "stranger", tmp_path / "friend"
+    for name in (peers.CERTIFICATE, peers.KEY) if linked == "files" else ("secrets",):
+        (own / name).rename(own / f"{name}.old")
+        (own / name).symlink_to(other / name)
+    with pytest.raises(OSError, match="outside"):
+        Certificates().context(stranger, server=False)
+
+
+@pytest.mark.parametrize("name", [peers.CERTIFICATE, peers.KEY, peers.BUNDLE])
+def test_a_pipe_among_the_files_of_a_task_does_not_block_the_proxy(
+    tmp_path: Path, name: str
+) -> None:
+    resident = Jobs(tmp_path).resident("job")
+    (tmp_path / "job" / name).unlink()
+    os.mkfifo(tmp_path / "job" / name)
+    with pytest.raises(OSError, match="no regular file"):
+        Certificates().context(resident, server=True)

@@ -1,0 +1,8 @@
+"""The folders that the agent keeps for itself in an allocation's directory, beside those of the tasks."""
+
+STATE_DIR = ".nomadpy"
+"""What drivers keep, such as the socket of the supervisor, which starts processes as root."""
+ARTIFACTS_DIR = ".artifacts"
+"""Downloads that are under way, keys for them, and names of those that are done."""
+AGENT_FOLDERS = (STATE_DIR, ARTIFACTS_DIR)
+"""No task has one of these names or mounts one, and the API does not show them."""
