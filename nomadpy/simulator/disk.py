@@ -20,7 +20,14 @@ class _Content:
 
     def __init__(self) -> None:
         self.data = bytearray()
-        self.durable = b""
+        self.durable = bytearray()
+
+    def sync(self) -> None:
+        """Make the data durable. A log that only grew is not copied again."""
+        if self.data.startswith(self.durable):
+            self.durable += self.data[len(self.durable) :]
+        else:
+            self.durable = self.data.copy()
 
 
 _Names = dict[str, _Content]
@@ -66,7 +73,7 @@ class MemoryFiles:
             before = names[path]
             content = _Content()
             content.data = bytearray(_after_cut(before, entropy))
-            content.durable = bytes(content.data)
+            content.sync()
             after._names[path] = content
         after._durable_names = dict(after._names)
         return after
@@ -85,7 +92,7 @@ class MemoryFiles:
         """Overwrite bytes as a failing disk would."""
         content = self._names[path]
         content.data[offset : offset + len(data)] = data
-        content.durable = bytes(content.data)
+        content.sync()
 
     def paths(self) -> list[str]:
         """All files, sorted."""
@@ -147,7 +154,7 @@ class MemoryFiles:
         content = self._content(path)
         del content.data[size:]
         if not self.lying:
-            content.durable = bytes(content.data)
+            content.sync()
 
     def write_again(self, path: str, offset: int, data: bytes) -> None:
         """Overwrite bytes with the same bytes, durably."""
@@ -155,7 +162,7 @@ class MemoryFiles:
         content = self._content(path)
         content.data[offset : offset + len(data)] = data
         if not self.lying:
-            content.durable = bytes(content.data)
+            content.sync()
 
     def note(self, path: str, data: bytes) -> None:
         """Write over the beginning of a file in place; durable by chance."""
@@ -189,7 +196,7 @@ class MemoryFiles:
         self._check("sync", path)
         self.syncs += 1
         if not self.lying:
-            content.durable = bytes(content.data)
+            content.sync()
 
     def _content(self, path: str) -> _Content:
         content = self._names.get(path)
@@ -240,7 +247,7 @@ class MemoryAppendFile:
 
 
 def _after_cut(content: _Content, entropy: Entropy) -> bytes:
-    data, durable = bytes(content.data), content.durable
+    data, durable = bytes(content.data), bytes(content.durable)
     if not data.startswith(durable):
         return durable
     fresh = len(data) - len(durable)
