@@ -12,11 +12,12 @@ import re
 import signal
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 from doc_blocks import DOCUMENTS, ROOT, Block, blocks_of, comments_of
 
-from nomadpy.demo.leftovers import processes_of
+from nomadpy.demo.leftovers import processes_of, remove_folder
 
 SHELL_LANGUAGES = ("sh", "console")
 TIMEOUT_S = 400.0
@@ -24,9 +25,9 @@ _NAMESPACES = ("unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-p
 
 # A reader waits until the cluster answers; so does the script, before the first command that needs it. A refusal is an answer.
 _WAIT = """await_cluster() {
-    for _ in $(seq 600); do
+    for _ in $(seq 150); do
         nomadpy node status 2>&1 | grep -q -e ' ready$' -e 'Permission denied' && return 0
-        sleep 0.1
+        sleep 0.5
     done
     echo "the cluster did not get ready"; tail -n 20 ./*.log; return 1
 }
@@ -91,12 +92,15 @@ def run(script: str, folder: Path) -> tuple[int, str]:
     for name in ("docs", "config", "nomadpy", "agent"):
         (folder / name).symlink_to(ROOT / name)
     (folder / ".venv").symlink_to(Path(sys.prefix))
+    # Development agents are killed with the shell and leave their data. The path is short, for Unix sockets.
+    temporary = Path(tempfile.mkdtemp(prefix="doc-"))
+    temporary.chmod(0o1777)
     # The output goes to a file: a daemon that is left running would hold a pipe open.
     with (folder / "output").open("w+", encoding="utf-8") as output:
         process = subprocess.Popen(
             [*namespaces(), "bash", "-c", _PRELUDE + script],
             cwd=folder,
-            env=_environment(),
+            env={**_environment(), "TMPDIR": str(temporary)},
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
@@ -111,6 +115,7 @@ def run(script: str, folder: Path) -> tuple[int, str]:
         finally:
             for left in processes_of(folder):
                 _kill(left)
+            remove_folder(temporary)
         output.seek(0)
         return status, output.read()
 

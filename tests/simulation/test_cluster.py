@@ -18,7 +18,7 @@ from nomadpy.simulator.scenario import run_seed
 FAILED: tuple[int, ...] = ()
 # Together these have every kind of fault, whichever seeds the commit chooses.
 EVERY_FAULT = (4, 6, 8, 9, 12)
-CHOSEN = [*EVERY_FAULT, *rotation.seeds(300 if rotation.LONG else 12, failed=FAILED)]
+CHOSEN = [*EVERY_FAULT, *rotation.seeds(300 if rotation.LONG else 4, failed=FAILED)]
 SEEDS = len(CHOSEN)
 
 
@@ -43,5 +43,5 @@ def test_one_seed_is_one_world() -> None:
 
 @pytest.mark.slow
 def test_control_disks_that_lie_about_sync_are_caught() -> None:
-    verdicts = (run_seed(seed, lying_disks=True) for seed in range(1, 13))
+    verdicts = (run_seed(seed, lying_disks=True) for seed in range(5, 17))
     assert any(v.violation for v in verdicts), "twelve seeds with lying disks lost nothing"

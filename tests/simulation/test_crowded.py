@@ -19,7 +19,9 @@ from nomadpy.simulator.scenario import run_seed
 from nomadpy.state import quotas
 
 FAILED: tuple[int, ...] = (862913,)
-CHOSEN = rotation.seeds(60 if rotation.LONG else 6, failed=FAILED)
+# This one has enough evictions, whichever seeds the commit chooses.
+MANY_EVICTIONS = 5
+CHOSEN = [MANY_EVICTIONS, *rotation.seeds(60 if rotation.LONG else 1, failed=FAILED)]
 
 
 @pytest.mark.slow

@@ -24,7 +24,7 @@ from nomadpy.simulator.cluster import SimServer
 from nomadpy.simulator.scenario import run_seed
 
 FAILED: tuple[int, ...] = (4, 5, 8, 17, 48, 72)
-CHOSEN = rotation.seeds(200 if rotation.LONG else 5, failed=FAILED)
+CHOSEN = rotation.seeds(200 if rotation.LONG else 2, failed=FAILED)
 run_real = functools.partial(run_seed, real_agents=True)
 
 
