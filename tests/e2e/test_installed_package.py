@@ -42,7 +42,8 @@ def run(*words: str | Path, cwd: Path, **more: str) -> str:
         env={**clean, **more},
         capture_output=True,
         text=True,
-        timeout=120,
+        # An installation builds the web interface, which takes minutes on a busy machine.
+        timeout=400,
         check=False,
     )
     assert done.returncode == 0, f"{words}: {done.stdout}{done.stderr}"
