@@ -201,8 +201,7 @@ class RealCluster(LocalCluster):
 
     def shared(self, alloc: Json) -> Path:
         """The allocation's shared directory on this machine."""
-        home = self.daemon(alloc["NodeName"]).folder
-        return next(home.glob(f"data/**/{alloc['ID']}/alloc"))
+        return self.daemon(alloc["NodeName"]).folder / "data" / "alloc" / alloc["ID"] / "alloc"
 
     def stop_job(self, job_id: str, *, seconds: float = 30) -> None:
         """Stop a job, and wait until its tasks have ended."""

@@ -79,7 +79,9 @@ def wait_for_lines(cluster: RealCluster, cli: Cli, stack: str, lines: list[str])
     """Until the tasks have printed these lines, and each allocation is healthy or complete."""
 
     def printed(kind: str) -> list[str]:
-        logs = (f"*/data/**/{one['ID']}/alloc/logs/*.{kind}.0" for one in allocations(cli, stack))
+        logs = (
+            f"*/data/alloc/{one['ID']}/alloc/logs/*.{kind}.0" for one in allocations(cli, stack)
+        )
         return [
             line
             for one in logs

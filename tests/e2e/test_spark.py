@@ -73,7 +73,7 @@ def cluster(tmp_path: Path) -> Iterator[RealCluster]:
             running.command(running.servers[0], *line.split(), str(last))
         yield running
         print(running.explain("spark"))
-        for log in running.folder.glob("client-*/data/**/logs/*.stderr.0"):
+        for log in running.folder.glob("client-*/data/alloc/*/alloc/logs/*.stderr.0"):
             print(log.name, log.read_text()[-1500:])
 
 
@@ -139,5 +139,7 @@ def test_an_application_starts_again_when_the_master_moves(
     (master,) = running_in(cluster, "master")
     cluster.any_api.put(f"/v1/allocation/{master['ID']}/stop")
     (last,) = cluster.wait_allocs(driver["JobID"], "complete", 1, seconds=PATIENCE_S)
-    assert counts_in(cluster.logs(last, task="driver")) == expected
+    # A first run that was stopped in the middle has left its traceback in the same log.
+    rows = re.findall(r"^\S+\t\d+$", cluster.logs(last, task="driver"), re.MULTILINE)
+    assert counts_in("\n".join(rows)) == expected
     assert last["ID"] != driver["ID"] or last["TaskStates"]["driver"]["Restarts"]
