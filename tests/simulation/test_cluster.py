@@ -30,7 +30,8 @@ def test_acknowledged_jobs_reach_their_count_and_no_node_is_overfilled() -> None
     assert not bad, "\n".join(bad)
     # The schedules must have been worth their name.
     assert sum(v.acknowledged for v in verdicts) > 30 * SEEDS
-    kinds = {kind for v in verdicts for kind in v.faults}
+    # Calls of the operator that got no answer are counted beside the faults.
+    kinds = {kind for v in verdicts for kind in v.faults if not kind.endswith("-unanswered")}
     assert kinds == {*KINDS, UPGRADE}
     assert sum(v.restores for v in verdicts) > SEEDS // 10
 
