@@ -16,7 +16,7 @@ import rotation
 from nomadpy.server.deployments import rollback
 from nomadpy.simulator.scenario import run_seed
 
-FAILED: tuple[int, ...] = (12, 32, 674652)
+FAILED: tuple[int, ...] = (12, 32, 162685, 674652)
 CHOSEN = rotation.seeds(60 if rotation.LONG else 2, failed=FAILED)
 
 

@@ -8,7 +8,7 @@ from nomadpy.models.allocation import Allocation, alloc_index
 from nomadpy.models.job import Job, TaskGroup
 from nomadpy.models.terminal import server_terminal
 from nomadpy.scheduler.reconcile.alloc_sets import AllocSets, disconnect_rules
-from nomadpy.scheduler.reconcile.descriptions import MIGRATING
+from nomadpy.scheduler.reconcile.descriptions import MIGRATING, NOT_NEEDED
 from nomadpy.scheduler.reconcile.reconciled import Placement
 
 
@@ -75,6 +75,8 @@ def after_taken(
         if server_terminal(alloc)
         and not alloc.next_allocation
         and not is_canary(alloc)
+        # One that the job gave up is lost too when its node fails before it has exited.
+        and alloc.desired_description != NOT_NEEDED
         and (
             alloc.client_status == "lost"
             or alloc.desired_status == "evict"
