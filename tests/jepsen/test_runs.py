@@ -18,7 +18,6 @@ from typing import IO
 
 import msgspec
 import pytest
-import rotation
 from jepsen_style import suites
 from jepsen_style.undo import Run
 
@@ -207,8 +206,7 @@ def test_seeds_of_the_simulator_are_run_by_the_kit_too(kit: Kit) -> None:
 def test_each_run_of_the_suite_ci_is_survived(kit: Kit, plan: suites.Plan) -> None:
     """What needs root is left out without it, and then the kit does not know whether the cluster survives it."""
     faults = ("--workload", plan.workload, "--nemesis", plan.nemeses)
-    seconds = plan.seconds if rotation.LONG else plan.seconds / 2
-    done = kit.run(*faults, "--time-limit", str(seconds), timeout_s=300)
+    done = kit.run(*faults, "--time-limit", str(plan.seconds), timeout_s=300)
     assert done.returncode in ((0,) if os.geteuid() == 0 else (0, 2)), done.stdout
     assert kit.left() == []
 
