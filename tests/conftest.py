@@ -110,12 +110,15 @@ def pytest_unconfigure() -> None:
     _closing.close()
 
 
-def pytest_report_header() -> str:
-    return (
-        "everything runs"
-        if rotation.LONG
-        else f"NOMADPY_TURN={rotation.turn()} repeats the choice of this run"
-    )
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """In a parallel run only the workers collect, so they tell what they left out."""
+    if hasattr(session.config, "workeroutput"):
+        session.config.workeroutput["left_out"] = _left_out
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node: Any) -> None:
+    _left_out.update(getattr(node, "workeroutput", {}).get("left_out", {}))
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
@@ -123,8 +126,11 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
         terminalreporter.write_sep("=", "left out of this run; ./run test-long has all")
         for reason, count in _left_out.items():
             terminalreporter.write_line(f"{count} tests {reason}")
+    terminalreporter.write_line(f"NOMADPY_TURN={rotation.turn()} repeats the choice of this run")
 
 
+# After -m has chosen, so that only tests of this run are counted as left out.
+@pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Take this run's share. In CI, real processes that failed run once more, and the summary lists them.
 
@@ -134,12 +140,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     _left_out.update(rotation.leave_out(config, items))
     # Files with the longest tests begin first, so that all processes end at about the same time.
     long = {item.path for item in items if item.get_closest_marker("rotating")}
+    long.update(rotation.TESTS / name for shift in rotation.SHIFTS for name in shift)
     items.sort(key=lambda item: item.path not in long)
     if not os.environ.get("CI"):
         return
-    here = Path(__file__).parent
     for item in items:
-        if item.path.relative_to(here).parts[0] in _REAL or item.get_closest_marker("real_time"):
+        folder = item.path.relative_to(rotation.TESTS).parts[0]
+        if folder in _REAL or item.get_closest_marker("real_time"):
             item.add_marker(pytest.mark.flaky(reruns=1))
 
 

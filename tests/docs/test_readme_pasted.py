@@ -26,7 +26,7 @@ AFTER = "Five minutes"
 # Links that packages make when they are installed, and curl, which the tutorial asks for.
 ALSO = ("awk", "which", "curl")
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 
 def checkout(folder: Path) -> None:

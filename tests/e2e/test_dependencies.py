@@ -15,7 +15,7 @@ from bench.dependencies import Journal, Step, run_dispatches, run_graph
 from bench.start import DevAgent
 from nomadpy.demo.client import ApiClient
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(2)]
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")

@@ -21,7 +21,7 @@ from nomadpy.demo.leftovers import end_processes_of, remove_folder
 CHECKOUT = Path(__file__).parents[2]
 PATIENCE_S = 60
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(2)]
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from real_cluster import SECOND, Json, RealCluster, group, job, processes_in, re
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import free_ports
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(2)]
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 MEMBERS = 3
 # A member writes who it is only when its volume is empty.

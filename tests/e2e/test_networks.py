@@ -35,7 +35,7 @@ from nomadpy.demo.client import until
 from nomadpy.demo.dockerd import Docker, make_image, start_private
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(2)]
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 BRIDGE = f"npt{os.getpid()}"
 RESTARTS = {"Attempts": 9, "Interval": 600 * SECOND, "Delay": SECOND // 10, "Mode": "fail"}

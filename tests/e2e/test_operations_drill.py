@@ -23,7 +23,7 @@ from nomadpy.demo.client import ApiError, until
 from nomadpy.demo.cluster import Daemon
 from nomadpy.fsm.formats import HIGHEST
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(3)]
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 FIRST = 3
 
@@ -108,6 +108,7 @@ def cluster() -> Iterator[Growing]:
         running.remove()
 
 
+@pytest.mark.long
 def test_a_quorum_is_grown_mended_saved_lost_and_recovered(
     cluster: Growing, tmp_path: Path
 ) -> None:
@@ -322,6 +323,7 @@ def wait_caught_up(cluster: Growing, daemon: Daemon) -> None:
     )
 
 
+@pytest.mark.long
 def test_servers_are_upgraded_one_by_one_and_do_not_go_back(tmp_path: Path) -> None:
     old = older_version(tmp_path / "older")
     cluster = Growing(Path(tempfile.mkdtemp(prefix="nomadpy-drill-")), None, servers=3, clients=0)

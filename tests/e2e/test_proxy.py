@@ -17,7 +17,7 @@ from real_cluster import SECOND, Json, RealCluster, group, job, real_cluster, sh
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import free_ports
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(2)]
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 SERVE = """cd $NOMAD_ALLOC_DIR; echo $VERSION > index.html; exec python3 -m http.server $NOMAD_PORT_http"""
 PORT = [{"DynamicPorts": [{"Label": "http"}]}]

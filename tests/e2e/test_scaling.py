@@ -14,7 +14,7 @@ from real_cluster import SECOND, Json, RealCluster, group, job, real_cluster, sh
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import free_ports
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(2)]
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 # Uses as many percent of a core as the file says, however busy the machine is.
 COMPUTE = """

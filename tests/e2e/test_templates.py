@@ -29,7 +29,7 @@ from nomadpy.demo.client import until
 from nomadpy.demo.dockerd import Docker
 from nomadpy.demo.leftovers import is_alive
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(2)]
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 AT_ONCE = 'client {\n  template {\n    wait {\n      min = "0s"\n      max = "0s"\n    }\n  }\n}\n'
 CANARY = "canary-9f3a"

@@ -33,12 +33,14 @@ def test_nobody_waits_who_could_be_placed_and_no_node_is_overfilled() -> None:
     assert sum(v.evicted for v in verdicts) > 5 * len(CHOSEN)
 
 
+@pytest.mark.rotating(3)
 def test_one_crowded_seed_is_one_world() -> None:
     first, again = (run_seed(3, trouble_s=10.0, crowded=True) for _ in range(2))
     assert first == again
     assert first.violation == ""
 
 
+@pytest.mark.rotating(3)
 def test_servers_that_give_away_the_port_of_a_stopping_allocation_are_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -51,6 +53,7 @@ def test_servers_that_give_away_the_port_of_a_stopping_allocation_are_caught(
     assert "port 900" in run_seed(1, trouble_s=10.0, crowded=True).violation
 
 
+@pytest.mark.rotating(3)
 def test_plans_that_exceed_a_quota_which_was_lowered_meanwhile_are_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -99,6 +99,7 @@ def _tells_other_exit_codes(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.rotating(5)
 @pytest.mark.parametrize(
     ("break_it", "found", "seed"),
     [
