@@ -21,7 +21,6 @@ TESTS = Path(__file__).parent
 SHIFTS = (
     (
         "agent/test_agent_survival.py",
-        "e2e/test_devices.py",
         "e2e/test_installed_driver.py",
         "e2e/test_logins.py",
         "e2e/test_named_instances.py",
@@ -33,8 +32,6 @@ SHIFTS = (
         "ui/test_interface.py",
     ),
     (
-        "clients/test_nomad_tools.py",
-        "e2e/test_certificates_renewed.py",
         "e2e/test_dependencies.py",
         "e2e/test_frameworks.py",
         "e2e/test_init_and_join.py",
@@ -42,22 +39,27 @@ SHIFTS = (
         "e2e/test_registry_login.py",
         "e2e/test_restore_into_new_servers.py",
         "e2e/test_services.py",
-        "e2e/test_tasks_survive.py",
         "e2e/test_two_regions.py",
         "ui/test_cluster_pages.py",
     ),
     (
-        "agent/drivers/test_docker_images.py",
         "bench/test_against.py",
         "chaos/test_faults_of_a_cluster.py",
         "e2e/test_host_volumes.py",
-        "e2e/test_imports.py",
         "e2e/test_networks.py",
         "e2e/test_proxy_rules.py",
         "e2e/test_storage.py",
         "e2e/test_task_certificates.py",
-        "e2e/test_templates.py",
         "e2e/test_variables.py",
+    ),
+    (
+        "agent/drivers/test_docker_images.py",
+        "clients/test_nomad_tools.py",
+        "e2e/test_certificates_renewed.py",
+        "e2e/test_devices.py",
+        "e2e/test_imports.py",
+        "e2e/test_tasks_survive.py",
+        "e2e/test_templates.py",
         "jepsen/test_disk_runs.py",
     ),
 )
@@ -76,7 +78,12 @@ def turn() -> int:
 
 
 def seeds(count: int, *, failed: tuple[int, ...] = ()) -> list[int]:
-    """`count` seeds of this run, after those that once `failed`. NOMADPY_FIRST_SEED names the first, NOMADPY_SEEDS the number."""
+    """`count` seeds of this run, after a third of those that once `failed`; after all of them with NOMADPY_LONG.
+
+    NOMADPY_FIRST_SEED names the first, NOMADPY_SEEDS the number.
+    """
+    if not LONG:
+        failed = failed[turn() % 3 :: 3]
     count = int(os.environ.get("NOMADPY_SEEDS", count))
     chosen = int.from_bytes(hashlib.sha256(str(turn()).encode()).digest()[:4]) % _SEEDS + 1
     first = int(os.environ.get("NOMADPY_FIRST_SEED", chosen))

@@ -59,9 +59,9 @@ def run(suite: Path, turn: int, *words: str) -> tuple[set[str], str]:
     return set(re.findall(r"^PASSED \S+::test_(\S+)", printed, re.MULTILINE)), printed
 
 
-@pytest.mark.parametrize("turn", range(3))
+@pytest.mark.parametrize("turn", range(len(rotation.SHIFTS)))
 def test_a_run_takes_one_shift_and_one_part(suite: Path, turn: int) -> None:
-    assert run(suite, turn)[0] == {"always", f"part[{turn}]", f"shift_{turn}"}
+    assert run(suite, turn)[0] == {"always", f"part[{turn % 3}]", f"shift_{turn}"}
 
 
 def test_a_file_that_is_named_runs_in_any_shift(suite: Path) -> None:
@@ -69,10 +69,20 @@ def test_a_file_that_is_named_runs_in_any_shift(suite: Path) -> None:
 
 
 def test_a_parallel_run_says_what_it_left_out_and_how_to_repeat_it(suite: Path) -> None:
-    _, printed = run(suite, 30, "-n", "1")
+    _, printed = run(suite, 40, "-n", "1")
     assert "1 tests take over a minute" in printed
     assert f"1 tests of {rotation.SHIFTS[1][0]} have their turn in other runs" in printed
-    assert "NOMADPY_TURN=30 repeats" in printed
+    assert "NOMADPY_TURN=40 repeats" in printed
+
+
+def test_every_seed_that_once_failed_has_its_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rotation, "LONG", False)
+    monkeypatch.delenv("NOMADPY_SEEDS", raising=False)
+    taken = []
+    for turn in range(3):
+        monkeypatch.setattr(rotation, "turn", lambda turn=turn: turn)
+        taken += rotation.seeds(0, failed=(1, 2, 3, 4))
+    assert sorted(taken) == [1, 2, 3, 4]
 
 
 def test_each_file_of_a_shift_has_real_processes_and_no_turns_of_its_own() -> None:

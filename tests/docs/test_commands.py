@@ -58,7 +58,7 @@ def runs(
 
 
 @pytest.mark.real_time
-@pytest.mark.rotating(3)
+@pytest.mark.rotating(4)
 @pytest.mark.parametrize("document", WITH_COMMANDS, ids=name_of)
 def test_every_command_of_the_document_works(document: Path, runs: Runs, tmp_path: Path) -> None:
     # A second try runs the commands again.

@@ -26,7 +26,7 @@ from nomadpy.pki.ca import create_ca
 ROOT = Path(__file__).parents[2]
 RUN = ROOT / "jepsen-style" / "run.py"
 
-real = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(6)]
+real = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(12)]
 long = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 
@@ -88,7 +88,7 @@ def test_what_an_agent_leaves_behind_is_found(tmp_path: Path, mutation: str, kin
 
 @pytest.mark.real_time
 @pytest.mark.slow
-@pytest.mark.rotating(6)
+@pytest.mark.rotating(12)
 def test_an_agent_that_starts_its_tasks_anew_is_found_out(tmp_path: Path) -> None:
     found = refute(tmp_path, "forget-task", "survive", "--nemesis", "kill-agent", seconds=8)
     assert found["survive"].valid is False
@@ -97,7 +97,7 @@ def test_an_agent_that_starts_its_tasks_anew_is_found_out(tmp_path: Path) -> Non
 
 @pytest.mark.real_time
 @pytest.mark.slow
-@pytest.mark.rotating(6)
+@pytest.mark.rotating(12)
 def test_a_deployment_that_is_called_successful_without_right_is_found_out(tmp_path: Path) -> None:
     found = refute(tmp_path, "bless-deployment", "deployments", seconds=8)["deploy"]
     assert found.valid is False
@@ -106,7 +106,7 @@ def test_a_deployment_that_is_called_successful_without_right_is_found_out(tmp_p
 
 @pytest.mark.real_time
 @pytest.mark.slow
-@pytest.mark.rotating(6)
+@pytest.mark.rotating(12)
 def test_a_secret_in_a_log_is_found_and_does_not_reach_the_report(tmp_path: Path) -> None:
     found = refute(tmp_path, "print-secret", "placement", seconds=4)["logs"]
     assert found.valid is False

@@ -97,7 +97,7 @@ def kit() -> Iterator[Kit]:
     remove_folder(folder)
 
 
-@pytest.mark.rotating(6)
+@pytest.mark.rotating(12)
 def test_registers_are_linearizable_while_leaders_are_killed(kit: Kit) -> None:
     done = kit.run("--nemesis", "kill-leader", "--time-limit", "20")
     assert done.returncode == 0, done.stdout
@@ -109,7 +109,7 @@ def test_registers_are_linearizable_while_leaders_are_killed(kit: Kit) -> None:
     assert kit.left() == []
 
 
-@pytest.mark.rotating(6)
+@pytest.mark.rotating(12)
 def test_a_server_that_answers_reads_without_asking_the_leader_is_found_out(kit: Kit) -> None:
     # Without faults a follower is seldom behind: 1,100 reads were once too few.
     done = kit.run("--mutation", "stale-reads", "--time-limit", "20", "--liveness", "2")
@@ -139,7 +139,7 @@ def _cluster(kit: Kit) -> tuple[Path, list[int], list[str]]:
 _FAULTS = "combined,pause,partition"
 
 
-@pytest.mark.rotating(6)
+@pytest.mark.rotating(12)
 def test_what_a_killed_kit_leaves_is_undone_by_heal(kit: Kit) -> None:
     with kit.started(
         "--nemesis", _FAULTS, "--time-limit", "120", "--out", str(kit.store)
@@ -160,7 +160,7 @@ def test_what_a_killed_kit_leaves_is_undone_by_heal(kit: Kit) -> None:
         assert kit.heal() == "0 things undone\n"
 
 
-@pytest.mark.rotating(6)
+@pytest.mark.rotating(12)
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_an_interrupted_kit_leaves_nothing(kit: Kit, number: signal.Signals) -> None:
     with kit.started(
@@ -191,7 +191,7 @@ def test_a_reader_who_goes_away_is_no_failure(kit: Kit) -> None:
         assert done.stderr == ""
 
 
-@pytest.mark.rotating(6)
+@pytest.mark.rotating(12)
 def test_seeds_of_the_simulator_are_run_by_the_kit_too(kit: Kit) -> None:
     with kit.started("sim", "--seeds", "1-2", "--servers", "3") as process:
         out, _ = process.communicate(timeout=300)

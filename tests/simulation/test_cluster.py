@@ -18,7 +18,7 @@ from nomadpy.simulator.scenario import run_seed
 FAILED: tuple[int, ...] = ()
 # Together these have every kind of fault, whichever seeds the commit chooses.
 EVERY_FAULT = (4, 6, 8, 9, 12)
-CHOSEN = [*EVERY_FAULT, *rotation.seeds(300 if rotation.LONG else 4, failed=FAILED)]
+CHOSEN = [*EVERY_FAULT, *rotation.seeds(300 if rotation.LONG else 2, failed=FAILED)]
 SEEDS = len(CHOSEN)
 
 

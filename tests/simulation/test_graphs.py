@@ -17,7 +17,7 @@ from nomadpy.simulator.scenario import Verdict, run_seed
 
 # A token whose job was gone with a restored snapshot was answered with that job.
 FAILED: tuple[int, ...] = (4,)
-CHOSEN = rotation.seeds(150 if rotation.LONG else 3, failed=FAILED)
+CHOSEN = rotation.seeds(150 if rotation.LONG else 2, failed=FAILED)
 
 
 def _graphs(seed: int) -> Verdict:

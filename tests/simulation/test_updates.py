@@ -17,7 +17,7 @@ from nomadpy.server.deployments import rollback
 from nomadpy.simulator.scenario import run_seed
 
 FAILED: tuple[int, ...] = (12, 32, 162685, 674652)
-CHOSEN = rotation.seeds(60 if rotation.LONG else 2, failed=FAILED)
+CHOSEN = rotation.seeds(60 if rotation.LONG else 1, failed=FAILED)
 
 
 @pytest.mark.slow

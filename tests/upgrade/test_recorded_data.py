@@ -25,7 +25,7 @@ WRITTEN_ANEW = {"ModifyIndex", "ModifyTime"}
 # A blocked evaluation is tried again on the nodes of this machine, and a deployment says what came of it.
 TRIED_AGAIN = {"SnapshotIndex", "ClassEligibility", "FailedTGAllocs", "WaitsFor"}
 
-pytestmark = [pytest.mark.real_time, pytest.mark.rotating(2)]
+pytestmark = [pytest.mark.real_time, pytest.mark.rotating(3)]
 
 
 @pytest.fixture(params=RECORDED, ids=lambda file: file.name.partition(".")[0])

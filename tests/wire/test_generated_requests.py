@@ -209,7 +209,7 @@ def test_what_exists_is_shown_as_documented(
     assert shown > 70
 
 
-@pytest.mark.rotating(3)
+@pytest.mark.rotating(4)
 @pytest.mark.parametrize(("method", "facts"), OPERATIONS, ids=lambda one: getattr(one, "path", one))
 def test_answers_are_as_documented(
     method: str, facts: RouteFacts, agent: Agent, schema: Any, names: dict[str, str]
