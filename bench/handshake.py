@@ -1,0 +1,66 @@
+"""What one mutual TLS handshake between two nodes costs each of them, in processor time.
+
+    ./run bench handshake [--times 200]
+
+Both ends are in this process and talk through memory. The host's OpenSSL configuration chooses the key exchange;
+with OPENSSL_CONF=/dev/null the library's own default is measured.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import ssl
+import statistics
+import tempfile
+import time
+from pathlib import Path
+
+from nomadpy.clock import SystemClock
+from nomadpy.pki.ca import write_ca, write_certificate
+from nomadpy.pki.roles import common_name
+from nomadpy.pki.tls import load_material, rpc_client_context, rpc_server_context
+
+
+def step_ms(end: ssl.SSLObject) -> float:
+    """Let one end read what has come, and answer."""
+    began_s = time.process_time()
+    with contextlib.suppress(ssl.SSLWantReadError):
+        end.do_handshake()
+    return (time.process_time() - began_s) * 1000
+
+
+def handshake_ms(calling: ssl.SSLContext, called: ssl.SSLContext) -> tuple[float, float]:
+    """The time of the caller, and of the one who is called."""
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = calling.wrap_bio(back, there, server_hostname=common_name("server", "global"))
+    server = called.wrap_bio(there, back, server_side=True)
+    client_ms = server_ms = 0.0
+    while server.version() is None:
+        client_ms += step_ms(client)
+        server_ms += step_ms(server)
+    return client_ms, server_ms
+
+
+def main() -> None:
+    """Read the arguments and measure."""
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--times", type=int, default=200)
+    options = parser.parse_args()
+    if options.times < 1:
+        parser.error("--times must be at least 1")
+    now_ns = SystemClock().now_ns()
+    with tempfile.TemporaryDirectory() as name:
+        authority = write_ca(Path(name), now_ns=now_ns)
+        files = write_certificate(Path(name), *authority, "server", now_ns=now_ns)
+        material = load_material(authority[0], *files)
+        contexts = rpc_client_context(material), rpc_server_context(material)
+    clients, servers = zip(*(handshake_ms(*contexts) for _ in range(options.times)), strict=True)
+    print(
+        f"{ssl.OPENSSL_VERSION}, median of {options.times}: the client takes"
+        f" {statistics.median(clients):.1f} ms, the server {statistics.median(servers):.1f} ms"
+    )
+
+
+if __name__ == "__main__":
+    main()
