@@ -16,7 +16,7 @@ from nomadpy.cli.registry import COMMANDS
 
 ROUTES = pathlib.Path(__file__).parent.parent / "wire" / "routes.tsv"
 # They run on until somebody ends them, or would make a cluster of this machine.
-NOT_RUN = {"agent", "cluster init", "event stream", "simulate nodes", "var lock"}
+NOT_RUN = {"agent", "cluster init", "demo", "event stream", "simulate nodes", "var lock"}
 WORDS = (
     "",
     "zz",
