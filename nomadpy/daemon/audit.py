@@ -36,6 +36,7 @@ def audit_log(
             max_age_ns=sink.rotate_duration,
             keep=sink.rotate_max_files,
             mode=int(sink.mode, 8),
+            ignore_umask=True,
         )
     except OSError as cause:
         place = config.origin("audit.enabled")

@@ -22,8 +22,10 @@ class RotatingFile:
         max_age_ns: int = 0,
         keep: int = 0,
         mode: int = 0o600,
+        ignore_umask: bool = False,
     ) -> None:
         """max_bytes, max_age_ns: 0 is no limit. keep: how many files that were set aside stay, 0 all, -1 none.
+        mode: of new files; one that exists keeps its own.
 
         Raises OSError when the file cannot be opened.
         """
@@ -33,6 +35,7 @@ class RotatingFile:
         self._max_age_ns = max_age_ns
         self._keep = keep
         self._mode = mode
+        self._ignore_umask = ignore_umask
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._open()
 
@@ -53,7 +56,15 @@ class RotatingFile:
 
     def _open(self) -> None:
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
-        self._file = os.open(self._path, flags, self._mode)
+        try:
+            self._file = os.open(self._path, flags | os.O_EXCL, self._mode)
+        except FileExistsError:
+            self._file = os.open(self._path, flags, self._mode)
+        else:
+            if self._ignore_umask:
+                # Some file systems have no modes. The file then has no more rights than were asked for.
+                with contextlib.suppress(OSError):
+                    os.fchmod(self._file, self._mode)
         self._size = os.fstat(self._file).st_size
         self._since_ns = self._clock.now_ns()
 

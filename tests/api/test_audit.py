@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import pathlib
 from typing import Any
 
@@ -139,6 +140,19 @@ def test_a_full_or_old_file_is_set_aside_and_the_oldest_go(tmp_path: pathlib.Pat
 SERVER = 'data_dir = "%s"\nbind_addr = "127.0.0.1"\nserver { enabled = true }\n'
 
 
+def test_a_file_that_exists_keeps_its_mode_and_the_next_has_the_given_one(
+    tmp_path: pathlib.Path,
+) -> None:
+    path = tmp_path / "audit.log"
+    path.touch(0o600)
+    file = RotatingFile(path, SystemClock(), max_bytes=4, mode=0o660, ignore_umask=True)
+    file.write(b"one\n")
+    assert path.stat().st_mode & 0o777 == 0o600
+    file.write(b"two\n")
+    assert path.stat().st_mode & 0o777 == 0o660
+    file.close()
+
+
 def test_the_configuration_opens_the_log(tmp_path: pathlib.Path) -> None:
     file = tmp_path / "a.hcl"
     file.write_text(
@@ -160,7 +174,12 @@ def test_the_configuration_opens_the_log(tmp_path: pathlib.Path) -> None:
         """
     )
     config = load([str(file)], {})
-    made = audit_log(config, who, address="a", clock=SystemClock(), entropy=SystemEntropy())
+    # As the systemd unit of a server sets it.
+    before = os.umask(0o077)
+    try:
+        made = audit_log(config, who, address="a", clock=SystemClock(), entropy=SystemEntropy())
+    finally:
+        os.umask(before)
     assert made is not None
     assert (tmp_path / "audit" / "audit.log").stat().st_mode & 0o777 == 0o640
     off = msgspec.structs.replace(
