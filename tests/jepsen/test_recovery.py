@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from histories import MS, call, event, history
 from jepsen_style.checker.recovery import UNHEALED, by_nemesis, check_recovery, outages
 
@@ -40,6 +41,28 @@ def test_an_outage_begins_with_its_fault_and_ends_with_the_next_write() -> None:
     assert pause.up_ns == 0
     [told] = [r for r in by_nemesis([kill]) if r.nemesis == "kill-leader"]
     assert told.promised == "at most 3 s: kept"
+
+
+@pytest.mark.parametrize(
+    ("every_ms", "outage_ms", "verdict"),
+    [
+        (100, 2000, "kept"),
+        (100, 4000, "NOT kept"),
+        (8000, 2000, "not known, as clients rest for 8 s"),
+        (8000, 20_000, "NOT kept"),
+    ],
+)
+def test_the_rest_of_clients_does_not_break_a_promise(
+    every_ms: int, outage_ms: int, verdict: str
+) -> None:
+    outage = range(17_000, 17_000 + outage_ms)
+    writes = [
+        call(1, at, at + 1, "write", "fail" if at in outage else "ok", key="x", value=str(at))
+        for at in range(0, 50_000, every_ms)
+    ]
+    fault = [event(17_000, "start", "kill-leader"), event(19_000, "stop", "kill-leader")]
+    [told] = by_nemesis(outages(history(*writes, *fault)))
+    assert told.promised == f"at most 3 s: {verdict}"
 
 
 def test_a_fault_that_begins_in_an_outage_is_not_charged_with_it() -> None:

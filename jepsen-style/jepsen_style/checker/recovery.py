@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import bisect
 import itertools
+import statistics
+from collections import Counter
 from collections.abc import Iterable
 
 import msgspec
@@ -11,7 +13,7 @@ import msgspec
 from jepsen_style.checker.perf import is_write
 from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.figures import faults
-from nomadpy.chaos.history import NEMESIS, OBSERVER, History
+from nomadpy.chaos.history import NEMESIS, OBSERVER, Call, History
 
 UNHEALED = "unhealed"
 """The event of a cluster that did not come back; its error says what was missing."""
@@ -35,6 +37,7 @@ class Outage(msgspec.Struct, frozen=True, kw_only=True):
     begin_ns, end_ns: the fault's. silence_ns: the longest time without an acknowledged write from the fault's beginning
     until the next fault, or the end of the faults. up_ns: when the last node that had not answered did so again, 0 when
     every node answered all the time. after_up_ns: from then to the next acknowledged write, or the next fault.
+    rest_ns: how much of either time may be the clients' own rest between two writes.
     """
 
     nemesis: str
@@ -43,6 +46,7 @@ class Outage(msgspec.Struct, frozen=True, kw_only=True):
     silence_ns: int
     up_ns: int = 0
     after_up_ns: int = 0
+    rest_ns: int = 0
 
 
 LEAST_PAUSE_NS = S
@@ -63,6 +67,7 @@ def outages(history: History) -> list[Outage]:
     healed = [op.time for op in history.events(NEMESIS) if op.f == "heal"]
     over = healed[0] if healed else max(history.ops[-1].time, struck[-1][1] if struck else 0)
     usual = _usual_pause(acknowledged, struck[0][0] if struck else over)
+    rest = _rest(history.calls())
     found = []
     for number, (begin, end, what) in enumerate(struck):
         if any(b < end and begin < e for n, (b, e, _) in enumerate(struck) if n != number):
@@ -88,6 +93,7 @@ def outages(history: History) -> list[Outage]:
                 silence_ns=silence,
                 up_ns=up,
                 after_up_ns=after_up if up else 0,
+                rest_ns=rest,
             )
         )
     return found
@@ -97,6 +103,22 @@ def _usual_pause(acknowledged: list[int], first_fault: int) -> int:
     """Twice the longest time between two writes before the first fault."""
     early = [*acknowledged[: bisect.bisect_left(acknowledged, first_fault)], first_fault]
     return max(LEAST_PAUSE_NS, 2 * max((b - a for a, b in itertools.pairwise(early)), default=0))
+
+
+def _rest(calls: Iterable[Call]) -> int:
+    """How long a client typically sends nothing between two writes, in all; 0 for clients that ask without rest."""
+    answered: dict[int, int] = {}
+    rested: Counter[int] = Counter()
+    rests = []
+    for call in calls:
+        client = call.invoke.process
+        if client in answered:
+            rested[client] += call.start_ns - answered[client]
+            if is_write(call):
+                rests.append(rested.pop(client))
+        answered[client] = call.done.time
+    rest = statistics.median_low(rests) if rests else 0
+    return rest if rest > LEAST_PAUSE_NS else 0
 
 
 def _silence(acknowledged: list[int], begin: int, until: int, *, is_last: bool) -> int:
@@ -150,21 +172,27 @@ def by_nemesis(found: Iterable[Outage]) -> list[Longest]:
                 count=len(group),
                 silence_s=round(silence, 2),
                 after_up_s=None if after is None else round(after, 2),
-                promised=_promise(nemesis, silence, after),
+                promised=_promise(nemesis, silence, after, max(o.rest_ns for o in group) / S),
             )
         )
     return rows
 
 
-def _promise(nemesis: str, silence: float, after: float | None) -> str:
+def _promise(nemesis: str, silence: float, after: float | None, rest: float) -> str:
     """In words, whether a promise was kept; "" when there is none."""
     if nemesis in PROMISED_S:
         limit = PROMISED_S[nemesis]
-        return f"at most {limit:g} s: {'kept' if silence <= limit else 'NOT kept'}"
+        return f"at most {limit:g} s: {_kept(silence, limit, rest)}"
     if nemesis in PROMISED_UP_S and after is not None:
         limit = PROMISED_UP_S[nemesis]
-        return f"at most {limit:g} s once all answer: {'kept' if after <= limit else 'NOT kept'}"
+        return f"at most {limit:g} s once all answer: {_kept(after, limit, rest)}"
     return ""
+
+
+def _kept(took: float, limit: float, rest: float) -> str:
+    if took <= limit:
+        return "kept"
+    return "NOT kept" if took > limit + rest else f"not known, as clients rest for {rest:.0f} s"
 
 
 def check_recovery(history: History) -> Result:
