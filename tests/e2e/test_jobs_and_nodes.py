@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import signal
+import statistics
 import sys
 import threading
 import time
@@ -349,19 +350,30 @@ def node(cluster: RealCluster, name: str) -> Json:
     return found
 
 
+@pytest.fixture
+def undrained(cluster: RealCluster) -> Iterator[None]:
+    """A test that fails in a drain leaves no closed node to the next."""
+    yield
+    for one in cluster.any_api.get("/v1/nodes"):
+        if one["SchedulingEligibility"] != "eligible":
+            ended = {"DrainSpec": None, "MarkEligible": True}
+            cluster.any_api.put(f"/v1/node/{one['ID']}/drain", ended)
+
+
+@pytest.mark.usefixtures("undrained")
 def test_a_drain_with_a_deadline_moves_everything_off_the_node(cluster: RealCluster) -> None:
     migrate = {
         "MaxParallel": 1,
         "HealthCheck": "task_states",
-        "MinHealthyTime": SECOND // 2,
+        "MinHealthyTime": 3 * SECOND,
         "HealthyDeadline": 60 * SECOND,
     }
     allocs = cluster.run(job("moved", group(shell(SLEEP), count=4, Migrate=migrate)))
     system = cluster.run(job("agents", group(shell(SLEEP)), kind="system"), count=3)
-    name = allocs[0]["NodeName"]
-    node_id = allocs[0]["NodeID"]
+    # The fullest node has two at least. The second waits for the first one's replacement, so the progress shows it.
+    name, node_id = statistics.mode((a["NodeName"], a["NodeID"]) for a in allocs)
     pids = [pid_of(cluster, a) for a in [*allocs, *system] if a["NodeName"] == name]
-    assert len(pids) >= 2
+    assert len(pids) >= 3
     api = cluster.any_api
     api.put(f"/v1/node/{node_id}/drain", {"DrainSpec": {"Deadline": 60 * SECOND}})
     assert node(cluster, name)["SchedulingEligibility"] == "ineligible"
@@ -390,6 +402,7 @@ def test_a_drain_with_a_deadline_moves_everything_off_the_node(cluster: RealClus
         cluster.stop_job(job_id)
 
 
+@pytest.mark.usefixtures("undrained")
 def test_a_forced_drain_does_not_wait_for_replacements(cluster: RealCluster) -> None:
     only = [on_node("client-2")]
     (alloc,) = cluster.run(job("forced", group(shell(SLEEP), Constraints=only)))
