@@ -17,6 +17,8 @@ from nomadpy.demo.leftovers import is_alive
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 AWAY_S = 2.5
+# On a busy machine three starts in a row take longer than a server usually waits for a heartbeat.
+PATIENT = 'server {\n  heartbeat_grace = "3m"\n}\n'
 COUNT = 'echo "pid $$"; i=0; while true; do i=$((i+1)); echo "line $i"; sleep 0.03; done'
 RUNS = itertools.count(1)
 # Waits for its order; the order is a file, so that it can be given while the agent is away.
@@ -39,7 +41,7 @@ NO_RESCHEDULE = {"Attempts": 0, "Unlimited": False}
 @pytest.fixture(scope="module")
 def cluster(docker: Docker) -> Iterator[RealCluster]:
     """One server and one client over mutual TLS."""
-    with real_cluster(docker, servers=1, clients=1) as running:
+    with real_cluster(docker, servers=1, clients=1, server_extra=PATIENT) as running:
         yield running
 
 
@@ -61,10 +63,11 @@ def away(cluster: RealCluster, orders: list[Json]) -> None:
 def test_tasks_keep_their_process_their_container_and_every_line_over_kill_9_of_the_agent(
     cluster: RealCluster, image: str
 ) -> None:
+    name = f"counters-{next(RUNS)}"
     plain, boxed = sorted(
         cluster.run(
             job(
-                "counters",
+                name,
                 group(shell(COUNT), name="plain"),
                 group(contained(image, COUNT), name="zboxed"),
             )
@@ -102,14 +105,14 @@ def test_tasks_keep_their_process_their_container_and_every_line_over_kill_9_of_
     assert now["Id"] == container["Id"]
     assert now["State"]["Pid"] == container["State"]["Pid"]
     assert now["State"]["StartedAt"] == container["State"]["StartedAt"]
-    present = {a["ID"]: a for a in cluster.allocs("counters")}
-    assert set(present) == {plain["ID"], boxed["ID"]}, cluster.explain("counters")
+    present = {a["ID"]: a for a in cluster.allocs(name)}
+    assert set(present) == {plain["ID"], boxed["ID"]}, cluster.explain(name)
     for alloc in present.values():
         assert (alloc["DesiredStatus"], alloc["ClientStatus"]) == ("run", "running")
         state = alloc["TaskStates"]["main"]
         assert state["Restarts"] == 0
         assert [e["Type"] for e in state["Events"]].count("Started") == 1
-    cluster.stop_job("counters")
+    cluster.stop_job(name)
     assert not is_alive(pid)
 
 
