@@ -25,7 +25,7 @@ from bench.placement import job
 from bench.timed_server import Cost, TimedServer, timed_server
 from nomadpy.demo.client import until
 from nomadpy.jobspec.limits import MAX_GROUPS
-from nomadpy.server.turns import IN_ONE_STEP
+from nomadpy.rpc.turns import IN_ONE_STEP
 from nomadpy.state.schema import EVALS, JOBS
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.store import StateStore

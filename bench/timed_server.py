@@ -26,6 +26,7 @@ from nomadpy.daemon.main import SWITCH_INTERVAL_S
 from nomadpy.daemon.process import Node
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import HOST, free_ports
+from nomadpy.rpc.lanes import LanesLoop, LanesSelector
 from nomadpy.state.snapshot import Snapshot
 
 T = TypeVar("T")
@@ -39,7 +40,7 @@ class Cost(NamedTuple):
     hold_ms: float
 
 
-class _TimedSelector(selectors.DefaultSelector):
+class _TimedSelector(LanesSelector):
     """Keeps the longest processor time between two calls."""
 
     longest_s = 0.0
@@ -57,7 +58,7 @@ class TimedServer:
 
     def __init__(self, config_file: Path, base: str) -> None:
         self._selector = _TimedSelector()
-        self._loop = asyncio.SelectorEventLoop(self._selector)
+        self._loop = LanesLoop(self._selector)
         threading.Thread(target=self._loop.run_forever, daemon=True).start()
         node = self.call(lambda: Node(load([str(config_file)], {}, False)))
         assert node.server is not None

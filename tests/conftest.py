@@ -18,6 +18,7 @@ import rotation
 
 from nomadpy.demo.dockerd import DockerUnavailableError, find_or_start
 from nomadpy.demo.leftovers import remove_folder
+from nomadpy.rpc.lanes import new_loop
 from nomadpy.timeouts import repair_timeouts
 
 repair_timeouts()
@@ -169,7 +170,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
         return None
     arguments = {name: pyfuncitem.funcargs[name] for name in pyfuncitem._fixtureinfo.argnames}
     real = pyfuncitem.get_closest_marker("real_time") is not None
-    factory: Any = asyncio.new_event_loop if real else VirtualLoop
+    factory: Any = new_loop if real else VirtualLoop
 
     async def body() -> None:
         before = asyncio.all_tasks()

@@ -21,6 +21,7 @@ from nomadpy.api.entry import PIECE_BYTES, Entry
 from nomadpy.api.heads import END, HeadRequest
 from nomadpy.api.replies import head_of
 from nomadpy.api.slow_clients import SlowClient
+from nomadpy.rpc import lanes
 
 log = logs.get(__name__)
 
@@ -95,7 +96,9 @@ class Connection(asyncio.Protocol):
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         owner, config = self._owner, self._owner.config
-        peer = transport.get_extra_info("peername")
+        peer, sock = transport.get_extra_info("peername"), transport.get_extra_info("socket")
+        if sock is not None:
+            lanes.assign(sock, lanes.Lane.CLIENTS)
         if isinstance(peer, tuple):
             self._client = str(peer[0])
             owner.per_client[self._client] += 1
@@ -106,7 +109,6 @@ class Connection(asyncio.Protocol):
                 transport.close()
                 return
             # A blocking query may wait for minutes: the system finds out that the client's machine is gone.
-            sock = transport.get_extra_info("socket")
             if sock is not None:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         owner.open.add(self)

@@ -53,6 +53,11 @@ class Eager:
         self._ends = True
         if self._task is not None:
             self._task.cancel()
+            self._task.add_done_callback(self._release)
+
+    def _release(self, _task: asyncio.Task[None]) -> None:
+        """A cancelled task holds the frames of its work, and so its owner: that cycle would wait for a collection."""
+        self._task = self._next = None
 
     async def _run(self, first: Work) -> None:
         await first

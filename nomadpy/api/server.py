@@ -16,6 +16,7 @@ from nomadpy import logs
 from nomadpy.api.connection import Connection, Connections
 from nomadpy.api.entry import ENTRY_KEY
 from nomadpy.errors import ConfigError
+from nomadpy.rpc.lanes import Lane
 from nomadpy.rpc.paced_socket import paced
 from nomadpy.rpc.tls_network import BACKLOG
 
@@ -127,7 +128,7 @@ class ApiServer:
             self._protocol,
             host.strip("[]") or None,
             int(port),
-            backlog=BACKLOG,
+            backlog=Lane.CLIENTS.value,
             reuse_address=True,
             start_serving=not self._config.tls,
         )
@@ -139,6 +140,10 @@ class ApiServer:
                     self._servers.append(await self._serve_tls(one.dup()))
         else:
             self._servers.append(server)
+            # asyncio accepts as many connections in one iteration as its backlog says. More may wait in the kernel.
+            for one in server.sockets:
+                with one.dup() as listening:
+                    listening.listen(BACKLOG)
         shown = f"[{bound[0]}]" if ":" in bound[0] else bound[0]
         self.addresses.append(f"{shown}:{bound[1]}")
 

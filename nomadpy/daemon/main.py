@@ -16,6 +16,7 @@ from nomadpy.daemon.log_file import open_log_file
 from nomadpy.daemon.process import Node, describe, discard_temporary, serve
 from nomadpy.daemon.tls_buffers import use_growing_buffers
 from nomadpy.errors import DefiniteError
+from nomadpy.rpc.lanes import new_loop
 from nomadpy.timeouts import repair_timeouts
 
 log = logs.get(__name__)
@@ -42,7 +43,7 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
             log.warning("this setting has no effect", setting=setting)
         use_growing_buffers()
         repair_timeouts()
-        with asyncio.Runner() as runner:
+        with asyncio.Runner(loop_factory=new_loop) as runner:
             return runner.run(_run(config, build))
     finally:
         discard_temporary(config)

@@ -128,6 +128,7 @@ class Connection:
                 pinger = group.create_task(self._keep_alive(), name=f"keepalive {self.address}")
                 try:
                     await self._read()
+                    await self._cancel_in_turns()
                 finally:
                     self._lost("the connection was closed from this side")
                     pinger.cancel()
@@ -145,6 +146,13 @@ class Connection:
         self._lost("the connection was closed from this side")
         self._leaving = True
         self._stream.close()
+
+    async def _cancel_in_turns(self) -> None:
+        """A connection may carry a thousand calls, and many connections may end at once."""
+        if self._dispatcher is not None:
+            for task in list(self._running.values()):
+                await self._dispatcher.cancellations.take()
+                task.cancel()
 
     async def _read(self) -> None:
         while not self._closed:

@@ -32,6 +32,7 @@ from nomadpy.rpc.methods import METHODS
 from nomadpy.rpc.metric_names import FIGURES, REQUESTS
 from nomadpy.rpc.streams import local_pair
 from nomadpy.rpc.tasks import Tasks
+from nomadpy.rpc.turns import Turns
 
 log = logs.get(__name__)
 
@@ -64,6 +65,9 @@ class Dispatcher:
         self._handlers: dict[AnyMethod[Any], Callable[..., Awaitable[Any]]] = {}
         self._meters: dict[AnyMethod[Any], Meter] = {}
         self._metrics = metrics
+        self._turns = Turns()
+        self.cancellations = Turns()
+        """For the calls of connections that have ended."""
         self.guard: Guard | None = None
         """Checks the rights of callers; None where the certificate's role alone decides."""
 
@@ -127,6 +131,8 @@ class Dispatcher:
     async def dispatch(self, method: str, body: bytes | msgspec.Raw, context: CallContext) -> bytes:
         """Serve a call and return the reply as msgpack. Raises NomadError, nothing else."""
         row = self._allowed(METHODS.get(method), method, context, stream=False)
+        if isinstance(row, Method) and row.in_turns:
+            await self._turns.take()
         reply = await self._run(row, context, decode_request(row, body))
         try:
             return _encoder.encode(reply)

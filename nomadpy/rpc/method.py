@@ -53,12 +53,16 @@ class AnyMethod(msgspec.Struct, Generic[Q], frozen=True, kw_only=True, eq=False)
 
 
 class Method(AnyMethod[Q], Generic[Q, R], frozen=True, kw_only=True, eq=False):
-    """A method with one reply. slow: the leader waits for a node."""
+    """A method with one reply. slow: the leader waits for a node.
+
+    in_turns: thousands of nodes may call it at once, so calls wait for their turn before they are decoded (turns.py).
+    """
 
     stream: ClassVar[bool] = False
 
     reply: type[R]
     slow: bool = False
+    in_turns: bool = False
 
 
 class StreamMethod(AnyMethod[Q], Generic[Q], frozen=True, kw_only=True, eq=False):

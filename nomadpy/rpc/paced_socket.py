@@ -10,6 +10,8 @@ import asyncio
 import socket
 from typing import Any
 
+from nomadpy.rpc import lanes
+
 ITERATIONS_BETWEEN = 12
 LONGEST_PAUSE_S = 0.025
 """A busy server still accepts 40 connections a second, or one in each iteration."""
@@ -22,13 +24,17 @@ class PacedSocket(socket.socket):
     _paused_until_s = 0.0
 
     def accept(self) -> tuple[socket.socket, Any]:
-        """Raises BlockingIOError also while it is too early for the next connection."""
+        """Raises BlockingIOError also while it is too early for the next connection.
+
+        The connection is in the lane of handshakes, and its owner takes it out.
+        """
         now_s = asyncio.get_running_loop().time()
         if self._refusals_left and now_s < self._paused_until_s:
             self._refusals_left -= 1
             raise BlockingIOError
         accepted = super().accept()
         self._refusals_left, self._paused_until_s = ITERATIONS_BETWEEN, now_s + LONGEST_PAUSE_S
+        lanes.assign(accepted[0], lanes.Lane.HANDSHAKES)
         return accepted
 
 

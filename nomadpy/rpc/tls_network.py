@@ -33,6 +33,7 @@ from nomadpy.pki.tls import (
     rpc_client_context,
     rpc_server_context,
 )
+from nomadpy.rpc import lanes
 from nomadpy.rpc.first_success import first_success
 from nomadpy.rpc.lookup import Addresses, Lookups
 from nomadpy.rpc.network import Accept
@@ -380,6 +381,7 @@ class ListeningSocket:
     async def _admit(self, connection: socket.socket, address: str) -> None:
         stream = await self._prove(connection, address)
         if stream is not None:
+            lanes.assign(connection, None)
             self._streams.start(self._run(stream), name=f"serve {address}")
 
     async def _run(self, stream: TransportStream) -> None:

@@ -25,7 +25,7 @@ from nomadpy.server import new_evaluations
 from nomadpy.server.core import Core
 from nomadpy.state.snapshot import Snapshot
 
-ENTRY_BYTES = 192 << 10
+ENTRY_BYTES = 96 << 10
 """A larger report has an entry of its own, so that no other fails with it."""
 _ENDLESS = ("service", "system")
 

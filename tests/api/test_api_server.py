@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import datetime
+import gc
 import pathlib
+import socket
 import ssl
 import stat
 import time
+import weakref
 from asyncio import sslproto
 
 import aiohttp
@@ -19,8 +23,10 @@ from cryptography.x509.oid import NameOID
 from serving import FakeCaller, FakeLocal, FakeStream, answer, serving
 
 from nomadpy.api import ApiConfig, ApiServer, create_app
+from nomadpy.api.connection import Connection
 from nomadpy.daemon import tls_buffers
 from nomadpy.errors import ConfigError
+from nomadpy.rpc.lanes import Lane
 from nomadpy.rpc.methods import client
 
 pytestmark = pytest.mark.real_time
@@ -47,6 +53,64 @@ async def test_more_connections_than_allowed_are_answered_429() -> None:
             await other.wait_closed()
         await asyncio.sleep(0.05)
         assert (await api.get("/v1/status/leader"))[0] == 200
+
+
+async def per_iteration(events, total):
+    """The most that one iteration of the event loop adds to a list, until it has `total`."""
+    most = 0
+    async with asyncio.timeout(30):
+        while (before := len(events)) < total:
+            await asyncio.sleep(0)
+            most = max(most, len(events) - before)
+    events.clear()
+    return most
+
+
+def noting(monkeypatch, owner, name):
+    """A list that gets the instance for each call of a method."""
+    calls, method = [], getattr(owner, name)
+
+    def noted(self, *arguments):
+        calls.append(self)
+        return method(self, *arguments)
+
+    monkeypatch.setattr(owner, name, noted)
+    return calls
+
+
+async def test_a_crowd_connects_asks_and_leaves_a_few_at_a_time(monkeypatch) -> None:
+    came, asked, left = (
+        noting(monkeypatch, Connection, name)
+        for name in ("connection_made", "data_received", "connection_lost")
+    )
+    async with serving(caller(), max_connections_per_client=0) as api:
+        with contextlib.ExitStack() as stack:
+            crowd = [
+                stack.enter_context(socket.create_connection(api.host_port, timeout=10))
+                for _ in range(100)
+            ]
+            assert await per_iteration(came, len(crowd)) <= Lane.CLIENTS.value + 1
+            for one in crowd:
+                one.sendall(b"GET /v1/status/leader HTTP/1.1\r\nHost: a\r\n\r\n")
+            assert await per_iteration(asked, len(crowd)) == Lane.CLIENTS.value
+        assert await per_iteration(left, len(crowd)) == Lane.CLIENTS.value
+
+
+async def test_a_closed_connection_is_freed_without_a_collection(monkeypatch) -> None:
+    came = noting(monkeypatch, Connection, "connection_made")
+    async with serving(caller()) as api:
+        gc.disable()
+        try:
+            reader, writer = await asyncio.open_connection(*api.host_port)
+            writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: a\r\n\r\n")
+            await reader.readuntil(b"\r\n\r\n")
+            connection = weakref.ref(came.pop())
+            writer.close()
+            async with asyncio.timeout(10):
+                while connection() is not None:
+                    await asyncio.sleep(0.01)
+        finally:
+            gc.enable()
 
 
 async def test_a_client_that_never_sends_a_request_is_cut() -> None:
@@ -219,6 +283,30 @@ async def test_a_crowd_of_tls_clients_is_accepted_a_few_at_a_time(tmp_path: path
     assert {status for status, *_ in crowd.result()} == {200}
     assert sum(hellos) == 40
     assert max(hellos) <= 10
+
+
+async def test_handshakes_go_on_a_few_at_a_time(tmp_path: pathlib.Path, monkeypatch) -> None:
+    context, mine = _contexts(tmp_path)
+    ended = noting(monkeypatch, sslproto.SSLProtocol, "connection_lost")
+    steps = noting(monkeypatch, sslproto.SSLProtocol, "buffer_updated")
+    async with serving(caller(), tls=context) as api:
+        with contextlib.ExitStack() as stack:
+            crowd = [
+                stack.enter_context(socket.create_connection(api.host_port)) for _ in range(20)
+            ]
+            hello = ssl.MemoryBIO()
+            with pytest.raises(ssl.SSLWantReadError):
+                mine.wrap_bio(ssl.MemoryBIO(), hello, server_hostname="localhost").do_handshake()
+            first, rest = hello.read(1), hello.read()
+            for one in crowd:
+                one.sendall(first)
+            await per_iteration(steps, len(crowd))
+            for one in crowd:
+                one.sendall(rest)
+            assert await per_iteration(steps, len(crowd)) == Lane.HANDSHAKES.value
+        await per_iteration(ended, len(crowd))
+        # asyncio's tasks that waited for the handshakes end.
+        await asyncio.sleep(0)
 
 
 async def test_a_tls_connection_has_a_large_buffer_only_after_large_reads(

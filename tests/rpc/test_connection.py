@@ -26,6 +26,7 @@ from nomadpy.errors import (
 )
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
+from nomadpy.rpc import dispatch
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.connection import Connection
 from nomadpy.rpc.dispatch import CallContext, Dispatcher
@@ -42,6 +43,7 @@ from nomadpy.rpc.frames import (
 )
 from nomadpy.rpc.method import Method, StreamMethod
 from nomadpy.rpc.methods import METHODS, client, jobs, nodes
+from nomadpy.rpc.turns import AT_ONCE
 
 READ = calls.Read(id="web")
 LOGS = calls.LogsRead(alloc_id="a", task="t", type="stdout")
@@ -120,6 +122,50 @@ async def test_a_thousand_calls_at_once_each_get_their_own_reply() -> None:
             group.create_task(dialer.call(jobs.GET, calls.Read(id=str(n)))) for n in range(1000)
         ]
     assert [task.result().body for task in asked] == [str(n).encode() for n in range(1000)]
+
+
+async def test_a_crowd_of_reports_is_decoded_in_turns_and_a_heartbeat_passes_it(monkeypatch):
+    decoded, decode = [], dispatch.decode_request
+    monkeypatch.setattr(
+        dispatch, "decode_request", lambda row, body: decoded.append(row) or decode(row, body)
+    )
+
+    async def report(context, request):
+        return calls.IndexReply(index=1)
+
+    async def beat(context, request):
+        return calls.NodeReply(index=1, ttl_ns=1, servers=[])
+
+    node = {"node_id": "n", "secret_id": "s"}
+    dispatcher = serving(Node_UpdateAllocs=report, Node_Heartbeat=beat)
+    async with connected(dispatcher) as (dialer, *_):
+        update = calls.UpdateAllocsRequest(**node, allocs=[])
+        await asyncio.gather(
+            *(dialer.call(nodes.UPDATE_ALLOCS, update) for _ in range(500)),
+            dialer.call(nodes.HEARTBEAT, calls.NodeHeartbeat(**node, status="ready")),
+        )
+    assert decoded.index(nodes.HEARTBEAT) == AT_ONCE
+
+
+async def test_the_calls_of_a_lost_connection_are_cancelled_in_turns():
+    waiting = set()
+
+    async def wait(context, request):
+        waiting.add(request.id)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            waiting.remove(request.id)
+
+    async with connected(serving(Job_Get=wait)) as (dialer, _, near, _):
+        asked = [dialer.call(jobs.GET, calls.Read(id=str(number))) for number in range(500)]
+        crowd = asyncio.gather(*asked, return_exceptions=True)
+        await until(lambda: len(waiting) == 500)
+        near.abort()
+        while before := len(waiting):
+            await asyncio.sleep(0)
+            assert before - len(waiting) <= AT_ONCE + 1
+        assert {type(error) for error in await crowd} == {ConnectionLostError}
 
 
 async def test_a_reply_larger_than_a_frame_arrives() -> None:

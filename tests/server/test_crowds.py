@@ -9,8 +9,9 @@ from server_world import job, running
 
 from nomadpy.errors import NomadError
 from nomadpy.models.allocation import Allocation
+from nomadpy.rpc import turns
 from nomadpy.rpc.methods import deployments, evals, nodes
-from nomadpy.server import alloc_reports, turns
+from nomadpy.server import alloc_reports
 from nomadpy.server.endpoints.node_agents import NODE_WRITES_AT_ONCE
 from nomadpy.server.reads import listing
 

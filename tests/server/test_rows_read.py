@@ -15,8 +15,9 @@ from nomadpy.errors import NotFoundError
 from nomadpy.jobspec import cron
 from nomadpy.models.calls import JobDeregister, JobDispatch, VariableApply, Write
 from nomadpy.models.envelope import QueryOptions, WriteOptions
+from nomadpy.rpc import turns
 from nomadpy.rpc.methods import jobs, keyring, scaling, search, variables
-from nomadpy.server import server, turns
+from nomadpy.server import server
 from nomadpy.server.endpoints.job_writes import JobWrites
 from nomadpy.server.leader import key_rotation
 from nomadpy.server.reads import scaling_index

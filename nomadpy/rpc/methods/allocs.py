@@ -26,6 +26,7 @@ GET_MANY = Method(
     reply=calls.AllocsGetReply,
     where="read",
     roles=AGENTS,
+    in_turns=True,
 )
 SIGN_CERTIFICATE = Method(
     name="Alloc.SignCertificate",

@@ -36,6 +36,7 @@ CLIENT_ALLOCS = Method(
     reply=calls.ClientAllocsReply,
     where="read",
     roles=AGENTS,
+    in_turns=True,
 )
 UPDATE_ALLOCS = Method(
     name="Node.UpdateAllocs",
@@ -43,6 +44,7 @@ UPDATE_ALLOCS = Method(
     reply=calls.IndexReply,
     where="leader",
     roles=AGENTS,
+    in_turns=True,
 )
 ATTACH = Method(
     name="Node.Attach",

@@ -18,6 +18,7 @@ from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.node import Node, pressure_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import allocs, nodes
+from nomadpy.rpc.turns import Turns
 from nomadpy.server import new_evaluations
 from nomadpy.server.alloc_reports import AllocReports
 from nomadpy.server.endpoints.base import Services
@@ -25,7 +26,6 @@ from nomadpy.server.endpoints.nodes import known_node, node_event
 from nomadpy.server.identity.introductions import Introductions, check_home
 from nomadpy.server.identity.token_readiness import require_ready_node
 from nomadpy.server.reads.query import Found
-from nomadpy.server.turns import Turns
 from nomadpy.state.schema import RESTORED
 from nomadpy.state.services import mark_of
 from nomadpy.state.snapshot import Snapshot
@@ -216,7 +216,6 @@ class NodeAgents:
             )
 
         known_node(self._core.snapshot(), request.node_id, request.secret_id)
-        await self._turns.take()
         keys: list[Key] = [("assigned", request.node_id)]
         found = await self._queries.find(request.options, keys, read)
         wanted, restored = found.value
@@ -229,7 +228,8 @@ class NodeAgents:
         core = self._core
         if request.min_index:
             await core.raft.wait_applied(request.min_index, timeout_s=5)
-        await self._turns.take()
+            # One entry may have ended the wait of many.
+            await self._turns.take()
         snapshot = core.snapshot()
         known_node(snapshot, request.node_id, request.secret_id)
         found = (snapshot.alloc(identity) for identity in request.ids)
@@ -241,7 +241,6 @@ class NodeAgents:
         self, _: CallContext, request: calls.UpdateAllocsRequest
     ) -> calls.IndexReply:
         """Write what became of the node's allocations."""
-        await self._turns.take()
         snapshot = self._core.snapshot()
         known_node(snapshot, request.node_id, request.secret_id)
         mine = [

@@ -21,6 +21,7 @@ from nomadpy.models.calls import JobScale
 from nomadpy.models.job import Job, TaskGroup
 from nomadpy.models.scaling import ScalingCheck, ScalingEvaluation, ScalingEvent
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
+from nomadpy.rpc.turns import in_steps
 from nomadpy.scheduler.scaling.decide import Bounds, Result, Scaled, Seen, Verdict, decide, wake
 from nomadpy.scheduler.scaling.policy import Check, Policy
 from nomadpy.scheduler.scaling.queries import read_query
@@ -34,7 +35,6 @@ from nomadpy.server.measures.proxy_traffic import ProxyTraffic
 from nomadpy.server.measures.source import Group, Source, group_in, services_of
 from nomadpy.server.scaling_policies import drivers, evaluated, policy_of
 from nomadpy.server.settings import AutoscalerSettings
-from nomadpy.server.turns import in_steps
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.schema import JOBS, JobKey
 from nomadpy.state.snapshot import Snapshot

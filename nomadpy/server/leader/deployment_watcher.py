@@ -22,6 +22,7 @@ from nomadpy.models.allocation import Allocation, DesiredTransition
 from nomadpy.models.deployment import Deployment
 from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
+from nomadpy.rpc.turns import in_steps
 from nomadpy.server import new_evaluations
 from nomadpy.server.core import Core
 from nomadpy.server.deployments.progress import (
@@ -35,7 +36,6 @@ from nomadpy.server.deployments.progress import (
 from nomadpy.server.deployments.rollback import rollback
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.rounds import counted
-from nomadpy.server.turns import in_steps
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.schema import DEPLOYMENTS
 from nomadpy.state.snapshot import Snapshot

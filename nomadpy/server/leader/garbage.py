@@ -32,11 +32,11 @@ from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.job import Job
 from nomadpy.models.statuses import CLIENT_TERMINAL, DESIRED_TERMINAL, EVAL_TERMINAL
+from nomadpy.rpc.turns import in_steps
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.rounds import counted
 from nomadpy.server.settings import ServerSettings
-from nomadpy.server.turns import in_steps
 from nomadpy.server.worker import RunBlocking
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.schema import ALLOCS, EVALS, JobKey

@@ -16,11 +16,11 @@ from nomadpy.fsm.commands import Applied, JobRegister, PeriodicSkip
 from nomadpy.jobspec.children import MAX_QUEUED, launched
 from nomadpy.jobspec.periodic import is_launched, launch_after
 from nomadpy.models.job import Job
+from nomadpy.rpc.turns import in_steps
 from nomadpy.server import new_evaluations
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.rounds import counted
-from nomadpy.server.turns import in_steps
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.schema import JOBS, JobKey
 from nomadpy.state.snapshot import Snapshot

@@ -33,12 +33,12 @@ from nomadpy.models.envelope import Answer, QueryOptions
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import servers
+from nomadpy.rpc.turns import Turns
 from nomadpy.server.core import Core
 from nomadpy.server.long_work import LongWork
 from nomadpy.server.reads.encoded import Body, EncodedRows, SharedBodies
 from nomadpy.server.reads.listing import ALL_ROWS, Listing
 from nomadpy.server.reads.pace import Pace, Steps
-from nomadpy.server.turns import Turns
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.schema import RESTORED
 from nomadpy.state.snapshot import Snapshot

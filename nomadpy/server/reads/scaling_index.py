@@ -13,7 +13,7 @@ import msgspec
 
 from nomadpy.models.job import Job, scaling_policies_of
 from nomadpy.models.scaling import ScalingPolicy
-from nomadpy.server.turns import IN_ONE_STEP
+from nomadpy.rpc.turns import IN_ONE_STEP
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.ordered import Span
 from nomadpy.state.schema import JOBS, JobKey

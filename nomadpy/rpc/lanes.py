@@ -1,0 +1,105 @@
+"""An event loop that serves only a few sockets of a lane in each iteration.
+
+asyncio serves all sockets that are ready before it runs a timer or looks again. When ten thousand clients ask or disconnect at
+once, raft and heartbeats would wait for all of them. The sockets of a lane are in an epoll object of their own, from which Linux
+reports them in turn (epoll_wait(2), "round robin"). Sockets without a lane never wait for these turns.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import select
+import selectors
+import socket
+
+
+class Lane(enum.Enum):
+    """The value is the number of sockets that are served in one iteration."""
+
+    HANDSHAKES = 3
+    """A step takes milliseconds. A handshake has up to three, and one may begin in each iteration (paced_socket.py)."""
+    CLIENTS = 32
+    """Connections to the HTTP API."""
+
+
+class _Epolls:
+    """What a selector needs of `select.epoll`, over a main epoll object that holds those of the lanes."""
+
+    def __init__(self) -> None:
+        self._main = select.epoll()
+        self._lanes = {lane: select.epoll() for lane in Lane}
+        self._by_number = {epoll.fileno(): lane for lane, epoll in self._lanes.items()}
+        for number in self._by_number:
+            self._main.register(number, select.EPOLLIN)
+        self._holders: dict[int, select.epoll] = {}
+        self.assigned: dict[int, tuple[socket.socket, Lane]] = {}
+
+    def register(self, number: int, mask: int) -> None:
+        connection, lane = self.assigned.get(number, (None, None))
+        # The number of a closed socket is used again.
+        if connection is None or lane is None or connection.fileno() != number:
+            holder = self._main
+        else:
+            holder = self._lanes[lane]
+        holder.register(number, mask)
+        self._holders[number] = holder
+
+    def modify(self, number: int, mask: int) -> None:
+        self._holders[number].modify(number, mask)
+
+    def unregister(self, number: int) -> None:
+        self._holders.pop(number).unregister(number)
+
+    def poll(self, timeout_s: float, most: int) -> list[tuple[int, int]]:
+        ready, later = [], []
+        for event in self._main.poll(timeout_s, most + len(self._lanes)):
+            if (lane := self._by_number.get(event[0])) is None:
+                ready.append(event)
+            else:
+                later += self._lanes[lane].poll(0, lane.value)
+        return ready + later
+
+    def close(self) -> None:
+        for epoll in (self._main, *self._lanes.values()):
+            epoll.close()
+
+
+class LanesSelector(selectors.DefaultSelector):
+    """Linux only. The two private names are those of `selectors.EpollSelector`."""
+
+    _selector_cls = _Epolls
+    _selector: _Epolls
+
+    def assign(self, connection: socket.socket, lane: Lane | None) -> None:
+        """See the function `assign`."""
+        number = connection.fileno()
+        if number < 0:
+            return
+        if lane is None:
+            self._selector.assigned.pop(number, None)
+        else:
+            self._selector.assigned[number] = connection, lane
+        if number in self.get_map():
+            key = self.unregister(number)
+            self.register(key.fileobj, key.events, key.data)
+
+
+class LanesLoop(asyncio.SelectorEventLoop):
+    """See the module."""
+
+    def __init__(self, selector: LanesSelector | None = None) -> None:
+        self.lanes = selector or LanesSelector()
+        super().__init__(self.lanes)
+
+
+def new_loop() -> asyncio.AbstractEventLoop:
+    """A loop with lanes; asyncio's own on a system without epoll."""
+    return LanesLoop() if hasattr(select, "epoll") else asyncio.new_event_loop()
+
+
+def assign(connection: socket.socket, lane: Lane | None) -> None:
+    """Serve a socket in this lane, or in none, until it is closed. Does nothing on a loop without lanes."""
+    loop = asyncio.get_running_loop()
+    if isinstance(loop, LanesLoop):
+        loop.lanes.assign(connection, lane)
