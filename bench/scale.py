@@ -5,10 +5,12 @@
 nodes    Live nodes register, get services, and report them running and healthy. Then nothing happens for --seconds.
 million  Batch jobs of a thousand allocations, in ten equal steps. Then all are stopped and collected. The nodes only
          heartbeat, so an allocation counts when it is placed; with --mode live, when it is reported running.
-storms   Half the nodes fall silent and return; --burst jobs are registered at once; one write wakes --watches queries.
+storms   Half the nodes fall silent and return; --burst jobs are registered at once; one write wakes --watches queries,
+         and their clients disconnect.
 
 Each phase prints one row: its time, the processor time of all servers, the memory and the data directory of one server
-(the mean), all traffic on loopback, the latency of heartbeats meanwhile (heartbeats.py), and the elections. The right number of those is 0.
+(the mean), all traffic on loopback, the latency of heartbeats meanwhile (heartbeats.py), the holds of the
+servers' event loops (holds.py), and the elections. The right number of those is 0.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ import psutil
 
 from bench import interrupt, watchers
 from bench.heartbeats import heartbeats
+from bench.holds import holds
 from bench.placement import Api, Figures, Target, job, servers, simulated_nodes
 from nomadpy.daemon.tls_buffers import use_growing_buffers
 
@@ -55,21 +58,24 @@ class Bench:
         api: Api,
         target: Target,
         folder: Path,
-        beats: Callable[[], Figures],
+        delays: Callable[[], Figures],
         add_nodes: Callable[[int], subprocess.Popen[str]],
     ) -> None:
-        """add_nodes: starts so many simulated nodes in one process, and returns when they are registered."""
+        """delays: returns the figures of heartbeats and holds since its last call.
+
+        add_nodes: starts so many simulated nodes in one process, and returns when they are registered.
+        """
         self.api = api
         self.target = target
         self.add_nodes = add_nodes
         self._folder = folder
-        self._beats = beats
+        self._delays = delays
         self._has_heads = False
 
     @contextlib.asynccontextmanager
     async def phase(self, name: str) -> AsyncIterator[None]:
         """Measure the block, and print its row."""
-        self._beats()
+        self._delays()
         sent_mb = _loopback_mb()
         term, cpu_s, began = await self.api.term(), self.target.cpu_s(), time.perf_counter()
         async with asyncio.timeout(PATIENCE_S):
@@ -81,7 +87,7 @@ class Bench:
             "memory MB": (self.target.rss_mb() or 0.0) / number,
             "disk MB": _size_mb(self._folder) / number,
             "network MB": _loopback_mb() - sent_mb,
-            **self._beats(),
+            **self._delays(),
             "elections": await self.api.term() - term,
         }
         if not self._has_heads:
@@ -91,6 +97,10 @@ class Bench:
             f"{round(value or 0, 1 if (value or 0) < 10 else 0):,g}" for value in figures.values()
         )
         print(f"| {name} | {' | '.join(cells)} |", flush=True)
+
+    def open_files(self) -> int:
+        """Files and sockets of all servers."""
+        return sum(psutil.Process(pid).num_fds() for pid in self.target.pids)
 
     async def run_jobs(
         self, ids: list[str], count: int, kind: str, *, clients: int = CLIENTS
@@ -118,11 +128,11 @@ class Bench:
         for path in ('deployments?filter=Status=="running"', "evaluations?status=pending"):
             await self.until(f"/v1/{path}&per_page=1", lambda got: not got)
 
-    async def until(self, path: str, holds: Callable[[Any], bool]) -> None:
-        """Read until `holds`; so seldom that reading is not what is measured."""
+    async def until(self, path: str, done: Callable[[Any], bool]) -> None:
+        """Read until `done`; so seldom that reading is not what is measured."""
         while True:
             asked = time.perf_counter()
-            if holds(await self.api.ask("GET", path)):
+            if done(await self.api.ask("GET", path)):
                 return
             await asyncio.sleep(min(2.0, 0.1 + 5 * (time.perf_counter() - asked)))
 
@@ -240,6 +250,11 @@ async def _wake_watches(bench: Bench, number: int) -> None:
             await bench.api.ask("PUT", "/v1/jobs", watchers.job("watched", 1))
             for watcher in waiting:
                 await watcher.has(1)
+        async with bench.phase(f"their {number:,} clients disconnect"):
+            left = bench.open_files() - number
+            connections.close()
+            while bench.open_files() > left + CLIENTS:  # noqa: ASYNC110 - another process
+                await asyncio.sleep(0.1)
 
 
 def _options() -> argparse.Namespace:
@@ -271,6 +286,7 @@ def main() -> None:
     more = QUICK_LOSS if options.scenario is storms else ""
     with (
         tempfile.TemporaryDirectory(prefix="nomadpy-scale-") as folder,
+        holds(Path(folder)) as held,
         servers(Path(folder), options.servers, more=more) as (target, addresses, flags),
         heartbeats(addresses[0], flags) as beats,
         contextlib.ExitStack() as crowds,
@@ -285,7 +301,8 @@ def main() -> None:
                 timeout=aiohttp.ClientTimeout(total=PATIENCE_S),
                 connector=aiohttp.TCPConnector(limit=0),
             ) as session:
-                bench = Bench(Api(session, target), target, Path(folder), beats, add_nodes)
+                api = Api(session, target)
+                bench = Bench(api, target, Path(folder), lambda: beats() | held(), add_nodes)
                 await options.scenario(bench, options)
 
         asyncio.run(run())

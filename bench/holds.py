@@ -1,0 +1,59 @@
+"""The longest hold of servers that are processes of their own: what an event loop computes between two looks at its sockets.
+
+It is processor time of the loop's thread, so it changes little when other processes share the cores.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import selectors
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from unittest import mock
+
+NOTED_MS = 5.0
+STALL_MS = 50.0
+
+
+def record(path: str) -> None:
+    """In a starting Python process: if it is a node, append each long hold to a file."""
+    if "agent" not in sys.orig_argv:
+        return
+    file = os.open(path, os.O_WRONLY | os.O_APPEND)
+    select = selectors.DefaultSelector.select
+    returned_s: dict[object, float] = {}
+
+    def timed(
+        selector: selectors.DefaultSelector, timeout: float | None = None
+    ) -> list[tuple[selectors.SelectorKey, int]]:
+        now_s = time.thread_time()
+        if (hold_ms := (now_s - returned_s.get(selector, now_s)) * 1000) > NOTED_MS:
+            os.write(file, b"%.1f\n" % hold_ms)
+        ready = select(selector, timeout)
+        returned_s[selector] = time.thread_time()
+        return ready
+
+    mock.patch.object(selectors.DefaultSelector, "select", timed).start()
+
+
+@contextlib.contextmanager
+def holds(folder: Path) -> Iterator[Callable[[], dict[str, float]]]:
+    """Measure the nodes that are started in the block. Yields a function that returns the figures since its last call."""
+    path = folder / "holds"
+    path.touch()
+    (folder / "sitecustomize.py").write_text(
+        f"import runpy\nrunpy.run_path({__file__!r})['record']({str(path)!r})\n", encoding="utf-8"
+    )
+    with path.open("rb") as noted, mock.patch.dict(os.environ, PYTHONPATH=str(folder)):
+
+        def figures() -> dict[str, float]:
+            holds_ms = [float(line) for line in noted]
+            return {
+                "longest hold ms": max(holds_ms, default=0.0),
+                f"holds over {STALL_MS:g} ms": sum(hold_ms > STALL_MS for hold_ms in holds_ms),
+            }
+
+        yield figures
