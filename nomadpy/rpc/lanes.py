@@ -20,7 +20,7 @@ class Lane(enum.Enum):
     HANDSHAKES = 3
     """A step takes milliseconds. A handshake has up to three, and one may begin in each iteration (paced_socket.py)."""
     CLIENTS = 32
-    """Connections to the HTTP API."""
+    """Connections to the HTTP API. No fewer than turns.py wakes, or the next requests of woken clients would pile up."""
 
 
 class _Epolls:

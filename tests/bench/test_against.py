@@ -134,7 +134,7 @@ def test_growth_compares_two_sizes() -> None:
         pytest.param(["nodes", "--seconds=1"], "nothing changes", marks=pytest.mark.long),
         pytest.param(
             ["storms", "--burst=3", "--watches=3"],
-            "one write wakes 3 blocking queries",
+            "their 3 clients disconnect",
             marks=pytest.mark.long,
         ),
     ],
