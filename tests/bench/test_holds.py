@@ -1,0 +1,30 @@
+"""Holds are measured in the process of a node, in processor time."""
+
+import subprocess
+import sys
+
+from bench.holds import holds
+
+PROGRAM = """
+import asyncio, time
+
+async def main():
+    time.sleep(0.2)
+    await asyncio.sleep(0)
+    until = time.thread_time() + 0.08
+    while time.thread_time() < until:
+        pass
+    await asyncio.sleep(0)
+
+asyncio.run(main())
+"""
+
+
+def test_work_of_a_node_counts_once_and_waiting_does_not(tmp_path):
+    with holds(tmp_path) as figures:
+        for name in ("agent", "simulate"):
+            subprocess.run([sys.executable, "-c", PROGRAM, name], check=True)
+        longest_ms, stalls = figures().values()
+        assert longest_ms >= 80
+        assert stalls == 1
+        assert set(figures().values()) == {0}
