@@ -32,7 +32,8 @@ FRAMES_SHOWN = 8
 UNKNOWN = "unknown: one call held the interpreter"
 WAITED = "none: the loop waited for the interpreter or a processor"
 
-_IDLE = ("/threading.py", "/concurrent/futures/thread.py", "/selectors.py", "/queue.py")
+_SELECTING = ("/selectors.py", "/rpc/lanes.py")
+_IDLE = ("/threading.py", "/concurrent/futures/thread.py", "/queue.py", *_SELECTING)
 """Where a thread's innermost function is while it waits for work."""
 
 
@@ -140,7 +141,7 @@ def beside(frames: Mapping[int, FrameType], known: int) -> str:
 
 def describe(frame: FrameType | None) -> str:
     """The functions on a stack, the innermost first, as `file:line function`; asyncio's own are left out."""
-    if frame is not None and frame.f_code.co_filename.endswith("selectors.py"):
+    if frame is not None and frame.f_code.co_filename.endswith(_SELECTING):
         return WAITED
     found: list[str] = []
     while frame is not None and len(found) < FRAMES_SHOWN:

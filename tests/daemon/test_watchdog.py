@@ -14,7 +14,9 @@ import pytest
 
 from nomadpy.clock import SystemClock
 from nomadpy.daemon import watchdog
+from nomadpy.demo.client import until
 from nomadpy.metrics import Registry
+from nomadpy.rpc.lanes import new_loop
 
 
 def keep_busy(seconds: float) -> None:
@@ -94,6 +96,22 @@ async def test_one_call_that_holds_the_interpreter_is_seen() -> None:
 def test_a_stack_is_described_from_the_inside() -> None:
     assert watchdog.describe(sys._getframe()).startswith("daemon/test_watchdog.py:")
     assert watchdog.describe(None) == watchdog.UNKNOWN
+
+
+def test_a_loop_that_waits_for_its_sockets_is_not_described_as_work() -> None:
+    loop = new_loop()
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+    try:
+        until(
+            lambda: watchdog.describe(watchdog.other_frames()[thread.ident]) == watchdog.WAITED,
+            seconds=5,
+            what="an idle loop",
+        )
+    finally:
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()
 
 
 def test_what_other_threads_do_is_told_without_those_that_wait() -> None:
