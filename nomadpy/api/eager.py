@@ -73,7 +73,8 @@ class Eager:
                 error = cancelled
             assert self._begun is not None
             (work, waits_for), self._begun = self._begun, None
-            await _rest(work, waits_for, error)
+            rest, error = _rest(work, waits_for, error), None
+            await rest
 
 
 @types.coroutine
@@ -89,7 +90,10 @@ def _rest(work: Work, waits_for: Any, error: BaseException | None) -> Generator[
             if error is None:
                 waits_for = work.send(None)
             else:
-                raising, error = error, None
-                waits_for = work.throw(raising)
+                waits_for = work.throw(error)
+                error = None
     except StopIteration:
         return
+    finally:
+        # Its traceback holds this frame. With that cycle, a cancelled query would stay in memory.
+        error = None

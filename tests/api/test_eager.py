@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any
+
+import pytest
 
 from nomadpy.api.eager import Eager
 
@@ -111,3 +115,26 @@ async def test_an_error_of_what_it_waits_for_reaches_the_work() -> None:
     await asyncio.sleep(0.1)
     assert seen == [ZeroDivisionError]
     eager.cancel()
+
+
+@pytest.mark.parametrize("iterations", [0, 3])
+async def test_cancelled_work_is_freed_without_a_collection(iterations):
+    eager, held = Eager(asyncio.get_running_loop(), "test"), weakref.WeakSet()
+
+    async def work(event):
+        held.add(event)
+        await event.wait()
+
+    asyncio.get_running_loop().call_soon(eager.run, asyncio.sleep(0))
+    await asyncio.sleep(1)
+    gc.disable()
+    try:
+        asyncio.get_running_loop().call_soon(eager.run, work(asyncio.Event()))
+        for _ in range(1 + iterations):
+            await asyncio.sleep(0)
+        assert held
+        eager.cancel()
+        await asyncio.sleep(1)
+        assert not held
+    finally:
+        gc.enable()
