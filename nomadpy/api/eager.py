@@ -73,6 +73,7 @@ class Eager:
                 error = cancelled
             assert self._begun is not None
             (work, waits_for), self._begun = self._begun, None
+            # The error's traceback will hold this frame, so the frame must not keep the error.
             rest, error = _rest(work, waits_for, error), None
             await rest
 

@@ -20,7 +20,7 @@ class Lane(enum.Enum):
     HANDSHAKES = 3
     """A step takes milliseconds. A handshake has up to three, and one may begin in each iteration (paced_socket.py)."""
     CLIENTS = 32
-    """Connections to the HTTP API. No fewer than turns.py wakes, or the next requests of woken clients would pile up."""
+    """Connections to the HTTP API. At least turns.AT_ONCE: that many queries wake in one iteration and ask again."""
 
 
 class _Epolls:
@@ -36,12 +36,12 @@ class _Epolls:
         self.assigned: dict[int, tuple[socket.socket, Lane]] = {}
 
     def register(self, number: int, mask: int) -> None:
-        connection, lane = self.assigned.get(number, (None, None))
-        # The number of a closed socket is used again.
-        if connection is None or lane is None or connection.fileno() != number:
-            holder = self._main
-        else:
-            holder = self._lanes[lane]
+        holder = self._main
+        if number in self.assigned:
+            connection, lane = self.assigned[number]
+            # That socket may be closed, and its number in use by another.
+            if connection.fileno() == number:
+                holder = self._lanes[lane]
         holder.register(number, mask)
         self._holders[number] = holder
 
