@@ -7,7 +7,9 @@ import contextlib
 import logging
 import os
 import socket
+import sys
 from pathlib import Path
+from typing import Any
 
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
@@ -27,6 +29,10 @@ STOP_S = 0.5  # aiohttp waits this long twice, and a blocking query uses all of 
 _NEVER_S = 1e9  # idle connections are closed by Connection, which knows more than aiohttp
 MAX_LINE_BYTES = 16 << 10
 """Of a request line. The longest filter fits when each of its characters takes three."""
+
+# From Python 3.13, asyncio stats a Unix socket's path when it starts serving and unlinks it on close. A task's socket is
+# bound through /proc/self/fd/N, and N refers to some other file by then.
+_NO_PATH_CLEANUP: dict[str, Any] = {"cleanup_socket": False} if sys.version_info >= (3, 13) else {}
 
 
 def _is_own_failure(record: logging.LogRecord) -> bool:
@@ -103,7 +109,8 @@ class ApiServer:
 
     async def serve_socket(self, listening: socket.socket) -> asyncio.Server:
         """Serve a unix socket until the server that is returned is closed; `start` must have been called."""
-        return await asyncio.get_running_loop().create_unix_server(self._protocol, sock=listening)
+        loop = asyncio.get_running_loop()
+        return await loop.create_unix_server(self._protocol, sock=listening, **_NO_PATH_CLEANUP)
 
     @property
     def connections(self) -> int:
