@@ -34,6 +34,7 @@ class ApiConfig:
     body_timeout_s: for the whole body. keepalive_s: idle time between two requests. unread_timeout_s: a client that takes nothing
     of its answer for so long is dropped. unread_stream_timeout_s: the same for streams, whose reader may be a paused pager.
     prometheus: whether /v1/metrics?format=prometheus answers. response_headers: added to every answer.
+    metrics_require_token: whether /v1/metrics requires agent:read.
     local_names_only: refuse requests to other names than this machine's (browsers.py).
     web_interface: whether /ui answers. web_label: a text that it shows on each page, its background and its colour, as CSS
     has them.
@@ -50,6 +51,7 @@ class ApiConfig:
     unread_timeout_s: float = 30.0
     unread_stream_timeout_s: float = 600.0
     prometheus: bool = False
+    metrics_require_token: bool = False
     response_headers: tuple[tuple[str, str], ...] = ()
     local_names_only: bool = False
     web_interface: bool = True

@@ -137,7 +137,8 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     autoscaler, task_certificate_ttl and node_certificate_ttl are ours. The last two: how long certificates of tasks and of nodes
     live that the cluster signs; agents renew them at two thirds. So is
     state_check_interval: how often the servers compare what their states add up to, 0 for never.
-    federated_regions is ours too: the regions whose servers may connect.
+    federated_regions is ours too: the regions whose servers may connect. So is restrict_privileged_ports: outside the
+    default namespace, a job may claim a port below 1024 only if its namespace lists that port.
     """
 
     enabled: bool = False
@@ -203,6 +204,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     job_max_count: int = 50_000
     job_max_source_size: str = "1M"
     job_tracked_versions: int = 6
+    restrict_privileged_ports: bool = False
     oidc_issuer: str = ""
     start_timeout: Duration = 30 * _S
     log_file: str = ""
@@ -364,7 +366,10 @@ class Client(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Acl(ConfigBlock, frozen=True, kw_only=True):
+    """restrict_service_lookups is ours: tasks find only the services of namespaces they may read. Servers enforce it."""
+
     enabled: bool = False
+    restrict_service_lookups: bool = False
     token_ttl: Duration = 30 * _S
     policy_ttl: Duration = 30 * _S
     role_ttl: Duration = 30 * _S
@@ -391,6 +396,9 @@ class Tls(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Telemetry(ConfigBlock, frozen=True, kw_only=True):
+    """require_token is ours: /v1/metrics requires a token with agent:read."""
+
+    require_token: bool = False
     in_memory_collection_interval: Duration = 10 * _S
     in_memory_retention_period: Duration = _M
     statsite_address: str = ""

@@ -98,7 +98,7 @@ def check_tls(config: Config) -> list[str]:
         )
     if faults:
         raise ConfigError("\n".join(faults))
-    return _tls_warnings(config)
+    return _tls_warnings(config) + _acl_warnings(config)
 
 
 def listen_addresses_for(config: Config, service: str) -> list[str]:
@@ -124,6 +124,18 @@ def _tls_warnings(config: Config) -> list[str]:
             "tls.rpc_upgrade_mode has no effect: rpc without TLS is never accepted beside rpc with TLS"
         )
     return warnings
+
+
+def _acl_warnings(config: Config) -> list[str]:
+    dependents = {
+        "telemetry.require_token": config.telemetry.require_token,
+        "acl.restrict_service_lookups": config.acl.restrict_service_lookups,
+    }
+    return [
+        f"{name} has no effect without ACLs: set acl {{ enabled = true }}"
+        for name, is_set in dependents.items()
+        if is_set and not config.acl.enabled
+    ]
 
 
 def _role(config: Config) -> str:

@@ -256,6 +256,7 @@ class Node:
             tls=self._https,
             max_connections_per_client=config.limits.http_max_conns_per_client,
             prometheus=config.telemetry.prometheus_metrics,
+            metrics_require_token=config.telemetry.require_token,
             response_headers=tuple(config.http_api_response_headers.items()),
             # Whoever has it listen elsewhere reaches it by names that it cannot know.
             local_names_only=config.dev_mode

@@ -128,6 +128,8 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         event_buffer_size=server.event_buffer_size if server.enable_event_broker else 0,
         acl_enabled=config.acl.enabled,
         acl_token_ttl_s=config.acl.token_ttl / 1e9,
+        restrict_service_lookups=config.acl.enabled and config.acl.restrict_service_lookups,
+        restrict_privileged_ports=server.restrict_privileged_ports,
         token_min_ttl_s=config.acl.token_min_expiration_ttl / 1e9,
         token_max_ttl_s=config.acl.token_max_expiration_ttl / 1e9,
         acl_token_gc_s=server.acl_token_gc_threshold / 1e9,

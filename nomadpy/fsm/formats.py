@@ -20,9 +20,9 @@ from nomadpy.errors import LogFormatError
 from nomadpy.fsm.commands import Command
 
 LOWEST = 1
-HIGHEST = 9
+HIGHEST = 10
 
-FIRST_TAGS = {1: 1, 2: 37, 3: 39, 4: 43, 5: 43, 6: 61, 7: 63, 8: 63, 9: 67}
+FIRST_TAGS = {1: 1, 2: 37, 3: 39, 4: 43, 5: 43, 6: 61, 7: 63, 8: 63, 9: 67, 10: 83}
 """Tags are given in order, so a command belongs to the newest format whose first tag is not above its own."""
 
 Formats = tuple[int, int]

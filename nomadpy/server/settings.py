@@ -128,6 +128,10 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     introduction_max_ttl_s: float = 1800.0
     acl_enabled: bool = False
     acl_token_ttl_s: float = 30.0
+    restrict_service_lookups: bool = False
+    """Whether tasks find only the services of their own namespace and of those that their policies let them read."""
+    restrict_privileged_ports: bool = False
+    """Whether ports below 1024 are limited to the default namespace and to namespaces that list them."""
     token_min_ttl_s: float = 60.0
     token_max_ttl_s: float = 86_400.0
     acl_token_gc_s: float = 3600.0

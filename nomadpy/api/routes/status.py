@@ -6,7 +6,7 @@ from nomadpy.api.context import Api, Route
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read, write
-from nomadpy.api.request import query_options
+from nomadpy.api.request import query_options, require
 from nomadpy.api.response import json_response, read_response
 from nomadpy.models import calls
 from nomadpy.rpc.methods import keyring, operator, status
@@ -39,6 +39,8 @@ async def reconcile_summaries(api: Api, request: Request) -> Reply:
 
 async def metrics(api: Api, request: Request) -> Reply:
     """GET /v1/metrics: this node's figures, JSON or (where enabled) Prometheus text."""
+    if api.config.metrics_require_token:
+        await require(api, request, "agent:read")
     prometheus = request.query.get("format") == "prometheus"
     if prometheus and not api.config.prometheus:
         return text_response(415, "Prometheus is not enabled")

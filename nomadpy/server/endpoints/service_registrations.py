@@ -55,7 +55,7 @@ class ServiceRegistrations:
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
         """Names and tags by namespace. A filter sees the registrations."""
-        visible = _visible(context, request)
+        visible = self._visible(context, request)
         # The API does not cut this list into pages.
         options = msgspec.structs.replace(request.options, per_page=0, next_token="")
         names = _Names()
@@ -80,7 +80,7 @@ class ServiceRegistrations:
 
     async def get_service(self, context: CallContext, request: calls.Read) -> Answer:
         """The instances of one service; flags: choose."""
-        visible, name = _visible(context, request), request.id
+        visible, name = self._visible(context, request), request.id
         wanted = request.flags.get("choose", "")
         choice = Choice(wanted) if wanted else None
         shown: Callable[[ServiceRegistration], object] = choice.add if choice else encode
@@ -138,15 +138,18 @@ class ServiceRegistrations:
             )
         return calls.ServiceReported(mark=registered.mark_of(core.snapshot(), node.id))
 
-
-def _visible(context: CallContext, request: calls.Read) -> Visible:
-    """Tasks may look up the services of any namespace; others those where they may read jobs."""
-    namespace = namespace_of(request)
-    if namespace == ALL_NAMESPACES:
-        return visible_to(context, request.options)
-    if context.principal.kind != "workload":
-        require(context.needs, context.principal.rights, namespace)
-    return Visible(namespace)
+    def _visible(self, context: CallContext, request: calls.Read) -> Visible:
+        """Callers need read-job. Tasks do not in their own namespace, nor in any other unless lookups are restricted."""
+        namespace, principal = namespace_of(request), context.principal
+        if namespace == ALL_NAMESPACES:
+            return visible_to(context, request.options)
+        exempt = principal.kind == "workload" and (
+            not self._core.settings.restrict_service_lookups
+            or namespace == (principal.claims or {}).get("nomad_namespace")
+        )
+        if not exempt:
+            require(context.needs, principal.rights, namespace)
+        return Visible(namespace)
 
 
 # -- pure -------------------------------------------------------------------------------------------------
