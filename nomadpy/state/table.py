@@ -1,6 +1,6 @@
 """An immutable table with secondary indexes and sorted keys, and its writer for transactions.
 
-Structure: rows are an `immutables.Map` (a persistent hash trie), so a version of the table is one pointer, and a
+Structure: rows are a `Map` (a persistent hash trie), so a version of the table is one pointer, and a
 transaction writes through a mutation that shares all it does not touch. A secondary index is a map from index key to a
 persistent set of row keys. Reads sort by key, so nothing depends on hash order. The sorted keys of a whole table
 (ordered.py) are made when first asked for and then handed on: updates of rows leave them valid, and inserts and deletes
@@ -19,12 +19,17 @@ Not here: which tables exist (schema.py), what rows mean, who is told of changes
 from __future__ import annotations
 
 import itertools
+import sys
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
-import immutables
-
 from nomadpy.state.ordered import SortedKeys, Span
+
+# immutables has no wheels for newer versions.
+if sys.version_info < (3, 14):
+    from immutables import Map, MapMutation
+else:
+    from nomadpy.state.hash_trie import Map, MapMutation
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
@@ -37,8 +42,8 @@ IndexOf = Callable[[Any], IndexKey | None]
 LAST_CHARACTER = "\U0010ffff"
 """Sorts behind every text that begins with the same prefix."""
 
-_Members = immutables.Map[Any, None]
-_NO_MEMBERS: _Members = immutables.Map()
+_Members = Map[Any, None]
+_NO_MEMBERS: _Members = Map()
 
 Amounts = Mapping[str, int]
 """Numbers by name; one that is missing is 0."""
@@ -159,7 +164,7 @@ class _Order(Generic[K]):
 
     __slots__ = ("_state",)
 
-    def __init__(self, base: SortedKeys[K] | None, delta: immutables.Map[K, bool]) -> None:
+    def __init__(self, base: SortedKeys[K] | None, delta: Map[K, bool]) -> None:
         # One attribute, so that a reader in another thread sees a matching pair.
         self._state = (base, delta)
 
@@ -169,7 +174,7 @@ class _Order(Generic[K]):
         if base is not None and not delta:
             return base
         merged = SortedKeys.of(everything()) if base is None else base.changed(delta.items())
-        self._state = (merged, immutables.Map())
+        self._state = (merged, Map())
         return merged
 
     def changed(self, changes: dict[K, bool]) -> _Order[K]:
@@ -180,7 +185,7 @@ class _Order(Generic[K]):
         if len(delta) + len(changes) > MOST_UNMERGED:
             if delta:
                 base = base.changed(delta.items())
-            return _Order(base.changed(changes.items()), immutables.Map())
+            return _Order(base.changed(changes.items()), Map())
         mutation = delta.mutate()
         for place, present in changes.items():
             # Two changes of one place undo each other: the base is right about it again.
@@ -205,10 +210,10 @@ class Table(Generic[K, V]):
     def __init__(
         self,
         spec: TableSpec[K, V],
-        rows: immutables.Map[K, V],
-        indexes: dict[str, immutables.Map[Any, _Members]],
+        rows: Map[K, V],
+        indexes: dict[str, Map[Any, _Members]],
         orders: dict[str, _Order[Any]],
-        sums: immutables.Map[Any, Amounts],
+        sums: Map[Any, Amounts],
     ) -> None:
         self.spec = spec
         self._rows = rows
@@ -219,22 +224,22 @@ class Table(Generic[K, V]):
     @staticmethod
     def of(spec: TableSpec[K, V], rows: Mapping[K, V]) -> Table[K, V]:
         """A table with these rows."""
-        indexes: dict[str, immutables.Map[Any, _Members]] = {}
+        indexes: dict[str, Map[Any, _Members]] = {}
         for name, index_of in spec.indexes.items():
             groups: dict[Any, dict[Any, None]] = {}
             for key, row in rows.items():
                 index_key = index_of(row)
                 if index_key is not None:
                     groups.setdefault(index_key, {})[key] = None
-            indexes[name] = immutables.Map({k: immutables.Map(v) for k, v in groups.items()})
+            indexes[name] = Map({k: Map(v) for k, v in groups.items()})
         base = None if rows else _NO_PLACES
-        orders = {name: _Order[Any](base, immutables.Map()) for name in (_BY_KEY, *spec.orders)}
+        orders = {name: _Order[Any](base, Map()) for name in (_BY_KEY, *spec.orders)}
         sums: dict[Any, dict[str, int]] = {}
         if spec.sums is not None:
             for group, amounts, count in _by_kind(spec.sums, rows.values()):
                 _add(sums.setdefault(group, {}), amounts, count)
         totals = {group: left for group, total in sums.items() if (left := _without_zeros(total))}
-        return Table(spec, immutables.Map(rows), indexes, orders, immutables.Map(totals))
+        return Table(spec, Map(rows), indexes, orders, Map(totals))
 
     def get(self, key: K) -> V | None:
         """Return the row, or None."""
@@ -302,10 +307,10 @@ class TableWriter(Generic[K, V]):
     def __init__(
         self,
         spec: TableSpec[K, V],
-        rows: immutables.Map[K, V],
-        indexes: dict[str, immutables.Map[Any, _Members]],
+        rows: Map[K, V],
+        indexes: dict[str, Map[Any, _Members]],
         orders: dict[str, _Order[Any]],
-        sums: immutables.Map[Any, Amounts],
+        sums: Map[Any, Amounts],
     ) -> None:
         self.spec = spec
         self._rows = rows.mutate()
@@ -319,9 +324,7 @@ class TableWriter(Generic[K, V]):
         # The sets that this transaction changed, by index and index key.
         self._members: dict[str, dict[Any, _Members]] = {name: {} for name in indexes}
         # Those that it changes at the moment: a plan puts thousands into one set, which is cheaper in place.
-        self._open: dict[str, dict[Any, immutables.MapMutation[Any, None]]] = {
-            name: {} for name in indexes
-        }
+        self._open: dict[str, dict[Any, MapMutation[Any, None]]] = {name: {} for name in indexes}
         self._came_and_went: dict[K, bool] = {}
         # The same for the places of the other orders.
         self._moved: dict[str, dict[Any, bool]] = {name: {} for name in self.spec.orders}
@@ -512,7 +515,7 @@ class TableWriter(Generic[K, V]):
         else:
             del members[key]
 
-    def _opened(self, index: str, index_key: IndexKey) -> immutables.MapMutation[Any, None]:
+    def _opened(self, index: str, index_key: IndexKey) -> MapMutation[Any, None]:
         members = self._open[index].get(index_key)
         if members is None:
             members = self._open[index][index_key] = self._set(index, index_key).mutate()

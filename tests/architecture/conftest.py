@@ -1,0 +1,16 @@
+import sys
+
+import grimp
+import pytest
+
+from nomadpy.agent.drivers.former_package import _FormerName
+
+
+@pytest.fixture(scope="session")
+def import_graph():
+    with pytest.MonkeyPatch.context() as patch:
+        # An agent in an earlier test leaves `agent` registered as an alias, which has no directory.
+        finders = [one for one in sys.meta_path if not isinstance(one, _FormerName)]
+        patch.setattr(sys, "meta_path", finders)
+        patch.delitem(sys.modules, "agent", raising=False)
+        return grimp.build_graph("nomadpy", "agent", include_external_packages=True, cache_dir=None)

@@ -1,0 +1,76 @@
+"""What `pip install` needs: every import is declared, and nothing has to be compiled."""
+
+import importlib.metadata
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+from packaging.markers import Marker
+from packaging.requirements import Requirement
+from packaging.tags import compatible_tags, cpython_tags
+from packaging.utils import canonicalize_name, parse_wheel_filename
+
+from nomadpy.python_versions import SUPPORTED
+
+ROOT = Path(__file__).parents[2]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+PURE_PYTHON_SDISTS = {"pysyncobj"}
+GLIBC_MINOR = 35  # Ubuntu 22.04
+
+
+def test_every_imported_package_is_a_declared_dependency(import_graph):
+    declared = {canonicalize_name(Requirement(line).name) for line in PROJECT["dependencies"]}
+    distributions = importlib.metadata.packages_distributions()
+    imported = {
+        name.partition(".")[0]
+        for module in import_graph.modules
+        if module != "nomadpy.ui.build"
+        for name in import_graph.find_modules_directly_imported_by(module)
+    }
+    third_party = imported - sys.stdlib_module_names - {"nomadpy", "agent"}
+    assert "aiohttp" in third_party
+    undeclared = {
+        name
+        for name in third_party
+        if declared.isdisjoint(map(canonicalize_name, distributions.get(name, [name])))
+    }
+    assert undeclared == set()
+
+
+def locked_dependencies(version, machine):
+    packages = {
+        one["name"]: one for one in tomllib.loads((ROOT / "uv.lock").read_text())["package"]
+    }
+    environment = {
+        "python_version": "{}.{}".format(*version),
+        "python_full_version": "{}.{}.0".format(*version),
+        "platform_machine": machine,
+    }
+    found, pending = {}, list(packages["nomadpy"]["dependencies"])
+    while pending:
+        dependency = pending.pop()
+        if "marker" in dependency and not Marker(dependency["marker"]).evaluate(environment):
+            continue
+        if dependency["name"] not in found:
+            package = found[dependency["name"]] = packages[dependency["name"]]
+            pending += package.get("dependencies", [])
+    return found
+
+
+@pytest.mark.parametrize("machine", ["x86_64", "aarch64"])
+@pytest.mark.parametrize("version", SUPPORTED, ids=lambda version: "{}.{}".format(*version))
+def test_every_supported_python_installs_without_a_compiler(version, machine):
+    platforms = [f"manylinux_2_{minor}_{machine}" for minor in range(5, GLIBC_MINOR + 1)]
+    platforms.append(f"manylinux2014_{machine}")
+    abi = "cp{}{}".format(*version)
+    usable = {*cpython_tags(version, [abi], platforms), *compatible_tags(version, abi, platforms)}
+    without_wheel = {
+        name
+        for name, package in locked_dependencies(version, machine).items()
+        if not any(
+            usable & parse_wheel_filename(wheel["url"].rpartition("/")[2])[3]
+            for wheel in package.get("wheels", [])
+        )
+    }
+    assert without_wheel == PURE_PYTHON_SDISTS
