@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.agent.drivers import cgroups, oci, oci_runtime
+from nomadpy.agent.drivers import cgroups, dynamic_users, oci, oci_runtime
 from nomadpy.agent.drivers.base import (
     DriverError,
     DriverFingerprint,
@@ -27,9 +27,11 @@ from nomadpy.agent.drivers.base import (
     TaskConfig,
     TaskPaths,
 )
-from nomadpy.agent.drivers.capabilities import DEFAULT_CAPS, grant, last_known
+from nomadpy.agent.drivers.capabilities import Granted, grant, last_known
 from nomadpy.agent.drivers.config_schema import decode, faults
 from nomadpy.agent.drivers.exec_config import ExecTaskConfig
+from nomadpy.agent.drivers.exec_policy import ExecModes, ExecPolicy
+from nomadpy.agent.drivers.host_users import DeniedIds, HostUser, host_user
 from nomadpy.agent.drivers.supervised import (
     SupervisedDriver,
     SupervisedTask,
@@ -40,29 +42,19 @@ from nomadpy.agent.drivers.supervisor import process, tasks
 from nomadpy.clock import Clock
 from nomadpy.models.agent_folders import STATE_DIR
 
+__all__ = ["SEEN", "ExecDriver", "ExecPolicy"]
+
 SEEN = TaskPaths(alloc="/alloc", task="/", local="/local", secrets="/secrets", logs="/alloc/logs")
 # Its name among those of its own state directory, where it is the only one.
 _CONTAINER = "task"
 _MIB = 1024 * 1024
 _MODES = ("private", "host")
+_SWITCHES_USER = frozenset(("setuid", "setgid"))
 _LOOK_EVERY_S = 2.0
 _ADVICE_MEMORY = "raise `memory` in the task's resources, or `memory_max` where the cluster allows more than is reserved"
 _ADVICE_PIDS = (
     "look for a program that starts others without end, or raise `pids_limit` in the task's config"
 )
-
-
-class ExecPolicy(msgspec.Struct, frozen=True, kw_only=True):
-    """`plugin "exec"`. denied_*_ids: "0,10-20". pids_limit: processes and threads of one task, at most."""
-
-    allow_caps: list[str] = msgspec.field(default_factory=lambda: list(DEFAULT_CAPS))
-    default_pid_mode: str = "private"
-    default_ipc_mode: str = "private"
-    no_pivot_root: bool = False
-    denied_host_uids: str = ""
-    denied_host_gids: str = ""
-    denied_envvars: list[str] = []
-    pids_limit: int = 4096
 
 
 class ExecDriver(SupervisedDriver):
@@ -79,6 +71,7 @@ class ExecDriver(SupervisedDriver):
         policy: ExecPolicy,
         *,
         chroot: Mapping[str, str] | None = None,
+        users: dynamic_users.DynamicUsers | None = None,
         **more: Any,
     ) -> None:
         """more: see SupervisedDriver. Raises ValueError for a policy that says nothing sensible."""
@@ -87,7 +80,15 @@ class ExecDriver(SupervisedDriver):
             if found := _mode_faults(name, getattr(policy, name)):
                 raise ValueError(found[0])
         grant(policy.allow_caps, [], [])
+        modes = policy.allowed_modes or ExecModes()
+        for mode in (*modes.pid, *modes.ipc):
+            if found := _mode_faults("allowed_modes", mode):
+                raise ValueError(found[0])
         self._policy = policy
+        self._denied = DeniedIds(self.name, policy.denied_host_uids, policy.denied_host_gids)
+        self._users = users or dynamic_users.DynamicUsers()
+        if policy.dynamic_users:
+            self._users.check_range()
         self._chroot = chroot or oci.DEFAULT_CHROOT
         self._runtime = ""
         self._probing = asyncio.Lock()
@@ -95,6 +96,25 @@ class ExecDriver(SupervisedDriver):
     def seen(self, paths: TaskPaths) -> TaskPaths:  # noqa: ARG002
         """See HasOwnFiles."""
         return SEEN
+
+    def assigned_user(self, paths: TaskPaths) -> str:
+        """See AssignsUsers."""
+        return str(self._users.leased(paths) or "")
+
+    async def assign_user(self, paths: TaskPaths, *, stable: bool) -> None:
+        """See AssignsUsers."""
+        try:
+            await asyncio.to_thread(self._assign_user, paths, stable=stable)
+        except (OSError, RecursionError) as cause:
+            raise DriverError(f"failed to assign a user: {cause}", recoverable=True) from cause
+
+    def inherited(self, user: str) -> dict[str, str]:
+        """See HandsOnVariables."""
+        if not (user.isdecimal() and int(user) in self._users.ids):
+            return super().inherited(user)
+        name = dynamic_users.user_name(int(user))
+        own = {"HOME": dynamic_users.HOME, "USER": name, "LOGNAME": name}
+        return super().inherited(self.default_user) | own
 
     async def fingerprint(self) -> DriverFingerprint:
         """Detected where a runtime has run a container; tried again until one has."""
@@ -124,8 +144,9 @@ class ExecDriver(SupervisedDriver):
             found.append(
                 f"pids_limit must be between 1 and {self._policy.pids_limit}, not {parsed.pids_limit}"
             )
-        for name in ("pid_mode", "ipc_mode"):
-            found += _mode_faults(name, getattr(parsed, name) or "private")
+        for kind in ("pid", "ipc"):
+            mode = getattr(parsed, f"{kind}_mode") or "private"
+            found += _mode_faults(f"{kind}_mode", mode) or self._denied_mode(kind, mode)
         try:
             grant(self._policy.allow_caps, parsed.cap_add, parsed.cap_drop)
         except ValueError as error:
@@ -179,28 +200,84 @@ class ExecDriver(SupervisedDriver):
                 )
             return self._runtime
 
+    def _denied_mode(self, kind: str, mode: str) -> list[str]:
+        allowed = self._policy.allowed_modes
+        default = getattr(self._policy, f"default_{kind}_mode")
+        if allowed is None or mode in ("private", default, *getattr(allowed, kind)):
+            return []
+        return [
+            f"{kind}_mode {mode!r} is not allowed on this node: remove it, or ask the operator to"
+            f' add it to allowed_modes {{ {kind} }} in plugin "exec"'
+        ]
+
+    def _assign_user(self, paths: TaskPaths, *, stable: bool) -> None:
+        if os.path.lexists(os.path.join(paths.task, "tmp")):
+            # The task's directories were built before, so it keeps its user even if the setting has changed.
+            return
+        if self._users.leased(paths) or (self._policy.dynamic_users and not stable):
+            uid = self._users.lease(paths)
+            dynamic_users.take_over_disk(paths, uid, uid, self._users.ids)
+        elif os.path.lexists(paths.local):
+            user = host_user(self.default_user)
+            dynamic_users.take_over_disk(paths, user.uid, user.gid, self._users.ids)
+
+    def _task_user(self, task: TaskConfig, *, shares_host: bool) -> HostUser:
+        """Return who the task runs as. shares_host: it uses the host's PID or IPC namespace. Raises DriverError."""
+        dynamic = self._policy.dynamic_users
+        uid = self._users.leased(task.paths)
+        if uid is not None and task.user == str(uid):
+            user = HostUser(uid, uid, [uid])
+        elif dynamic and task.user.isdecimal() and int(task.user) in self._users.ids:
+            raise DriverError(
+                f'user {task.user!r} is reserved for dynamic_users in plugin "exec":'
+                " remove `user` to get a dynamic user"
+            )
+        else:
+            user = host_user(task.user)
+        self._denied.check(user)
+        if dynamic and shares_host and user.uid == host_user(self.default_user).uid:
+            raise DriverError(
+                f"user {self.default_user!r} is shared by all tasks with host volumes, so dynamic_users in"
+                ' plugin "exec" does not allow it with pid_mode or ipc_mode "host": set another `user`'
+            )
+        return user
+
+    def _capabilities(self, config: ExecTaskConfig, user: HostUser) -> Granted:
+        """Where users are restricted, a task other than root cannot switch to another one. Raises DriverError."""
+        granted = grant(self._policy.allow_caps, config.cap_add, config.cap_drop, last=last_known())
+        if user.uid == 0 or not (self._denied or self._policy.dynamic_users):
+            return granted
+        if switching := sorted(_SWITCHES_USER.intersection(granted.added)):
+            raise DriverError(
+                f"cap_add: {', '.join(switching)} would bypass denied_host_uids, denied_host_gids"
+                ' and dynamic_users in plugin "exec": remove it from the task'
+            )
+        # Also from the bounding set, or a program with file capabilities would regain them.
+        kept = [name for name in granted.kept if name not in _SWITCHES_USER]
+        return Granted(kept=kept, added=granted.added)
+
     def _request(self, task: TaskConfig, runtime: str) -> dict[str, Any]:
         """All that the supervisor needs; looks at users and files, so it blocks a little."""
         config = decode(task.config, ExecTaskConfig)
         bundle = _bundle_of(task)
         task = msgspec.structs.replace(task, user=task.user or self.default_user)
-        uid, gid, groups = self._user(task.user)
+        private_pids = (config.pid_mode or self._policy.default_pid_mode) == "private"
+        private_ipc = (config.ipc_mode or self._policy.default_ipc_mode) == "private"
+        user = self._task_user(task, shares_host=not (private_pids and private_ipc))
         chroot = oci.chroot_binds(self._chroot)
         container = oci.Container(
             args=[_command(config.command, task), *config.args],
             env=self._env(task, []),
             cwd=config.work_dir or "/",
-            uid=max(uid, 0),
-            gid=max(gid, 0),
-            groups=groups,
-            capabilities=grant(
-                self._policy.allow_caps, config.cap_add, config.cap_drop, last=last_known()
-            ),
+            uid=user.uid,
+            gid=user.gid,
+            groups=user.groups,
+            capabilities=self._capabilities(config, user),
             root=task.paths.task,
             binds=[*chroot, *_binds(task, chroot)],
             devices=task.devices,
-            private_pids=(config.pid_mode or self._policy.default_pid_mode) == "private",
-            private_ipc=(config.ipc_mode or self._policy.default_ipc_mode) == "private",
+            private_pids=private_pids,
+            private_ipc=private_ipc,
             network=task.network_namespace,
             hostname=task.hostname,
             cgroup=self._cgroup(task),

@@ -24,6 +24,7 @@ from nomadpy.agent.drivers.base import (
     TaskConfig,
 )
 from nomadpy.agent.drivers.config_schema import decode, faults
+from nomadpy.agent.drivers.host_users import DeniedIds, host_user
 from nomadpy.agent.drivers.raw_exec_config import RawExecTaskConfig
 from nomadpy.agent.drivers.supervised import DEFAULT_PATH, SupervisedDriver, key_of, logs_of
 from nomadpy.agent.drivers.volume_links import link_volumes
@@ -46,9 +47,10 @@ class RawExecDriver(SupervisedDriver):
     joins_networks = True
 
     def __init__(self, clock: Clock, policy: RawExecPolicy, **more: Any) -> None:
-        """more: see SupervisedDriver."""
+        """more: see SupervisedDriver. Raises ValueError for an invalid policy."""
         super().__init__(clock, policy, **more)
         self._policy = policy
+        self._denied = DeniedIds(self.name, policy.denied_host_uids, policy.denied_host_gids)
 
     async def fingerprint(self) -> DriverFingerprint:
         """Detected exactly when the operator turned it on."""
@@ -101,7 +103,11 @@ class RawExecDriver(SupervisedDriver):
         """All that the supervisor needs; looks at users and files, so it blocks a little."""
         config = decode(task.config, RawExecTaskConfig)
         env = self._env(task, config.denied_envvars)
-        uid, gid, groups = self._user(task.user)
+        user = host_user(task.user)
+        self._denied.check(user)
+        # -1 keeps the agent's IDs.
+        switches = bool(task.user) and os.getuid() == 0
+        uid, gid, groups = (user.uid, user.gid, user.groups) if switches else (-1, -1, [])
         name = f"{task.alloc_id}.{task.task}.{task.attempt}.scope"
         v1 = config.cgroup_v1_override
         pairs = [p for m in (v1 if isinstance(v1, list) else [v1]) for p in m.items()]

@@ -71,21 +71,11 @@ KILL_GRACE_S = 10.0
 
 
 class HostPolicy(Protocol):
-    """What an operator says of the host's users and variables. denied_host_*ids: "0,10-20"."""
+    """The operator's settings for the host's environment variables."""
 
     @property
     def denied_envvars(self) -> list[str]:
         """Patterns of variables that no task gets."""
-        ...
-
-    @property
-    def denied_host_uids(self) -> str:
-        """Users that no task runs as."""
-        ...
-
-    @property
-    def denied_host_gids(self) -> str:
-        """Groups that no task runs with."""
         ...
 
 
@@ -353,30 +343,6 @@ class SupervisedDriver:
         unwanted = (*self._host_policy.denied_envvars, *denied)
         return {k: v for k, v in env.items() if not _matches(k, unwanted)}
 
-    def _user(self, name: str) -> tuple[int, int, list[int]]:
-        """uid, gid, groups of a user by name or number; (-1, -1, []) to stay the agent's."""
-        if not name:
-            self._check_ids(os.getuid(), [os.getgid()])
-            return -1, -1, []
-        try:
-            entry = _entry(name)
-        except KeyError as error:
-            raise DriverError(f"failed to identify user {name!r}: unknown user") from error
-        groups = os.getgrouplist(entry.pw_name, entry.pw_gid)
-        self._check_ids(entry.pw_uid, groups)
-        if entry.pw_uid == os.getuid():
-            return -1, -1, []
-        if os.getuid() != 0:
-            raise DriverError(f"cannot run as user {name!r}: the agent is not root")
-        return entry.pw_uid, entry.pw_gid, groups
-
-    def _check_ids(self, uid: int, gids: list[int]) -> None:
-        if _in_ranges(uid, self._host_policy.denied_host_uids):
-            raise DriverError(f"running as user id {uid} is denied on this node")
-        for gid in gids:
-            if _in_ranges(gid, self._host_policy.denied_host_gids):
-                raise DriverError(f"running with group id {gid} is denied on this node")
-
 
 def signal_number(name: str) -> int:
     """The number of a signal by name, with or without SIG. Raises DriverError."""
@@ -410,11 +376,3 @@ def logs_of(task: TaskConfig) -> dict[str, Any] | None:
 
 def _matches(name: str, patterns: tuple[str, ...]) -> bool:
     return any(fnmatch.fnmatchcase(name, pattern) for pattern in patterns)
-
-
-def _in_ranges(value: int, ranges: str) -> bool:
-    for part in filter(None, (p.strip() for p in ranges.split(","))):
-        low, _, high = part.partition("-")
-        if int(low) <= value <= int(high or low):
-            return True
-    return False

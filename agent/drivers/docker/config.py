@@ -15,7 +15,6 @@ from typing import Any
 import msgspec
 
 from nomadpy.agent.drivers.base import (
-    DriverError,
     TaskConfig,
     TaskMount,
     TaskPaths,
@@ -24,6 +23,7 @@ from nomadpy.agent.drivers.base import (
 )
 from nomadpy.agent.drivers.capabilities import DEFAULT_CAPS
 from nomadpy.agent.drivers.config_schema import decode, faults, seconds
+from nomadpy.agent.drivers.docker.permissions import ConfigRefusedError, check_permissions
 from nomadpy.agent.drivers.docker.policy import (
     LABEL_PREFIX,
     DockerPolicy,
@@ -33,6 +33,22 @@ from nomadpy.agent.drivers.docker.policy import (
 )
 from nomadpy.models.agent_folders import AGENT_FOLDERS
 from nomadpy.models.resources import PortMapping
+
+__all__ = [
+    "HOST_KEYS",
+    "NVIDIA_DEVICES",
+    "SEEN",
+    "ConfigRefusedError",
+    "ContainerSpec",
+    "config_faults",
+    "container_labels",
+    "container_name",
+    "container_spec",
+    "is_of",
+    "is_ours",
+    "joins_network",
+    "name_options",
+]
 
 _MEGABYTE = 1024 * 1024
 _MIN_CPU_SHARES = 2
@@ -45,12 +61,6 @@ NVIDIA_DEVICES = "NVIDIA_VISIBLE_DEVICES"
 SEEN = TaskPaths(alloc="/alloc", task="/", local="/local", secrets="/secrets", logs="/alloc/logs")
 # What names files of the host; the container's side of a volume or mount is translated here.
 HOST_KEYS = frozenset(("devices", "load", "logging", "mount", "mounts", "volumes"))
-
-
-class ConfigRefusedError(DriverError):
-    """The container cannot be made as asked."""
-
-    code = "docker-config"
 
 
 class ContainerSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -117,7 +127,7 @@ def container_spec(
     Raises ConfigRefusedError; ValueError when `config_faults` was not asked first.
     """
     config = decode(task.config, DockerTaskConfig)
-    _check_policy(config, policy)
+    check_permissions(config, task, policy)
     mapped = _mapped_ports(config, task)
     joins = joins_network(config, task)
     if joins and config.port_map:
@@ -153,7 +163,8 @@ def container_spec(
     body: dict[str, Any] = {
         "Image": image,
         "Env": [f"{name}={value}" for name, value in sorted(task.env.items())],
-        "Labels": {**container_labels(task, policy.extra_labels), **config.labels},
+        # Ours come last: a job must not pass its container off as that of another allocation.
+        "Labels": {**config.labels, **container_labels(task, policy.extra_labels)},
         "User": task.user,
         "WorkingDir": config.work_dir,
         # With a shared network these belong to the other container, see docker/join.py.
@@ -209,34 +220,6 @@ def is_ours(labels: dict[str, str] | None, task: TaskConfig) -> bool:
 def is_of(labels: dict[str, str] | None, alloc_id: str) -> bool:
     """Whether a container with these labels was made for a task of this allocation."""
     return (labels or {}).get(f"{LABEL_PREFIX}alloc_id") == alloc_id
-
-
-def _check_policy(config: DockerTaskConfig, policy: DockerPolicy) -> None:
-    """Refuse what reaches out of the container and is not allowed."""
-    if config.privileged and not policy.allow_privileged:
-        raise ConfigRefusedError("Docker privileged mode is disabled on this Nomad agent")
-    if config.devices and not policy.allow_privileged:
-        raise ConfigRefusedError("devices of the host need allow_privileged in the docker plugin")
-    for option in config.security_opt:
-        if option.endswith("unconfined") and not policy.allow_privileged:
-            raise ConfigRefusedError(f"security_opt {option!r} needs allow_privileged")
-    if config.runtime and config.runtime not in policy.allow_runtimes:
-        allowed = ", ".join(policy.allow_runtimes)
-        raise ConfigRefusedError(f"requested runtime {config.runtime!r} is not allowed: {allowed}")
-    modes = (
-        ("pid_mode", config.pid_mode, policy.allowed_modes.pid, ("", "private")),
-        (
-            "ipc_mode",
-            config.ipc_mode,
-            policy.allowed_modes.ipc,
-            ("", "private", "shareable", "none"),
-        ),
-        ("userns_mode", config.userns_mode, policy.allowed_modes.userns, ("",)),
-        ("uts_mode", config.uts_mode, policy.allowed_modes.uts, ("", "private")),
-    )
-    for name, value, allowed_values, harmless in modes:
-        if value not in harmless and value not in allowed_values and not policy.allow_privileged:
-            raise ConfigRefusedError(f"{name} {value!r} is not in the plugin's allowed_modes")
 
 
 def _isolation(config: DockerTaskConfig, task: TaskConfig, policy: DockerPolicy) -> dict[str, Any]:

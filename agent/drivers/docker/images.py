@@ -42,10 +42,14 @@ class Found(msgspec.Struct, frozen=True):
 
 
 class Pulled(msgspec.Struct, frozen=True, kw_only=True):
-    """An image that this agent pulled. unused_since_ns: wall time, 0 while it is used."""
+    """An image that this agent pulled. unused_since_ns: wall time, 0 while it is used.
+
+    namespaces: for an image that a job's credentials brought here, those that have pulled it; empty for other images.
+    """
 
     names: list[str]
     unused_since_ns: int = 0
+    namespaces: list[str] = []
 
 
 class Images:
@@ -64,6 +68,8 @@ class Images:
         self._uses: collections.Counter[str] = collections.Counter()
         idle_s = seconds(policy.pull_activity_timeout, "pull_activity_timeout")
         self._pulls = Pulls(self._fetch, idle_s)
+        # By image name and credentials, the namespaces that wait for a pull with a job's credentials.
+        self._private_pulls: list[tuple[str, str, str]] = []
         self._kept: set[asyncio.TimerHandle] = set()
         # Held while an image is looked up for a task, and while one is removed.
         self._guard = asyncio.Lock()
@@ -80,17 +86,24 @@ class Images:
             await self._load(task, config.load)
         warning = ""
         here = await self._engine.image(name)
-        if here is None or config.force_pull:
-            await self._pull(name, config, preparing)
+        if here is None or config.force_pull or self._is_foreign(str(here["Id"]), task):
+            await self._pull(name, task, config, preparing)
         elif is_latest(name) and not config.load:
-            warning = await self._refresh(name, config, preparing)
+            warning = await self._refresh(name, task, config, preparing)
         image = await self.take(name)
         if not image:
             # It was unused until now, and was removed since we looked.
-            await self._pull(name, config, preparing)
+            await self._pull(name, task, config, preparing)
             image = await self.take(name)
         if not image:
             raise DriverError(f"Failed to pull `{config.image}`: it is not there after the pull")
+        if self._is_foreign(image, task):
+            self.release(image)
+            raise DriverError(
+                f"another namespace has just replaced image {config.image!r}, and private_images in"
+                ' plugin "docker" requires a new pull',
+                recoverable=True,
+            )
         return Found(image, warning)
 
     async def take(self, name: str) -> str:
@@ -157,10 +170,12 @@ class Images:
         except (OSError, EngineError) as error:
             raise DriverError(f"Failed to load image {name!r}: {error}") from error
 
-    async def _refresh(self, name: str, config: DockerTaskConfig, preparing: Preparing) -> str:
+    async def _refresh(
+        self, name: str, task: TaskConfig, config: DockerTaskConfig, preparing: Preparing
+    ) -> str:
         """Pull an image that is here; a failure is a warning."""
         try:
-            await self._pull(name, config, preparing, quiet=True)
+            await self._pull(name, task, config, preparing, quiet=True)
         except DriverError as error:
             log.warning("image not refreshed", image=name, reason=error.message)
             return (
@@ -169,17 +184,32 @@ class Images:
         return ""
 
     async def _pull(
-        self, name: str, config: DockerTaskConfig, preparing: Preparing, *, quiet: bool = False
+        self,
+        name: str,
+        task: TaskConfig,
+        config: DockerTaskConfig,
+        preparing: Preparing,
+        *,
+        quiet: bool = False,
     ) -> None:
         limit = config.image_pull_timeout or self._policy.image_pull_timeout
         header = await find_header(name, config, self._policy.auth, preparing)
-        await self._pulls.pull(
-            name,
-            header,
-            limit_s=seconds(limit, "image_pull_timeout"),
-            tell=preparing.tell,
-            quiet=quiet,
-        )
+        waiting = [(name, header, task.namespace)] if header and config.auth else []
+        self._private_pulls += waiting
+        try:
+            await self._pulls.pull(
+                name,
+                header,
+                limit_s=seconds(limit, "image_pull_timeout"),
+                tell=preparing.tell,
+                quiet=quiet,
+                own_access=self._policy.private_images,
+            )
+        finally:
+            for entry in waiting:
+                self._private_pulls.remove(entry)
+        if found := await self._engine.image(name):
+            self._note_access(str(found["Id"]), task.namespace)
 
     async def _fetch(self, name: str, header: str) -> AsyncIterator[dict[str, Any]]:
         present = {str(image["Id"]) for image in await self._engine.images()}
@@ -187,19 +217,36 @@ class Images:
             yield message
         found = await self._engine.image(name)
         if found is not None:
-            self._note_pulled(str(found["Id"]), name, present)
+            owners = {one[2] for one in self._private_pulls if one[:2] == (name, header)}
+            self._note_pulled(str(found["Id"]), name, present, sorted(owners))
 
     # -- what was pulled -----------------------------------------------------------------------
 
-    def _note_pulled(self, image: str, name: str, present: set[str]) -> None:
+    def _note_pulled(self, image: str, name: str, present: set[str], owners: list[str]) -> None:
         assert self._pulled is not None
         known = self._pulled.get(image)
         if known is None and image in present:
             # Somebody else brought it.
             return
         names = known.names if known else []
-        self._pulled[image] = Pulled(names=sorted({*names, name}))
+        namespaces = known.namespaces if known else owners
+        self._pulled[image] = Pulled(names=sorted({*names, name}), namespaces=namespaces)
         self._save()
+
+    def _note_access(self, image: str, namespace: str) -> None:
+        """Record that the registry let this namespace pull a private image."""
+        assert self._pulled is not None
+        known = self._pulled.get(image)
+        if known is not None and known.namespaces and namespace not in known.namespaces:
+            namespaces = [*known.namespaces, namespace]
+            self._pulled[image] = msgspec.structs.replace(known, namespaces=namespaces)
+            self._save()
+
+    def _is_foreign(self, image: str, task: TaskConfig) -> bool:
+        """Whether the task must prove its own access to a cached image by pulling it."""
+        known = (self._pulled or {}).get(image)
+        owners = known.namespaces if known and self._policy.private_images else []
+        return bool(owners) and task.namespace not in owners
 
     def _note(self, image: str, *, unused: bool) -> None:
         known = (self._pulled or {}).get(image)

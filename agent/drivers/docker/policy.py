@@ -1,4 +1,20 @@
-"""Check what a job asks of a container against what the operator allows."""
+"""The operator's settings for the `docker` driver, and the options of its tasks.
+
+The defaults let a job join other containers' networks, make the daemon connect anywhere through a log driver, turn off
+SELinux, and replace or run other namespaces' images. The safe values are:
+
+    plugin "docker" {
+      config {
+        allowed_modes {
+          network = []
+        }
+        allow_log_drivers   = ["json-file", "local", "journald", "none"]
+        allow_security_opts = []
+        allow_image_load    = false
+        private_images      = true
+      }
+    }
+"""
 
 from __future__ import annotations
 
@@ -62,17 +78,24 @@ class TLSPolicy(_Block, frozen=True, kw_only=True):
 
 
 class AllowedModes(_Block, frozen=True, kw_only=True):
-    """`allowed_modes`: namespace modes that reach outside the container, e.g. "host"; none by default."""
+    """`allowed_modes`: namespace modes that reach outside the container, e.g. "host"; none by default.
+
+    network: patterns for `network_mode` besides "bridge", "none" and the allocation's own containers; None allows all.
+    """
 
     pid: list[str] = []
     ipc: list[str] = []
     userns: list[str] = []
     uts: list[str] = []
+    network: list[str] | None = None
 
 
 class DockerPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """`plugin "docker"`. endpoint: "" takes DOCKER_HOST, then the usual socket. nvidia_runtime: of tasks with NVIDIA GPUs.
 
+    allow_log_drivers: what a task's `logging` may name. allow_security_opts: patterns for `security_opt` besides
+    no-new-privileges. Both allow all when None. private_images: whether an image pulled with a job's credentials
+    runs only in namespaces that have pulled it themselves.
     extra_labels: which labels containers have beside the allocation's id, such as `job_name` or `task*`; None for all.
     infra_image, infra_image_pull_timeout, windows_allow_insecure_container_admin: without effect, as networks need no container
     of their own image and nodes run Linux; taken so that Nomad's files work."""
@@ -81,6 +104,10 @@ class DockerPolicy(msgspec.Struct, frozen=True, kw_only=True):
     allow_privileged: bool = False
     allow_caps: list[str] = msgspec.field(default_factory=lambda: list(DEFAULT_CAPS))
     allow_runtimes: list[str] = msgspec.field(default_factory=lambda: ["runc", "nvidia"])
+    allow_log_drivers: list[str] | None = None
+    allow_security_opts: list[str] | None = None
+    allow_image_load: bool = True
+    private_images: bool = False
     nvidia_runtime: str = "nvidia"
     allowed_modes: AllowedModes = AllowedModes()
     auth: AuthPolicy = AuthPolicy()

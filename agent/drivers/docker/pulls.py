@@ -38,11 +38,19 @@ class Pulls:
         self._running: dict[str, _Pull] = {}
 
     async def pull(
-        self, name: str, header: str, *, limit_s: float, tell: Tell, quiet: bool = False
+        self,
+        name: str,
+        header: str,
+        *,
+        limit_s: float,
+        tell: Tell,
+        quiet: bool = False,
+        own_access: bool = False,
     ) -> None:
         """Return when the image was pulled. header: the credentials as the daemon wants them, "" for none.
 
-        quiet: the image is here already, so there is nothing to tell until something is downloaded. Raises DriverError.
+        quiet: the image is here already, so there is nothing to tell until something is downloaded.
+        own_access: a concurrent pull counts only if it used the same credentials. Raises DriverError.
         """
         pull = None
         try:
@@ -53,9 +61,9 @@ class Pulls:
                         pull = _Pull(name, header, self._fetch, self._idle_s)
                         self._running[name] = pull
                     error = await self._outcome(pull, _Listener(tell, quiet=quiet))
-                    if error is None:
+                    if error is None and (pull.header == header or not own_access):
                         return
-                    if pull.header == header:
+                    if error is not None and pull.header == header:
                         raise error
         except TimeoutError as cause:
             progress = f" ({pull.progress_text()})" if pull else ""

@@ -7,19 +7,16 @@ import os
 import shutil
 import subprocess
 from pathlib import Path
-from typing import Any
 
 import plain_tasks
 import pytest
+from exec_tasks import make_driver, make_task, open_to_all, run
 from plain_tasks import ALLOC, log_text, until
 
 from nomadpy.agent.drivers import cgroups, oci
 from nomadpy.agent.drivers.base import DriverError, TaskConfig, TaskMount
 from nomadpy.agent.drivers.capabilities import DEFAULT_CAPS, grant
-from nomadpy.agent.drivers.config_schema import decode
-from nomadpy.agent.drivers.exec import ExecDriver, ExecPolicy
 from nomadpy.agent.drivers.seccomp import profile
-from nomadpy.clock import SystemClock
 from nomadpy.models.resources import (
     AllocatedCpuResources,
     AllocatedMemoryResources,
@@ -27,31 +24,6 @@ from nomadpy.models.resources import (
 )
 
 MIB = 1 << 20
-
-
-def make_driver(policy: dict[str, Any] | None = None, **more: Any) -> ExecDriver:
-    return ExecDriver(SystemClock(), decode(policy or {}, ExecPolicy), core_mhz=2000, **more)
-
-
-def make_task(root: Path, script: str, **changes: Any) -> TaskConfig:
-    """Control groups are named by the allocation: another one than that of tests beside this process."""
-    return plain_tasks.make_task(root, script, alloc_id=f"exec-{os.getpid()}", **changes)
-
-
-def open_to_all(folder: Path) -> Path:
-    """pytest keeps its folders to their owner, and tasks are nobody."""
-    for one in (folder, *folder.parents):
-        if one.owner() == "root" and one != Path("/"):
-            one.chmod(one.stat().st_mode | 0o011)
-    return folder
-
-
-async def run(driver: ExecDriver, task: TaskConfig) -> int:
-    """Run a task to its end; returns its exit code."""
-    await driver.start(task)
-    result = await driver.wait(task.id)
-    await driver.destroy(task.id)
-    return result.exit_code
 
 
 def read_limit(task: TaskConfig, *names: str) -> str:

@@ -1,0 +1,86 @@
+"""Check a task's Docker options against the operator's permissions. Pure."""
+
+from __future__ import annotations
+
+import fnmatch
+from collections.abc import Iterable
+
+from nomadpy.agent.drivers.base import DriverError, TaskConfig
+from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
+
+_DEFAULT_NETWORKS = ("", "default", "bridge", "none")
+_TIGHTENING = ("no-new-privileges", "no-new-privileges[=:]true")
+
+
+class ConfigRefusedError(DriverError):
+    """The container cannot be created as requested."""
+
+    code = "docker-config"
+
+
+def check_permissions(config: DockerTaskConfig, task: TaskConfig, policy: DockerPolicy) -> None:
+    """Raise ConfigRefusedError, naming the setting, for an option that the operator does not allow."""
+    _check_host_access(config, policy)
+    _check_network(config, task, policy)
+    if config.load and not policy.allow_image_load:
+        # An archive names its own tags, so it can replace the images of other jobs.
+        raise _denied("load", "allow_image_load")
+    if config.logging is not None and policy.allow_log_drivers is not None:
+        driver = config.logging.type or config.logging.driver or "json-file"
+        if driver not in policy.allow_log_drivers:
+            raise _denied(f"logging type {driver!r}", "allow_log_drivers")
+    if policy.allow_security_opts is not None:
+        for option in config.security_opt:
+            if not _matches(option, (*_TIGHTENING, *policy.allow_security_opts)):
+                raise _denied(f"security_opt {option[:60]!r}", "allow_security_opts")
+
+
+def _check_host_access(config: DockerTaskConfig, policy: DockerPolicy) -> None:
+    """Reject access to the host's devices, namespaces and runtimes."""
+    if config.privileged and not policy.allow_privileged:
+        raise ConfigRefusedError("Docker privileged mode is disabled on this Nomad agent")
+    if config.devices and not policy.allow_privileged:
+        raise ConfigRefusedError("devices of the host need allow_privileged in the docker plugin")
+    for option in config.security_opt:
+        if option.endswith("unconfined") and not policy.allow_privileged:
+            raise ConfigRefusedError(f"security_opt {option!r} needs allow_privileged")
+    if config.runtime and config.runtime not in policy.allow_runtimes:
+        allowed = ", ".join(policy.allow_runtimes)
+        raise ConfigRefusedError(f"requested runtime {config.runtime!r} is not allowed: {allowed}")
+    modes = (
+        ("pid_mode", config.pid_mode, policy.allowed_modes.pid, ("", "private")),
+        (
+            "ipc_mode",
+            config.ipc_mode,
+            policy.allowed_modes.ipc,
+            ("", "private", "shareable", "none"),
+        ),
+        ("userns_mode", config.userns_mode, policy.allowed_modes.userns, ("",)),
+        ("uts_mode", config.uts_mode, policy.allowed_modes.uts, ("", "private")),
+    )
+    for name, value, allowed_values, harmless in modes:
+        if value not in harmless and value not in allowed_values and not policy.allow_privileged:
+            raise ConfigRefusedError(f"{name} {value!r} is not in the plugin's allowed_modes")
+
+
+def _check_network(config: DockerTaskConfig, task: TaskConfig, policy: DockerPolicy) -> None:
+    allowed, mode = policy.allowed_modes.network, config.network_mode
+    if allowed is None or _matches(mode or "bridge", allowed):
+        return
+    is_sibling = mode.startswith("container:") and mode.endswith(f"-{task.alloc_id}")
+    if mode not in _DEFAULT_NETWORKS and not is_sibling:
+        raise _denied(f"network_mode {mode!r}", "allowed_modes { network }")
+    if config.mac_address or config.ipv4_address or config.ipv6_address:
+        # All namespaces share the default bridge, where a chosen address can be another container's.
+        raise _denied("a fixed MAC or IP address on this network", "allowed_modes { network }")
+
+
+def _matches(value: str, patterns: Iterable[str]) -> bool:
+    return any(fnmatch.fnmatchcase(value, pattern) for pattern in patterns)
+
+
+def _denied(what: str, setting: str) -> ConfigRefusedError:
+    return ConfigRefusedError(
+        f"{what} is not allowed on this node: remove it, or ask the operator to change"
+        f' {setting} in plugin "docker"'
+    )

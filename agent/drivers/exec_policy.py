@@ -1,0 +1,48 @@
+"""The operator's settings for the `exec` driver.
+
+Without them, jobs may use the host's PID and IPC namespaces, run as root, and share the user `nobody`. The safe values are:
+
+    plugin "exec" {
+      config {
+        allowed_modes {
+          pid = []
+          ipc = []
+        }
+        denied_host_uids = "0"
+        denied_host_gids = "0"
+        dynamic_users    = true
+      }
+    }
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.agent.drivers.capabilities import DEFAULT_CAPS
+
+
+class ExecModes(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """`allowed_modes`: the modes that jobs may request besides "private" and the operator's default."""
+
+    pid: list[str] = []
+    ipc: list[str] = []
+
+
+class ExecPolicy(msgspec.Struct, frozen=True, kw_only=True):
+    """`plugin "exec"`. allowed_modes: None allows all. denied_*_ids: "0,10-20".
+
+    dynamic_users: whether tasks without a `user` get a UID for their allocation alone, see dynamic_users.py.
+    pids_limit: the maximum number of processes and threads per task.
+    """
+
+    allow_caps: list[str] = msgspec.field(default_factory=lambda: list(DEFAULT_CAPS))
+    allowed_modes: ExecModes | None = None
+    default_pid_mode: str = "private"
+    default_ipc_mode: str = "private"
+    no_pivot_root: bool = False
+    denied_host_uids: str = ""
+    denied_host_gids: str = ""
+    dynamic_users: bool = False
+    denied_envvars: list[str] = []
+    pids_limit: int = 4096
