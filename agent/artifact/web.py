@@ -22,6 +22,7 @@ from yarl import URL
 
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.urls import request_url
+from nomadpy.pki.pem import system_context
 
 MOST_REDIRECTS = 10
 _CHUNK = 1 << 20
@@ -110,7 +111,7 @@ async def _follow(
     insecure: bool,
     counted: Sequence[hashlib._Hash],
 ) -> None:
-    options: dict[str, Any] = {"ssl": _any_certificate() if insecure else True}
+    options: dict[str, Any] = {"ssl": _any_certificate() if insecure else system_context()}
     for _ in range(MOST_REDIRECTS + 1):
         check_host(where.host or "", settings)
         proxy = _proxy_for(where)

@@ -22,6 +22,7 @@ from nomadpy.agent.proxy.inside import socket_in
 from nomadpy.agent.services.check_rules import CheckSpec, Outcome, Status
 from nomadpy.agent.urls import request_url
 from nomadpy.errors import NomadError
+from nomadpy.pki.pem import verifying_context
 
 MOST_OUTPUT = 1024
 """Bytes of an answer or of a script's output that are shown."""
@@ -149,7 +150,7 @@ def _failure(reason: str) -> Outcome:
 @functools.cache
 def _tls(skip_verify: bool, *protocols: str) -> ssl.SSLContext:
     # To load the system's authorities takes some ten milliseconds.
-    context = ssl.create_default_context()
+    context = verifying_context()
     if skip_verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

@@ -18,6 +18,7 @@ import msgspec
 
 from nomadpy.chaos.history import Call, Op
 from nomadpy.clock import Clock
+from nomadpy.pki.pem import system_context
 
 MOST_OPEN = 5000
 """Requests that may wait for an answer at once, over all probes."""
@@ -73,7 +74,9 @@ def allow_files(count: int) -> None:
 
 def session() -> aiohttp.ClientSession:
     """Connections are not kept: each request meets the service as a new client does, and names are looked up anew."""
-    connector = aiohttp.TCPConnector(limit=0, force_close=True, use_dns_cache=False)
+    connector = aiohttp.TCPConnector(
+        limit=0, force_close=True, use_dns_cache=False, ssl=system_context()
+    )
     return aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
 
 

@@ -14,7 +14,7 @@ from urllib.parse import urljoin, urlsplit
 import aiohttp
 
 from nomadpy.errors import ProviderError
-from nomadpy.pki.pem import plain_pem
+from nomadpy.pki.pem import plain_pem, verifying_context
 from nomadpy.server.login.providers import IDENTITY_PROVIDER, WebReply, host_of
 
 ANSWER_S = 10.0
@@ -87,6 +87,6 @@ def _is_tls(url: str) -> bool:
 def _trusting(ca_pem: str) -> ssl.SSLContext:
     """Trust the given authorities, or with "" those of the system. Raises ValueError for a PEM without any."""
     try:
-        return ssl.create_default_context(cadata=plain_pem(ca_pem.encode()).decode("ascii") or None)
+        return verifying_context(cadata=plain_pem(ca_pem.encode()).decode("ascii") or None)
     except (ssl.SSLError, UnicodeError) as cause:
         raise ValueError("the CA of the auth method is no certificate in PEM") from cause

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 import ssl
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 _BLOCK = re.compile(rb"(-----BEGIN [\w ]+-----)((?:(?!-----).)*)(-----END [\w ]+-----)", re.DOTALL)
 _LINE_LENGTH = 64
+_MFD_CLOEXEC = 1
 
 
 def plain_pem(data: bytes) -> bytes:
@@ -34,13 +37,31 @@ def _lines(body: bytes) -> list[bytes]:
     return [joined[at : at + _LINE_LENGTH] for at in range(0, len(joined), _LINE_LENGTH)]
 
 
-def client_context(ca_file: str, ca_folder: str = "") -> ssl.SSLContext:
-    """Return a context that trusts these authorities, or without both those of the system. Raises OSError."""
-    with _for_openssl(ca_file) as file:
-        context = ssl.create_default_context(cafile=file or None, capath=ca_folder or None)
-    # The file may hold an intermediate authority without its issuer.
+def verifying_context(
+    *, cafile: str | Path | None = None, capath: str | None = None, cadata: str | None = None
+) -> ssl.SSLContext:
+    """Return a client context that trusts these CAs, or the system's, by the same rules on every Python version.
+
+    Python 3.13 turns on strict X.509 checks, which reject certificates that Go, curl and older Pythons accept, such as those
+    without an authority key identifier. Raises OSError.
+    """
+    context = ssl.create_default_context(cafile=cafile, capath=capath, cadata=cadata)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    # The trusted certificate may be an intermediate CA without its issuer.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
+
+
+@functools.cache
+def system_context() -> ssl.SSLContext:
+    """Return a shared client context that trusts the system's CAs. Callers must not modify it."""
+    return verifying_context()
+
+
+def client_context(ca_file: str, ca_folder: str = "") -> ssl.SSLContext:
+    """Return a context that trusts these CAs, or the system's if both are empty. Raises OSError."""
+    with _for_openssl(ca_file) as file:
+        return verifying_context(cafile=file or None, capath=ca_folder or None)
 
 
 def load_certificate(
@@ -57,10 +78,20 @@ def _for_openssl(path: str | Path) -> Iterator[str | Path]:
     # A pipe can be read only once, so it is left to OpenSSL.
     data = Path(path).read_bytes() if Path(path).is_file() else b""
     plain = plain_pem(data)
-    if plain == data or not hasattr(os, "memfd_create"):
+    if plain == data or sys.platform != "linux":
         yield path
         return
-    with open(os.memfd_create("pem"), "wb") as copy:
+    with open(_memory_file(), "wb") as copy:
         copy.write(plain)
         copy.flush()
         yield f"/proc/self/fd/{copy.fileno()}"
+
+
+def _memory_file() -> int:
+    # Portable Python builds, such as conda's, lack os.memfd_create.
+    import ctypes
+
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"pem", _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor

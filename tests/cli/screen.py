@@ -66,6 +66,12 @@ class Screen:
             self.rows.append("")
 
 
+def _take_terminal() -> None:
+    fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+    # A shell starts background jobs with SIGINT ignored, and their children inherit that.
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+
+
 class OnTerminal:
     """One command on a terminal of its own."""
 
@@ -83,7 +89,7 @@ class OnTerminal:
             stderr=slave,
             start_new_session=True,
             env={"TERM": "xterm", "PYTHONUTF8": "1", **os.environ, **(environment or {})},
-            preexec_fn=lambda: fcntl.ioctl(0, termios.TIOCSCTTY, 0),
+            preexec_fn=_take_terminal,
         )
         os.close(slave)
 

@@ -17,6 +17,7 @@ from nomadpy.clock import SystemClock
 from nomadpy.errors import ConfigError
 from nomadpy.pki import authority
 from nomadpy.pki.ca import create_ca, issue_certificate
+from nomadpy.pki.pem import verifying_context
 from nomadpy.pki.tls import (
     TLSMaterial,
     https_server_context,
@@ -167,7 +168,8 @@ def test_a_renewed_https_certificate_is_served_whatever_its_key(ca: Pair, tmp_pa
     elliptic = issue_certificate(*ca, "server", "global", now_ns=NOW)
     material = files(tmp_path, ca[0], *elliptic)
     served = https_server_context(material, verify_client=False)
-    client = ssl.create_default_context(cadata=ca[0].decode())
+    # The RSA certificates have no authority key identifier, like many that are issued by hand.
+    client = verifying_context(cadata=ca[0].decode())
     again = issue_certificate(*ca, "server", "global", now_ns=NOW)
     for certificate, key in (with_rsa(ca), again, with_rsa(ca), elliptic):
         renew_https(served, files(tmp_path, ca[0], certificate, key))

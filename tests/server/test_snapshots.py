@@ -97,8 +97,8 @@ async def test_a_restore_leaves_nothing_of_the_old_state_in_memory() -> None:
         await restore(world, data)
         await world.settled()
         gc.collect()
-        # The name here, and the argument of getrefcount.
-        assert sys.getrefcount(old) == 2
+        unshared = object()
+        assert sys.getrefcount(old) == sys.getrefcount(unshared)
 
 
 async def test_the_leaders_duties_begin_anew_with_the_restored_state() -> None:

@@ -118,6 +118,9 @@ def components(facts: list[RouteFacts]) -> dict[str, Schema]:
     _, found = msgspec.json.schema_components(
         [known[name] for name in names], ref_template="#/components/schemas/{name}"
     )
+    for schema in found.values():
+        if "description" in schema:  # Python 3.13 dedents docstrings, and older versions do not.
+            schema["description"] = inspect.cleandoc(schema["description"])
     return {name: _short(found[name]) for name in sorted(found)}
 
 

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, TypeVar
 from nomadpy.cli.errors import CliError
 from nomadpy.errors import ConfigError
 from nomadpy.pki.join_token import JoinText
+from nomadpy.pki.pem import verifying_context
 from nomadpy.pki.requests import fingerprint
 
 CONNECT_S = 10.0
@@ -55,7 +56,7 @@ def ask_admission(
     said: JoinText, authority: bytes, *, role: str, signing_request: bytes
 ) -> dict[str, Any]:
     """Send the token's secret and a signing request to a server that proves itself. Raises CliError."""
-    context = ssl.create_default_context(cadata=authority.decode("ascii"))
+    context = verifying_context(cadata=authority.decode("ascii"))
     body = {
         "ID": said.id,
         "Secret": said.secret.hex(),

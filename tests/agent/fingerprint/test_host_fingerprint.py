@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
+import inspect
 import time
 from pathlib import Path
 
@@ -156,7 +156,7 @@ def test_lists_of_cores_have_one_reading(ids: list[int]) -> None:
 
 def test_signals_are_names_without_repetition() -> None:
     assert len(set(host.SIGNALS)) == len(host.SIGNALS) == 28
-    assert asyncio.iscoroutinefunction(run.HostFingerprint.look)
+    assert inspect.iscoroutinefunction(run.HostFingerprint.look)
 
 
 @pytest.mark.parametrize(
