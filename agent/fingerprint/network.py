@@ -10,6 +10,7 @@ import psutil
 
 from nomadpy import logs
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part
+from nomadpy.config.interfaces import default_interface, default_interface_ipv6
 from nomadpy.models.node import NodeNetworkAddress, NodeNetworkResource
 from nomadpy.models.resources import NetworkResource
 
@@ -20,7 +21,6 @@ log = logs.get(__name__)
 
 DEFAULT_SPEED_MBITS = 1000
 DEFAULT_ALIAS = "default"
-_UP = 0x1
 _FAMILIES = {socket.AF_INET: "ipv4", socket.AF_INET6: "ipv6"}
 _Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
@@ -60,42 +60,6 @@ def fingerprint(config: FingerprintConfig) -> Part:
     if mine:
         attributes["unique.network.ip-address"] = str(mine[0])
     return Part(attributes=attributes, networks=networks, node_networks=node_networks)
-
-
-def default_interface(path: str = "/proc/net/route") -> str:
-    """The interface of the default route with the lowest metric, "" without any."""
-    try:
-        with open(path, encoding="ascii") as file:
-            lines = file.read().splitlines()[1:]
-    except OSError:
-        return ""
-    best: tuple[int, str] | None = None
-    for line in lines:
-        fields = line.split()
-        if len(fields) < 8:
-            continue
-        name, destination, flags, metric, mask = (fields[i] for i in (0, 1, 3, 6, 7))
-        is_default = destination == "00000000" and mask == "00000000"
-        # A route that rejects or drops packets has "*" for its interface.
-        if is_default and int(flags, 16) & _UP and name != "*":
-            candidate = (int(metric), name)
-            best = candidate if best is None else min(best, candidate)
-    return best[1] if best else ""
-
-
-def default_interface_ipv6(path: str = "/proc/net/ipv6_route") -> str:
-    """The same for a host that has only IPv6."""
-    try:
-        with open(path, encoding="ascii", errors="replace") as file:
-            routes = [line.split() for line in file]
-    except OSError:
-        return ""
-    defaults = [
-        (int(metric, 16), name)
-        for _, prefix, _, _, _, metric, _, _, flags, name in (r for r in routes if len(r) == 10)
-        if prefix == "00" and int(flags, 16) & _UP and name != "lo"
-    ]
-    return min(defaults)[1] if defaults else ""
 
 
 def _usable(entries: list[snicaddr]) -> list[_Address]:

@@ -71,6 +71,7 @@ COMMANDS: dict[str, Entry] = {
     "deployment resume": Entry("deployment", "resume", "Let a held deployment go on"),
     "deployment status": Entry("deployment", "status", "Show a deployment"),
     "deployment unblock": Entry("deployment", "unblock", "Unblock a deployment over regions"),
+    "doctor": Entry("doctor", "doctor", "Check this host and its cluster for problems"),
     "eval delete": Entry("evaluation", "delete", "Delete evaluations"),
     "eval explain": Entry("job.explain", "evaluation", "Say what keeps a job from being placed"),
     "eval list": Entry("evaluation", "list_", "List evaluations"),

@@ -41,12 +41,12 @@ def listen_addresses(
 
 
 def advertise_address(
-    config: Config, service: Service, interfaces: Interfaces | None = None
+    config: Config, service: Service, interfaces: Interfaces | None = None, *, automatic: str = ""
 ) -> str:
-    """Return the `host:port` that others are told to dial.
+    """Return the `host:port` that other agents and users connect to.
 
-    It is what `advertise` says, else the address listened on when it is a certain one, else the first private address
-    of the machine. Raises ConfigError when only loopback is left and this is not a dev agent.
+    In order: the `advertise` block, a specific listen address, `automatic` (see interfaces.py), the first private address.
+    Raises ConfigError when only loopback is left and this is not a dev agent.
     """
     known = interfaces or {}
     port = int(getattr(config.ports, service))
@@ -61,9 +61,8 @@ def advertise_address(
         host, _ = split_host_port(address)
         if not is_any(host):
             return address
-    private = _private(known)
-    if private:
-        return join_host_port(private, port)
+    if host := automatic or first_private_address(known):
+        return join_host_port(host, port)
     if config.dev_mode:
         return join_host_port("127.0.0.1", port)
     raise ConfigError(
@@ -134,7 +133,7 @@ def _resolve(said: str, path: str, config: Config, interfaces: Interfaces) -> st
     def value(found: re.Match[str]) -> str:
         function, argument = found[1], found[2]
         if function == "GetPrivateIP":
-            address = _private(interfaces)
+            address = first_private_address(interfaces)
         elif function == "GetInterfaceIP" and argument is not None:
             address = next(iter(interfaces.get(argument, ())), "")
         else:
@@ -150,8 +149,8 @@ def _resolve(said: str, path: str, config: Config, interfaces: Interfaces) -> st
     return _TEMPLATE.sub(value, said)
 
 
-def _private(interfaces: Interfaces) -> str:
-    """The first private IPv4 address that is not loopback or link-local, or "" """
+def first_private_address(interfaces: Interfaces) -> str:
+    """Return the first private IPv4 address that is not loopback or link-local, or ""."""
     for addresses in interfaces.values():
         for text in addresses:
             try:

@@ -1,4 +1,4 @@
-"""Load files and flags into one configuration. Only this module of the package reads files and network interfaces.
+"""Load files and flags into one configuration.
 
 Order: built-in values, -dev, files in the order given (a folder's by name), flags.
 """
@@ -15,11 +15,10 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-import psutil
 
-from nomadpy.config.addresses import Interfaces
 from nomadpy.config.check import check, check_tls
 from nomadpy.config.flags import read_flags
+from nomadpy.config.interfaces import network_interfaces
 from nomadpy.config.model import Config
 from nomadpy.config.read import Said, read_settings
 from nomadpy.config.unused import unused_settings
@@ -89,15 +88,6 @@ def load_text(
         _keep_on(said)
     said.merge(read_flags(flags or {}))
     return _finish(said, dev=dev)
-
-
-def network_interfaces() -> Interfaces:
-    """The machine's addresses by interface, for config.addresses."""
-    families = (socket.AF_INET, socket.AF_INET6)
-    return {
-        name: [one.address for family in families for one in addresses if one.family == family]
-        for name, addresses in psutil.net_if_addrs().items()
-    }
 
 
 def _base(dev: bool) -> Said:

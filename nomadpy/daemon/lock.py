@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 from pathlib import Path
@@ -31,3 +32,13 @@ def lock_data_dir(home: Path) -> IO[str]:
     file.write(f"{os.getpid()}\n")
     file.flush()
     return file
+
+
+def is_locked(home: str | Path) -> bool:
+    """Return whether an agent is running in this data directory. Raises OSError."""
+    with contextlib.suppress(FileNotFoundError), Path(home, LOCK_FILE).open() as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+    return False

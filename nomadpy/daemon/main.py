@@ -9,6 +9,7 @@ from typing import Any
 
 from nomadpy import __version__, logs
 from nomadpy.clock import SystemClock
+from nomadpy.config.cluster_defaults import unsafe_settings
 from nomadpy.config.load import load, unused_settings
 from nomadpy.config.model import Config
 from nomadpy.daemon.gc_tuning import collect_what_is_new
@@ -41,12 +42,25 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
         open_log_file(config, SystemClock())
         for setting in unused_settings(config):
             log.warning("this setting has no effect", setting=setting)
+        _warn_of_missing_safeguards(config)
         use_growing_buffers()
         repair_timeouts()
         with asyncio.Runner(loop_factory=new_loop) as runner:
             return runner.run(_run(config, build))
     finally:
         discard_temporary(config)
+
+
+def _warn_of_missing_safeguards(config: Config) -> None:
+    """Without ACLs there are no tenants to separate, and a setting that is spelled out is the operator's decision."""
+    for unsafe in unsafe_settings(config) if config.acl.enabled else ():
+        if unsafe.configured(config) is None:
+            log.warning(
+                "a recommended security setting is missing",
+                setting=unsafe.name,
+                risk=unsafe.risk,
+                recommended=unsafe.snippet,
+            )
 
 
 async def _run(config: Config, build: Callable[[Config], Node]) -> int:

@@ -21,9 +21,9 @@ from nomadpy.api.app import create_app
 from nomadpy.api.context import ApiConfig
 from nomadpy.api.server import ApiServer
 from nomadpy.api.task_sockets import TaskSockets, admit_task
-from nomadpy.config.addresses import Service, advertise_address, listen_addresses
+from nomadpy.config.addresses import Service
 from nomadpy.config.check import check_tls
-from nomadpy.config.load import network_interfaces
+from nomadpy.config.interfaces import host_network
 from nomadpy.config.model import Config
 from nomadpy.daemon import server_setup
 from nomadpy.daemon.audit import audit_log
@@ -77,6 +77,7 @@ class Node:
         self.config = config
         for warning in check_tls(config):
             log.warning(warning)
+        host = host_network(config)
         self._make_data_dir()
         self._lock = lock_data_dir(Path(config.data_dir))
         self._material = self._load_tls()
@@ -90,12 +91,10 @@ class Node:
             federated=config.other_regions,
             prepare=self._bind_source if config.chaos.enabled else None,
         )
-        interfaces = network_interfaces()
-        self._listen = {
-            service: listen_addresses(config, service, interfaces) for service in SERVICES
-        }
-        self._rpc = advertise_address(config, "rpc", interfaces)
-        self._http = advertise_address(config, "http", interfaces)
+        self._listen = {service: host.listen(service) for service in SERVICES}
+        self._rpc = host.advertise("rpc")
+        self._http = host.advertise("http")
+        host.record()
         self.server = (
             server_setup.build_server(
                 config,

@@ -18,6 +18,7 @@ from nomadpy.config.addresses import join_host_port, split_host_port
 from nomadpy.config.autoscaler import ScaledPool, driver_of, headers_of
 from nomadpy.config.blocks import ClientTemplate, Ports
 from nomadpy.config.byte_sizes import parse_size
+from nomadpy.config.cluster_defaults import inherited_settings
 from nomadpy.config.model import Config
 from nomadpy.errors import ConfigError
 from nomadpy.models.node import (
@@ -102,6 +103,7 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         task_certificate_ttl_s=server.task_certificate_ttl / 1e9,
         node_certificate_ttl_s=server.node_certificate_ttl / 1e9,
         state_check_interval_s=server.state_check_interval / 1e9,
+        inherited_settings=inherited_settings(config),
         snapshots=_snapshots(config),
         autoscaler=_autoscaler(config),
         scheduler_algorithm=server.default_scheduler_config.scheduler_algorithm or "binpack",

@@ -5,7 +5,7 @@ A token's secret is shown once, to whoever made it. The state holds only its dig
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 
@@ -102,13 +102,17 @@ class JoinRequest(Wire, frozen=True, kw_only=True):
 
 
 class Admission(Wire, frozen=True, kw_only=True):
-    """What a machine gets that was let in. servers: their rpc addresses. certificate, authority: PEM."""
+    """The response to a successful join.
+
+    certificate, authority: PEM. servers: RPC addresses. settings: agent settings to inherit, by dotted name.
+    """
 
     certificate: str
     authority: str
     region: str
     datacenter: str
     servers: list[str]
+    settings: dict[str, Any] = msgspec.field(default_factory=dict)
 
 
 # -- rpc requests ---------------------------------------------------------------------------------------

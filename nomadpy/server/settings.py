@@ -137,6 +137,8 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     acl_token_gc_s: float = 3600.0
     event_buffer_size: int = 10_000
     data_dir: str = ""
+    inherited_settings: dict[str, object] = {}
+    """Agent settings that joining hosts copy; see config/cluster_defaults.py."""
 
     def __repr__(self) -> str:
         """What may be logged: no token."""

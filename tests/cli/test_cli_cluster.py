@@ -10,6 +10,7 @@ from faking import run
 from nomadpy.cli.cluster.machine import Machine, admin_text, configuration
 from nomadpy.cli.cluster.units import unit
 from nomadpy.cli.registry import find
+from nomadpy.config.addresses import advertise_address
 from nomadpy.config.load import load_text
 from nomadpy.errors import InvalidRequestError
 from nomadpy.pki.join_token import JoinText, decode, encode
@@ -51,6 +52,12 @@ def test_the_configuration_is_what_the_agent_reads() -> None:
     assert agent.plugins == {"raw_exec": {"enabled": True}}
     assert agent.tls.auto_renew
     assert agent.acl.enabled
+
+
+def test_the_advertised_address_applies_to_http_and_rpc() -> None:
+    config = load_text(configuration(machine(advertise="2001:db8::7")))
+    assert advertise_address(config, "http") == "[2001:db8::7]:4646"
+    assert advertise_address(config, "rpc") == "[2001:db8::7]:4647"
 
 
 def test_strange_folders_are_quoted() -> None:
@@ -99,6 +106,8 @@ def test_a_dry_run_writes_nothing(capsys: pytest.CaptureFixture[str], tmp_path: 
         (("cluster", "init", "-client"), "add -server"),
         (("join", "nonsense"), "one begins with nomadpy1_"),
         (("join", encode(SAID), "-server"), "nomadpy cluster token create -server"),
+        (("cluster", "init", "-advertise", "10.0.0.1:4646"), "must not include a port"),
+        (("cluster", "init", "-advertise", "0.0.0.0"), "other hosts can connect to"),
         (("join",), "one argument"),
         (("cluster", "token", "create", "-ttl", "soon"), "30m or 24h"),
     ],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import signal
 import ssl
@@ -19,6 +20,7 @@ from typing import Any
 import pytest
 from real_cluster import group, job, shell
 
+from nomadpy.cli.cluster.machine import DEFAULTS
 from nomadpy.cli.cluster.newcomer import find_authority
 from nomadpy.cli.errors import CliError
 from nomadpy.clock import SystemClock
@@ -95,7 +97,7 @@ def machines() -> Iterator[Machines]:
         printed = made.run("one", "cluster", "init", "-server")
         assert (config / "nomad-agent-ca.pem").read_bytes() == authority
         assert not (config / "first-start.hcl").exists()
-        assert len(printed.splitlines()) <= 15, printed
+        assert printed.startswith("Advertising 127.0.0.61")
         made.token = (config / "admin.env").read_text().split("NOMAD_TOKEN=")[1].strip()
         made.api("one").put(
             "/v1/operator/autopilot/configuration",
@@ -148,6 +150,28 @@ def test_jobs_run_on_machines_that_joined(machines: Machines) -> None:
         return [a["ClientStatus"] for a in found] == ["running"] * 2
 
     until(running, seconds=PATIENCE_S, what="the job to run")
+
+
+def test_hosts_that_join_inherit_the_safe_defaults(machines: Machines) -> None:
+    first = (machines.home("one") / "config" / DEFAULTS).read_text()
+    assert "dynamic_users" in first
+    for name in ("two", "four"):
+        assert (machines.home(name) / "config" / DEFAULTS).read_text() == first
+        assert "security setting is missing" not in machines.log(name)
+
+
+def test_doctor_checks_an_installed_agent_and_its_cluster(machines: Machines) -> None:
+    def doctor(name: str) -> dict[str, str]:
+        words = ["doctor", "-json", "-config", str(machines.home(name) / "config")]
+        done = subprocess.run([sys.executable, "-m", "nomadpy", *words], capture_output=True)
+        return {one["Check"]: one["Status"] for one in json.loads(done.stdout)}
+
+    healthy = dict.fromkeys(("config", "address", "ports", "leader"), "ok")
+    server = {**healthy, "security": "ok", "backups": "warn"}
+    assert doctor("one").items() >= server.items()
+    # This client runs raw_exec, and has no token of its own.
+    client = {**healthy, "servers": "ok", "security": "warn", "nodes": "skip"}
+    assert doctor("four").items() >= client.items()
 
 
 def test_a_machine_that_has_joined_is_left_alone(machines: Machines) -> None:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from nomadpy.cli.cluster.files import Addresses, key_of, make_folders, write
-from nomadpy.cli.cluster.machine import Machine, configuration
+from nomadpy.cli.cluster.machine import Machine, configuration, defaults_text
 from nomadpy.cli.cluster.newcomer import ask_admission, find_authority
+from nomadpy.cli.cluster.preflight import preflight
 from nomadpy.cli.cluster.service import running
 from nomadpy.cli.cluster.standing import Member, how_it_runs, member, start, wait_for_leader
 from nomadpy.cli.errors import CliError
-from nomadpy.cli.output import say
+from nomadpy.cli.output import say, warn
+from nomadpy.config.cluster_defaults import new_cluster_settings
 from nomadpy.pki.join_token import JoinText
 from nomadpy.pki.requests import fingerprint, signing_request
 
@@ -22,11 +26,13 @@ def enter(machine: Machine, said: JoinText, *, now: float, as_service: bool) -> 
     authority = find_authority(said, now=now).certificate
     make_folders(machine)
     addresses = Addresses(machine, configuration(machine))
+    preflight(addresses.network)
     request = signing_request(key_of(machine), addresses.names)
     admission = ask_admission(said, authority, role=machine.role, signing_request=request)
     machine = machine._replace(dc=machine.dc or _unusual(admission["Datacenter"]))
     write(machine.ca, authority)
     write(machine.certificate, admission["Certificate"])
+    _inherit(machine, admission.get("Settings") or {})
     write(machine.config_file, configuration(machine, admission["Servers"]))
     start(machine, as_service=as_service)
     node = Member(machine, addresses.http)
@@ -37,6 +43,16 @@ def enter(machine: Machine, said: JoinText, *, now: float, as_service: bool) -> 
     )
     if machine.server:
         say("It votes as soon as it has kept up for ten seconds: nomadpy operator raft list-peers")
+
+
+def _inherit(machine: Machine, settings: dict[str, Any]) -> None:
+    if unknown := sorted(settings.keys() - new_cluster_settings().keys()):
+        warn(
+            f"Warning: this version does not support the cluster's settings {', '.join(unknown)}. "
+            "Upgrade nomadpy on this host, then copy them from a server."
+        )
+    if settings and not machine.defaults_file.exists():
+        write(machine.defaults_file, defaults_text(settings))
 
 
 def _unusual(datacenter: str) -> str:

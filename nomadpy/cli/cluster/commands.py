@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from nomadpy.cli.cluster.machine import Machine, configuration
+from nomadpy.cli.cluster.machine import Machine, configuration, defaults_text
 from nomadpy.cli.command import Call, command
 from nomadpy.cli.errors import CliError, UsageError
 from nomadpy.cli.flags import Flag, text
@@ -15,6 +15,12 @@ from nomadpy.cli.output import now_ns, say
 from nomadpy.errors import NomadError
 
 _SHARED = (
+    text(
+        "advertise",
+        "IP address or host name that other hosts use to reach this one. Defaults to the -bind address, or else to the "
+        "address of the interface with the default route.",
+        "addr",
+    ),
     text("bind", "The address to listen on; all of the machine's without the flag.", "addr"),
     text("config-dir", "/etc/nomadpy without the flag, or DATA/config beside -data-dir.", "path"),
     text(
@@ -59,6 +65,9 @@ def init(call: Call) -> int:
         dc=call.options.text("dc"),
     )
     if call.options.on("dry-run"):
+        from nomadpy.config.cluster_defaults import new_cluster_settings
+
+        say(f"# {machine.defaults_file}\n{defaults_text(new_cluster_settings())}")
         return _show(machine, configuration(machine))
     from nomadpy.cli.cluster.founding import found
 
@@ -142,7 +151,25 @@ def _machine(call: Call, *, server: bool, client: bool, region: str, dc: str) ->
         node=options.text("node"),
         bind=options.text("bind"),
         raw_exec=options.on("raw-exec") or not root,
+        advertise=_advertised_host(options.text("advertise")),
     )
+
+
+def _advertised_host(address: str) -> str:
+    from nomadpy.config.addresses import is_any, split_host_port
+
+    try:
+        host, port = split_host_port(address)
+    except NomadError as error:
+        raise UsageError(f"Invalid -advertise: {error.message}") from error
+    if port:
+        raise UsageError(
+            f"-advertise {address} must not include a port, because it applies to both HTTP and RPC. "
+            "To advertise other ports, use an advertise block in the configuration."
+        )
+    if is_any(host):
+        raise UsageError(f"-advertise {address} is not an address that other hosts can connect to")
+    return host
 
 
 def _as_service(call: Call) -> bool:

@@ -8,8 +8,9 @@ from pathlib import Path
 
 from nomadpy.cli.cluster.machine import Machine
 from nomadpy.cli.errors import CliError
-from nomadpy.config.addresses import advertise_address, is_loopback, split_host_port
-from nomadpy.config.load import load, network_interfaces
+from nomadpy.config.addresses import is_loopback, split_host_port
+from nomadpy.config.interfaces import host_network
+from nomadpy.config.load import load
 from nomadpy.errors import NomadError
 from nomadpy.pki.requests import Names, new_key
 
@@ -52,10 +53,10 @@ def key_of(machine: Machine) -> bytes:
 
 
 class Addresses:
-    """How this machine is reached, by its configuration. http: host:port. names: what its certificate has to say."""
+    """How this host is reached. http: host:port. names: what its certificate must cover. network: see HostNetwork."""
 
     def __init__(self, machine: Machine, text: str) -> None:
-        """text: the configuration that is about to be written. Raises CliError when it cannot be used."""
+        """text: the configuration that is about to be written. Raises CliError when it is invalid."""
         own = {machine.config_file, machine.first_start}
         more = [
             str(file)
@@ -63,19 +64,20 @@ class Addresses:
             for file in sorted(machine.config_dir.glob(pattern))
             if file not in own
         ]
-        interfaces = network_interfaces()
         try:
             with tempfile.NamedTemporaryFile("w", suffix=".hcl") as file:
                 file.write(text)
                 file.flush()
                 config = load([file.name, *more], {})
-            self.http = advertise_address(config, "http", interfaces)
-            rpc = advertise_address(config, "rpc", interfaces)
+            self.network = host_network(config)
+            self.http = self.network.advertise("http")
+            rpc = self.network.advertise("rpc")
         except NomadError as error:
-            raise CliError(f"The configuration cannot be used: {error.message}") from error
+            raise CliError(f"The configuration is invalid: {error.message}") from error
         hosts = [split_host_port(address)[0] for address in (self.http, rpc)]
         if not is_loopback(hosts[0]):
-            hosts += [one for found in interfaces.values() for one in found if not is_loopback(one)]
+            own_addresses = self.network.interfaces.values()
+            hosts += [one for found in own_addresses for one in found if not is_loopback(one)]
         hosts = [host.partition("%")[0] for host in dict.fromkeys(hosts)]
         ips = tuple(host for host in dict.fromkeys(hosts) if _is_ip(host) and host != "127.0.0.1")
         names = dict.fromkeys([*(h for h in hosts if not _is_ip(h)), config.name])

@@ -5,11 +5,19 @@ from __future__ import annotations
 import re
 
 from nomadpy.cli.cluster.files import Addresses, key_of, make_folders, write
-from nomadpy.cli.cluster.machine import FIRST_START_TEXT, Machine, admin_text, configuration
+from nomadpy.cli.cluster.machine import (
+    FIRST_START_TEXT,
+    Machine,
+    admin_text,
+    configuration,
+    defaults_text,
+)
+from nomadpy.cli.cluster.preflight import preflight
 from nomadpy.cli.cluster.service import running
 from nomadpy.cli.cluster.standing import Member, how_it_runs, member, start, wait_for_leader
 from nomadpy.cli.errors import ApiError
 from nomadpy.cli.output import now_ns, say
+from nomadpy.config.cluster_defaults import new_cluster_settings
 from nomadpy.entropy import SystemEntropy
 from nomadpy.errors import ConfigError
 from nomadpy.pki.authority import create_ca, load_ca
@@ -29,11 +37,15 @@ def found(machine: Machine, *, as_service: bool) -> None:
     make_folders(machine)
     text = configuration(machine)
     addresses = Addresses(machine, text)
+    preflight(addresses.network)
     secret = _admin_secret(machine) or SystemEntropy().uuid()
     if not running(machine):
         write(machine.first_start, FIRST_START_TEXT)
         write(machine.admin_file, admin_text(addresses.http, machine.ca, secret), 0o600)
         _certify(machine, addresses)
+        # An operator may have edited it after an interrupted attempt.
+        if not machine.defaults_file.exists():
+            write(machine.defaults_file, defaults_text(new_cluster_settings()))
         write(machine.config_file, text)
     start(machine, as_service=as_service)
     node = Member(machine, addresses.http)

@@ -6,19 +6,21 @@ place that no command touches.
 
 from __future__ import annotations
 
-import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+from nomadpy.config.cluster_defaults import quoted, render
 
 CONFIG = "nomadpy.hcl"
+DEFAULTS = "00-cluster-defaults.hcl"
 FIRST_START = "first-start.hcl"
 ADMIN = "admin.env"
 CA = "nomad-agent-ca.pem"
 
 
 class Machine(NamedTuple):
-    """Choices that the command line makes. bind, node, dc: "" takes the agent's own default."""
+    """Choices that the command line makes. bind, advertise, node, dc: "" takes the agent's own default."""
 
     config_dir: Path
     data_dir: Path
@@ -29,6 +31,7 @@ class Machine(NamedTuple):
     node: str = ""
     bind: str = ""
     raw_exec: bool = False
+    advertise: str = ""
 
     @property
     def role(self) -> str:
@@ -45,6 +48,11 @@ class Machine(NamedTuple):
     def config_file(self) -> Path:
         """What `cluster init` and `cluster join` write."""
         return self.config_dir / CONFIG
+
+    @property
+    def defaults_file(self) -> Path:
+        """The cluster-wide defaults. The name sorts first, so any other file overrides them."""
+        return self.config_dir / DEFAULTS
 
     @property
     def first_start(self) -> Path:
@@ -85,7 +93,7 @@ class Machine(NamedTuple):
 
 def configuration(machine: Machine, servers: Sequence[str] = ()) -> str:
     """The text of `nomadpy.hcl`. servers: rpc addresses of the cluster, none for its first machine."""
-    known = ", ".join(map(_quoted, servers))
+    known = ", ".join(map(quoted, servers))
     top = {
         "name": machine.node,
         "region": "" if machine.region == "global" else machine.region,
@@ -97,9 +105,12 @@ def configuration(machine: Machine, servers: Sequence[str] = ()) -> str:
     width = max(map(len, said))
     lines = [
         "# Written by `nomadpy cluster`. For settings of your own, add another .hcl file to this folder.",
-        *(f"{name.ljust(width)} = {_quoted(value)}" for name, value in said.items()),
+        *(f"{name.ljust(width)} = {quoted(value)}" for name, value in said.items()),
         "",
     ]
+    if machine.advertise:
+        address = quoted(machine.advertise)
+        lines += ["advertise {", f"  http = {address}", f"  rpc  = {address}", "}", ""]
     if machine.server:
         lines += ["server {", "  enabled = true"]
         if servers:
@@ -121,13 +132,22 @@ def configuration(machine: Machine, servers: Sequence[str] = ()) -> str:
         "  http       = true",
         "  rpc        = true",
         "  auto_renew = true",
-        f"  ca_file    = {_quoted(str(machine.ca))}",
-        f"  cert_file  = {_quoted(str(machine.certificate))}",
-        f"  key_file   = {_quoted(str(machine.key))}",
+        f"  ca_file    = {quoted(str(machine.ca))}",
+        f"  cert_file  = {quoted(str(machine.certificate))}",
+        f"  key_file   = {quoted(str(machine.key))}",
         "}",
         "",
     ]
     return "\n".join(lines)
+
+
+def defaults_text(settings: Mapping[str, Any]) -> str:
+    """Return the text of the defaults file. settings: by dotted name, see config/cluster_defaults.py."""
+    return (
+        "# Cluster-wide defaults. Hosts that join inherit the server's values.\n"
+        "# To change one, edit it here or set it in another .hcl file in this directory.\n\n"
+        + render(settings)
+    )
 
 
 FIRST_START_TEXT = """# The first start forms the cluster; then this file is removed.
@@ -141,11 +161,6 @@ def admin_text(address: str, ca: Path, token: str) -> str:
     """Lines for a shell: how to reach the cluster, as somebody who may do everything."""
     values = {"NOMAD_ADDR": f"https://{address}", "NOMAD_CACERT": str(ca), "NOMAD_TOKEN": token}
     return "".join(f"export {name}={_shell(value)}\n" for name, value in values.items())
-
-
-def _quoted(text: str) -> str:
-    # In the strings of HCL, ${ and %{ begin templates.
-    return json.dumps(text, ensure_ascii=False).replace("${", "$${").replace("%{", "%%{")
 
 
 def _shell(text: str) -> str:

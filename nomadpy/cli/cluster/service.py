@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import fcntl
 import os
 import pwd
 import subprocess
@@ -13,6 +11,7 @@ from pathlib import Path
 from nomadpy.cli.cluster.machine import Machine
 from nomadpy.cli.cluster.units import USER, unit
 from nomadpy.cli.errors import CliError
+from nomadpy.daemon.lock import is_locked
 
 UNIT = Path("/etc/systemd/system/nomadpy.service")
 SYSTEMD = Path("/run/systemd/system")
@@ -39,12 +38,7 @@ def service_user(machine: Machine) -> str:
 
 def running(machine: Machine) -> bool:
     """Whether an agent holds the machine's data directory."""
-    with contextlib.suppress(FileNotFoundError), (machine.data_dir / "agent.lock").open() as file:
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return True
-    return False
+    return is_locked(machine.data_dir)
 
 
 def install(machine: Machine) -> None:

@@ -12,8 +12,8 @@ from nomadpy.cli.cluster import service
 from nomadpy.cli.cluster.machine import Machine
 from nomadpy.cli.errors import ApiError, CliError
 from nomadpy.cli.output import now_ns
-from nomadpy.config.addresses import advertise_address
-from nomadpy.config.load import load, network_interfaces
+from nomadpy.config.interfaces import host_network
+from nomadpy.config.load import load
 from nomadpy.config.model import Config
 from nomadpy.errors import NomadError
 
@@ -55,7 +55,7 @@ def member(machine: Machine) -> Member | None:
         region=config.region,
         data_dir=Path(config.data_dir),
     )
-    return Member(found, advertise_address(config, "http", network_interfaces()))
+    return Member(found, host_network(config).advertise("http"))
 
 
 def start(machine: Machine, *, as_service: bool) -> None:

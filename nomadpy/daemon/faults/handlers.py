@@ -11,8 +11,7 @@ from typing import Protocol
 import msgspec
 
 from nomadpy import logs
-from nomadpy.config.addresses import advertise_address, listen_addresses
-from nomadpy.config.load import network_interfaces
+from nomadpy.config.interfaces import host_network
 from nomadpy.config.model import Config
 from nomadpy.daemon.faults.ability import obstacle, this_agent
 from nomadpy.daemon.faults.amounts import parse_amount
@@ -167,9 +166,6 @@ class SelfFaults:
         return order
 
     def _link(self) -> Link:
-        config, interfaces = self._config, network_interfaces()
-        places = [
-            advertise_address(config, "rpc", interfaces),
-            *listen_addresses(config, "rpc", interfaces),
-        ]
-        return link_of([split_address(place)[0] for place in places], config.ports.http, interfaces)
+        host = host_network(self._config)
+        addresses = [split_address(one)[0] for one in (host.advertise("rpc"), *host.listen("rpc"))]
+        return link_of(addresses, self._config.ports.http, host.interfaces)

@@ -184,6 +184,7 @@ class Joining:
             region=core.settings.region,
             datacenter=core.settings.datacenter,
             servers=[server.rpc for server in self._members.addresses()],
+            settings=core.settings.inherited_settings,
         )
         return written(admission)
 

@@ -1,0 +1,160 @@
+"""Settings that new clusters start with, and that existing clusters must opt in to because they can break running jobs.
+
+`cluster init` writes them to a file. A server passes its own values to each host that joins, so a cluster stays uniform
+whichever release created it. Agents and `doctor` report the ones that leave tenants exposed.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from typing import Any, Literal, NamedTuple
+
+from nomadpy.config.model import Config
+
+
+class ClusterDefault(NamedTuple):
+    """One setting.
+
+    path: block names, then the setting's name. risk: what an unsafe value allows; "" for a setting that is not about security.
+    is_safe: whether a value is at least as strict as `value`; equality by default.
+    """
+
+    path: tuple[str, ...]
+    value: Any
+    applies_to: Literal["client", "server", "agent"]
+    risk: str = ""
+    is_safe: Callable[[Any], bool] | None = None
+
+    @property
+    def name(self) -> str:
+        """The dotted path, as messages and the join response spell it."""
+        return ".".join(self.path)
+
+    @property
+    def snippet(self) -> str:
+        """The recommended setting as one line of HCL."""
+        return " ".join(render({self.name: self.value}).split())
+
+    def configured(self, config: Config) -> Any:
+        """Return the configured value, or None if no file sets it."""
+        if self.path[0] != "plugin" and self.name not in config.origins:
+            return None
+        value: Any = config
+        for key in self.path:
+            if isinstance(value, list) and value:  # JSON files may wrap a block in a list.
+                value = value[-1]
+            value = value.get(key) if isinstance(value, Mapping) else getattr(value, key, None)
+        return value
+
+
+def _includes_zero(id_ranges: Any) -> bool:
+    return any(one.partition("-")[0].strip() == "0" for one in str(id_ranges).split(","))
+
+
+def _allows_no_host_mode(modes: Any) -> bool:
+    return "host" not in json.dumps(modes)
+
+
+_EXEC = ("plugin", "exec", "config")
+
+DEFAULTS = (
+    ClusterDefault(
+        ("acl", "restrict_service_lookups"),
+        True,
+        "server",
+        "tasks can look up the services of every namespace",
+    ),
+    ClusterDefault(
+        ("server", "restrict_privileged_ports"),
+        True,
+        "server",
+        "jobs in any namespace can claim ports below 1024",
+    ),
+    ClusterDefault(
+        ("telemetry", "require_token"),
+        True,
+        "agent",
+        "anyone can read /v1/metrics, which names the jobs of every namespace",
+    ),
+    ClusterDefault(
+        (*_EXEC, "allowed_modes"),
+        {"pid": [], "ipc": []},
+        "client",
+        "exec tasks can join the host's PID and IPC namespaces",
+        _allows_no_host_mode,
+    ),
+    ClusterDefault(
+        (*_EXEC, "denied_host_uids"), "0", "client", "exec tasks can run as root", _includes_zero
+    ),
+    ClusterDefault(
+        (*_EXEC, "denied_host_gids"),
+        "0",
+        "client",
+        "exec tasks can run in the root group",
+        _includes_zero,
+    ),
+    ClusterDefault(
+        (*_EXEC, "dynamic_users"),
+        True,
+        "client",
+        "the exec tasks of all namespaces run as the same user",
+    ),
+)
+
+
+def new_cluster_settings() -> dict[str, Any]:
+    """Return what `cluster init` writes, by dotted name."""
+    return {default.name: default.value for default in DEFAULTS}
+
+
+def inherited_settings(config: Config) -> dict[str, Any]:
+    """Return what a server with this configuration passes to joining hosts, by dotted name."""
+    values = {default.name: default.configured(config) for default in DEFAULTS}
+    return {name: value for name, value in values.items() if value is not None}
+
+
+def unsafe_settings(config: Config) -> list[ClusterDefault]:
+    """Return the security settings that matter to this agent and are missing or relaxed."""
+    roles = {"agent": True, "client": config.client.enabled, "server": config.server.enabled}
+    return [
+        default
+        for default in DEFAULTS
+        if default.risk and roles[default.applies_to] and not _is_safe(default, config)
+    ]
+
+
+def render(settings: Mapping[str, Any]) -> str:
+    """Return HCL for the settings of this module that `settings` has. Other names are left out."""
+    tree: dict[str, Any] = {}
+    for default in DEFAULTS:
+        if default.name in settings:
+            *blocks, name = default.path
+            if blocks[0] == "plugin":
+                blocks[:2] = [f'plugin "{blocks[1]}"']
+            body = tree
+            for block in blocks:
+                body = body.setdefault(block, {})
+            body[name] = settings[default.name]
+    return "\n".join(_block(name, body, "") for name, body in tree.items())
+
+
+def quoted(value: Any) -> str:
+    """Return an HCL literal. Template sequences in strings are escaped."""
+    return json.dumps(value, ensure_ascii=False).replace("${", "$${").replace("%{", "%%{")
+
+
+def _is_safe(default: ClusterDefault, config: Config) -> bool:
+    value = default.configured(config)
+    if value is None:
+        return False
+    return default.is_safe(value) if default.is_safe else bool(value == default.value)
+
+
+def _block(name: str, body: Mapping[str, Any], indent: str) -> str:
+    inner = indent + "  "
+    values = {key: quoted(value) for key, value in body.items() if not isinstance(value, Mapping)}
+    width = max(map(len, values), default=0)
+    lines = [f"{inner}{key.ljust(width)} = {value}\n" for key, value in values.items()]
+    lines += [_block(key, value, inner) for key, value in body.items() if key not in values]
+    return f"{indent}{name} {{\n{''.join(lines)}{indent}}}\n"

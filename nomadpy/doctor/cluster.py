@@ -1,0 +1,135 @@
+"""Check a running cluster through its HTTP API."""
+
+from __future__ import annotations
+
+import email.utils
+import json
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import datetime
+from typing import Any, Protocol
+
+from nomadpy.doctor.findings import Finding
+
+MAX_CLOCK_SKEW_S = 10.0
+_MAX_NAMES = 5
+
+
+class Response(Protocol):
+    """An HTTP response. Header names are lowercase."""
+
+    @property
+    def status(self) -> int: ...
+    @property
+    def headers(self) -> Mapping[str, str]: ...
+    @property
+    def body(self) -> bytes: ...
+
+
+Get = Callable[[str], Response]
+
+
+def check_cluster(get: Get, now_s: Callable[[], float]) -> Iterator[Finding]:
+    """Yield findings one request at a time. Errors of `get` propagate."""
+    before_s = now_s()
+    response = get("/v1/status/leader")
+    yield from _check_skew(response.headers.get("date", ""), before_s, now_s())
+    leader = _json(response) if response.status == 200 else None
+    if not leader:
+        fix = "Start the stopped servers. A leader needs a majority of them: see `nomadpy server members`."
+        yield Finding("leader", "fail", "The cluster has no leader", fix)
+        return
+    yield Finding("leader", "ok", f"The leader is {leader}")
+    checks: tuple[tuple[str, str, str, Callable[[Any], list[Finding]]], ...] = (
+        ("quorum", "/v1/operator/autopilot/health", "operator", check_quorum),
+        ("nodes", "/v1/nodes", "node", check_nodes),
+        ("backups", "/v1/agent/self", "agent", lambda agent: check_backups(agent, now_s())),
+    )
+    for name, path, rule, check in checks:
+        response = get(path)
+        # Autopilot reports an unhealthy cluster with status 429.
+        if response.status in (200, 429) and (body := _json(response)) is not None:
+            yield from check(body)
+        elif response.status == 403:
+            fix = f'Set NOMAD_TOKEN to a token with `{rule} {{ policy = "read" }}`.'
+            yield Finding(name, "skip", f"Permission denied for {path}", fix)
+        else:
+            text = response.body[:200].decode(errors="replace").strip()
+            message = f"{path} returned HTTP {response.status}: {text}"
+            yield Finding(name, "fail", message, "Check the agent's log.")
+
+
+def check_quorum(health: Mapping[str, Any]) -> list[Finding]:
+    """Interpret autopilot's health report."""
+    servers, tolerance = health["Servers"], health["FailureTolerance"]
+    if unhealthy := [server["Name"] for server in servers if not server["Healthy"]]:
+        fix = "Check their logs. Remove a server that is gone for good with `nomadpy operator raft remove-peer`."
+        return [Finding("quorum", "warn", f"Unhealthy servers: {_names(unhealthy)}", fix)]
+    if not tolerance:
+        message = f"The cluster cannot survive the loss of a server (it has {len(servers)})"
+        fix = "Run three or five servers. To add one: `nomadpy cluster token create -server`."
+        return [Finding("quorum", "warn", message, fix)]
+    return [Finding("quorum", "ok", f"{len(servers)} healthy servers; {tolerance} can fail")]
+
+
+def check_nodes(nodes: Sequence[Mapping[str, Any]]) -> list[Finding]:
+    """Report nodes that are not ready, and drivers that are installed but broken."""
+    if not nodes:
+        fix = "Add a client: `nomadpy cluster token create`."
+        return [Finding("nodes", "warn", "The cluster has no clients, so it cannot run jobs", fix)]
+    findings = []
+    if absent := [f"{n['Name']} ({n['Status']})" for n in nodes if n["Status"] != "ready"]:
+        fix = "Run `nomadpy doctor` on those hosts."
+        findings.append(Finding("nodes", "warn", f"Nodes are not ready: {_names(absent)}", fix))
+    broken = [
+        f"{name} on {node['Name']} ({driver['HealthDescription']})"
+        for node in nodes
+        if node["Status"] == "ready"
+        for name, driver in (node.get("Drivers") or {}).items()
+        if driver["Detected"] and not driver["Healthy"]
+    ]
+    if broken:
+        fix = "See `nomadpy node status -verbose NODE`."
+        findings.append(Finding("nodes", "warn", f"Unhealthy drivers: {_names(broken)}", fix))
+    return findings or [Finding("nodes", "ok", f"All nodes are ready ({len(nodes)})")]
+
+
+def check_backups(agent: Mapping[str, Any], now_s: float) -> list[Finding]:
+    """Interpret /v1/agent/self. Only a server with scheduled snapshots has something to report."""
+    stats = agent["stats"].get("snapshot_agent")
+    if stats is None:
+        return []
+    if stats["last_error"]:
+        fix = f"Make sure that the server can write to {stats['path']}."
+        return [Finding("backups", "fail", f"The last snapshot failed: {stats['last_error']}", fix)]
+    if not stats["last_snapshot_at"]:
+        message = f"The leader saves a snapshot to {stats['path']} every {stats['interval']}"
+        return [Finding("backups", "ok", message)]
+    age_s = now_s - datetime.fromisoformat(stats["last_snapshot_at"]).timestamp()
+    message = f"This server's last snapshot is {max(age_s, 0) / 60:.0f} minutes old"
+    is_leader = agent["stats"]["nomad"]["leader"] == "true"
+    if is_leader and age_s > 2 * float(stats["interval"].removesuffix("s")) + 60:
+        return [Finding("backups", "warn", message, "Check the server's log.")]
+    return [Finding("backups", "ok", message)]
+
+
+def _check_skew(date: str, before_s: float, after_s: float) -> Iterator[Finding]:
+    try:
+        theirs_s = email.utils.parsedate_to_datetime(date).timestamp()
+    except ValueError:
+        return
+    skew_s = max(before_s - theirs_s, theirs_s - after_s)
+    if skew_s > MAX_CLOCK_SKEW_S:
+        message = f"This host's clock differs from the agent's by {skew_s:.0f} seconds"
+        yield Finding("clock", "warn", message, "Run `timedatectl set-ntp true` on both hosts.")
+
+
+def _json(response: Response) -> Any:
+    try:
+        return json.loads(response.body)
+    except ValueError:
+        return None
+
+
+def _names(names: Sequence[str]) -> str:
+    more = len(names) - _MAX_NAMES
+    return ", ".join(names[:_MAX_NAMES]) + (f" and {more} more" if more > 0 else "")

@@ -1,0 +1,122 @@
+"""Check what a client needs to run tasks: cgroups, an OCI runtime, Docker and CNI plugins."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from nomadpy.agent.drivers import cgroups
+from nomadpy.agent.network.fingerprint import NEEDED, overlap
+from nomadpy.agent.network.firewall import VARIANTS
+from nomadpy.agent.network.plugins import search_path
+from nomadpy.agent.network.settings import PACKAGED, NetworkSettings
+from nomadpy.config.model import Config
+from nomadpy.doctor.findings import Finding
+
+CONTROLLERS = ("cpu", "cpuset", "memory", "pids")
+DOCKER_TIMEOUT_S = 10
+
+
+def check_runtimes(config: Config) -> list[Finding]:
+    """Run the checks of this module."""
+    return [
+        check_cgroups(cgroups.detect()),
+        check_oci_runtime(search_path("")),
+        check_docker(config.plugins.get("docker", {})),
+        check_cni(config, search_path("")),
+    ]
+
+
+def check_cgroups(mounted: cgroups.Hierarchies) -> Finding:
+    """Check that the controllers behind resource limits are available."""
+    if not mounted.version:
+        fix = "Mount them: `mount -t cgroup2 none /sys/fs/cgroup`."
+        return Finding("cgroups", "fail", "No cgroup file system is mounted", fix)
+    available = set(mounted.legacy)
+    if mounted.version == "2":
+        with contextlib.suppress(OSError):
+            available = set(Path(mounted.unified, "cgroup.controllers").read_text().split())
+    if missing := [name for name in CONTROLLERS if name not in available]:
+        options = " ".join(f"cgroup_enable={name}" for name in missing)
+        return Finding(
+            "cgroups",
+            "warn",
+            f"cgroup v{mounted.version} lacks these controllers, so their limits are not enforced: {', '.join(missing)}",
+            f"Add `{options}` to the kernel command line and reboot. In a container, delegate the controllers to it.",
+        )
+    return Finding("cgroups", "ok", f"cgroup v{mounted.version} with {', '.join(CONTROLLERS)}")
+
+
+def check_oci_runtime(path: str) -> Finding:
+    """Look for the program that the exec driver starts tasks with."""
+    for name in ("runc", "crun"):
+        if found := shutil.which(name, path=path):
+            return Finding("exec", "ok", f"OCI runtime at {found}")
+    message = "Neither runc nor crun is installed, so the exec driver is unavailable"
+    return Finding("exec", "warn", message, "Run `apt-get install runc`.")
+
+
+def check_docker(settings: Mapping[str, Any]) -> Finding:
+    """Query the Docker daemon. settings: the `config` block of the docker plugin."""
+    import docker
+    import requests
+
+    endpoint = (
+        settings.get("endpoint") or os.environ.get("DOCKER_HOST") or "unix:///var/run/docker.sock"
+    )
+    socket_path = endpoint.removeprefix("unix://")
+    unavailable = "so the docker driver is unavailable"
+    if socket_path != endpoint:
+        if not os.path.exists(socket_path):
+            installed = shutil.which("dockerd", path=search_path(""))
+            command = "systemctl enable --now docker" if installed else "apt-get install docker.io"
+            message = f"Docker is not {'running' if installed else 'installed'}, {unavailable}"
+            return Finding("docker", "warn", message, f"Run `{command}`.")
+        if not os.access(socket_path, os.W_OK):
+            fix = "Run this as root, or as a member of the docker group."
+            return Finding("docker", "skip", f"No permission to use {socket_path}", fix)
+    try:
+        tls = settings.get("tls")
+        if isinstance(tls, dict) and tls.get("cert"):
+            certificate = (tls["cert"], tls.get("key", ""))
+            tls = docker.TLSConfig(client_cert=certificate, ca_cert=tls.get("ca"), verify=True)
+        else:
+            tls = False
+        client = docker.APIClient(endpoint, timeout=DOCKER_TIMEOUT_S, tls=tls)
+        with contextlib.closing(client):
+            info = client.info()
+    except (docker.errors.DockerException, requests.RequestException) as error:
+        message = f"Docker at {endpoint} does not respond, {unavailable}: {error}"
+        return Finding("docker", "warn", message, "Check `journalctl -u docker`.")
+    driver = info.get("CgroupDriver", "unknown")
+    return Finding("docker", "ok", f"Docker {info.get('ServerVersion')}, {driver} cgroup driver")
+
+
+def check_cni(config: Config, path: str) -> Finding:
+    """Check the prerequisites of bridge networking. path: where to look for iptables."""
+    client = config.client
+    plugin_path = f"{client.cni_path}:{PACKAGED}"
+    unavailable = "so bridge networking is unavailable"
+    if missing := [name for name in NEEDED if not shutil.which(name, path=plugin_path)]:
+        return Finding(
+            "cni",
+            "warn",
+            f"CNI plugins are missing ({', '.join(missing)}), {unavailable}",
+            "Run `apt-get install containernetworking-plugins`, or set client.cni_path.",
+        )
+    if not any(shutil.which(name, path=path) for name in VARIANTS):
+        message = f"iptables is not installed, {unavailable}"
+        return Finding("cni", "warn", message, "Run `apt-get install iptables`.")
+    bridge = NetworkSettings(
+        bridge=client.bridge_network_name,
+        subnet=client.bridge_network_subnet,
+        subnet_ipv6=client.bridge_network_subnet_ipv6,
+    )
+    if overlap(bridge):
+        message = f"Another interface has an address in {bridge.subnet}, {unavailable}"
+        return Finding("cni", "warn", message, "Set client.bridge_network_subnet to a free range.")
+    return Finding("cni", "ok", f"CNI plugins and iptables are installed; subnet {bridge.subnet}")

@@ -1,0 +1,117 @@
+"""Check an installed agent's certificates, backups and security settings."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from cryptography import x509
+
+from nomadpy.config.cluster_defaults import unsafe_settings
+from nomadpy.config.model import Config
+from nomadpy.doctor.findings import Finding
+from nomadpy.pki.pem import plain_pem
+
+_DAY_S = 86_400
+EXPIRY_WARNING_S = 30 * _DAY_S
+
+
+def check_settings(config: Config, *, now_s: float) -> list[Finding]:
+    """Run the checks of this module."""
+    findings = check_certificates(config, now_s=now_s)
+    if config.server.enabled and not config.snapshot_agent.local_storage.path:
+        findings.append(
+            Finding(
+                "backups",
+                "warn",
+                "This server takes no scheduled snapshots",
+                'Set `snapshot_agent { local_storage { path = "/var/lib/nomadpy-snapshots" } }` on every server, '
+                "and copy the snapshots off the host.",
+            )
+        )
+    return findings + check_security(config)
+
+
+def check_certificates(config: Config, *, now_s: float) -> list[Finding]:
+    """Check when the agent's certificate and the CA certificate expire."""
+    tls = config.tls
+    if not (tls.http or tls.rpc):
+        return []
+    if tls.auto_renew:
+        renew = "Automatic renewal is failing: check the agent's log. After expiry, run `nomadpy cluster join` again."
+    else:
+        renew = (
+            "Issue a new one with `nomadpy tls cert create`, then run `systemctl reload nomadpy`."
+        )
+    replace_ca = "Replace the CA as described in the manual under Certificates."
+    return [
+        _check_expiry("The agent's certificate", tls.cert_file, renew, now_s),
+        _check_expiry("The CA certificate", tls.ca_file, replace_ca, now_s),
+    ]
+
+
+def check_security(config: Config) -> list[Finding]:
+    """Report settings that expose the host or other namespaces to anyone who can submit a job."""
+    risks = [(f"{one.name}: {one.risk}", one.snippet) for one in unsafe_settings(config)]
+    if not config.acl.enabled:
+        risks.append(
+            (
+                "acl.enabled: anyone who reaches the API controls the cluster",
+                "acl { enabled = true }",
+            )
+        )
+    if config.tls.rpc and not config.tls.http:
+        risks.append(
+            ("tls.http: tokens and secrets cross the network unencrypted", "tls { http = true }")
+        )
+    if config.client.enabled:
+        docker = config.plugins.get("docker", {})
+        volumes = docker.get("volumes")
+        for enabled, plugin, risk, safe in (
+            (
+                config.plugins.get("raw_exec", {}).get("enabled"),
+                "raw_exec",
+                "enabled: jobs can run commands on this host without isolation",
+                "enabled = false",
+            ),
+            (
+                docker.get("allow_privileged"),
+                "docker",
+                "allow_privileged: jobs can become root on this host",
+                "allow_privileged = false",
+            ),
+            (
+                isinstance(volumes, dict) and volumes.get("enabled"),
+                "docker",
+                "volumes.enabled: jobs can mount host directories",
+                "volumes { enabled = false }",
+            ),
+        ):
+            if enabled:
+                snippet = f'plugin "{plugin}" {{ config {{ {safe} }} }}'
+                risks.append((f"plugin.{plugin}.config.{risk}", snippet))
+    findings = [Finding("security", "warn", risk, f"Set `{snippet}`.") for risk, snippet in risks]
+    return findings or [Finding("security", "ok", "No unsafe settings")]
+
+
+def _check_expiry(subject: str, path: str, fix: str, now_s: float) -> Finding:
+    try:
+        certificates = x509.load_pem_x509_certificates(plain_pem(Path(path).read_bytes()))
+    except PermissionError:
+        return Finding("certificates", "skip", f"Cannot read {path}", "Run this as root.")
+    except (OSError, ValueError, x509.InvalidVersion) as error:
+        reason = getattr(error, "strerror", None) or "not a PEM certificate"
+        return Finding("certificates", "fail", f"{path}: {reason}", "Correct the tls block.")
+    # A CA bundle may still hold a retired CA; in a chain, the agent's own certificate comes first.
+    bundle = all(one.issuer == one.subject for one in certificates)
+    latest = max(certificates, key=lambda one: one.not_valid_after_utc)
+    certificate = latest if bundle else certificates[0]
+    expiry = certificate.not_valid_after_utc
+    left_s = expiry.timestamp() - now_s
+    lifetime_s = (expiry - certificate.not_valid_before_utc).total_seconds()
+    if left_s <= 0:
+        return Finding("certificates", "fail", f"{subject} expired on {expiry:%Y-%m-%d}", fix)
+    message = f"{subject} expires on {expiry:%Y-%m-%d}, in {left_s // _DAY_S:.0f} days"
+    # Agents renew when a third of the lifetime is left.
+    if left_s < min(EXPIRY_WARNING_S, lifetime_s / 4):
+        return Finding("certificates", "warn", message, fix)
+    return Finding("certificates", "ok", message)

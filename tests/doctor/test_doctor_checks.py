@@ -1,0 +1,153 @@
+"""Each check notices the problem it is for, and says how to fix it."""
+
+import json
+import socket
+from types import SimpleNamespace
+
+import pytest
+from faking import run
+
+from nomadpy.agent.drivers.cgroups import Hierarchies
+from nomadpy.config.interfaces import HostNetwork, host_network
+from nomadpy.config.load import load, load_text
+from nomadpy.daemon.lock import lock_data_dir
+from nomadpy.doctor import cluster, host, network, runtimes, settings
+from nomadpy.pki.authority import create_ca
+from nomadpy.pki.ca import issue_certificate
+
+GIB, DAY_S = 1 << 30, 86_400
+NOW_S = 1_800_000_000
+CLIENT = {"client": True, "data_dir": "/var/lib/nomadpy"}
+
+
+def test_missing_cgroup_controllers_are_named(tmp_path):
+    (tmp_path / "cgroup.controllers").write_text("cpuset cpu io pids\n")  # A Raspberry Pi.
+    finding = runtimes.check_cgroups(Hierarchies(unified=str(tmp_path)))
+    assert (finding.status, "cgroup_enable=memory" in finding.fix) == ("warn", True)
+    assert runtimes.check_cgroups(Hierarchies()).status == "fail"
+
+
+def test_missing_programs_come_with_their_package(tmp_path, monkeypatch):
+    assert "apt-get install runc" in runtimes.check_oci_runtime(str(tmp_path)).fix
+    monkeypatch.setattr(runtimes, "PACKAGED", str(tmp_path))
+    config = load_text(f'client {{ cni_path = "{tmp_path}" }}', flags=CLIENT)
+    assert "containernetworking-plugins" in runtimes.check_cni(config, str(tmp_path)).fix
+    for name in runtimes.NEEDED:
+        (tmp_path / name).touch(0o755)
+    assert "apt-get install iptables" in runtimes.check_cni(config, str(tmp_path)).fix
+
+
+def test_a_docker_socket_that_nobody_serves_is_reported(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with socket.socket(socket.AF_UNIX) as dead:
+        dead.bind("docker.sock")
+    finding = runtimes.check_docker({"endpoint": f"unix://{tmp_path}/docker.sock"})
+    assert (finding.status, "does not respond" in finding.message) == ("warn", True)
+
+
+@pytest.mark.parametrize(
+    ("used", "free", "status"),
+    [(50, 50, "ok"), (91, 9, "warn"), (96, 4, "fail"), (1, 1, "warn"), (0.1, 0.1, "fail")],
+)
+def test_disk_space_is_judged_by_size_and_by_share(used, free, status):
+    assert host.check_disk("/d", used=used * GIB, free=free * GIB, max_percent=95).status == status
+
+
+def test_an_unsynchronized_clock_and_an_untested_python_are_warnings():
+    assert [host.check_clock(state).status for state in (0, 5, -1)] == ["ok", "warn", "skip"]
+    assert [host.check_python(one).status for one in ((3, 13), (3, 99))] == ["ok", "warn"]
+
+
+def test_advertising_the_docker_bridge_is_a_warning():
+    found = HostNetwork(load([], CLIENT), {"docker0": ["172.17.0.1"]}, "docker0", "")
+    assert network.check_address(found).status == "warn"
+    assert network.check_address(found._replace(interfaces={}, preferred="")).status == "fail"
+
+
+def test_a_port_in_use_fails_unless_the_agent_holds_it(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        flags = {**CLIENT, "data_dir": str(tmp_path), "bind": "127.0.0.1", "ports.http": str(port)}
+        config = load([], {**flags, "servers": f"127.0.0.1:{port}"})
+        assert network.check_ports(host_network(config)).status == "fail"
+        with lock_data_dir(tmp_path):
+            assert network.check_ports(host_network(config)).status == "ok"
+        assert network.check_servers(config)[0].status == "ok"
+    assert network.check_servers(config)[0].status == "fail"
+
+
+@pytest.mark.parametrize(("age_days", "status"), [(59, "ok"), (75, "warn"), (91, "fail")])
+def test_a_certificate_is_reported_once_its_renewal_is_overdue(tmp_path, age_days, status):
+    ca = create_ca("ours", now_ns=NOW_S * 10**9)
+    certificate, _ = issue_certificate(*ca, "client", "global", days=90, now_ns=NOW_S * 10**9)
+    (tmp_path / "ca").write_bytes(ca[0])
+    (tmp_path / "cert").write_bytes(b"\xef\xbb\xbf" + certificate.replace(b"\n", b"\r\n"))
+    text = f'tls {{\nrpc = true\nca_file = "{tmp_path}/ca"\ncert_file = "{tmp_path}/cert"\nkey_file = "k"\n}}'
+    found = settings.check_certificates(
+        load_text(text, flags=CLIENT), now_s=NOW_S + age_days * DAY_S
+    )
+    assert [one.status for one in found] == [status, "ok"]
+
+
+def test_every_security_warning_goes_away_with_its_fix(tmp_path):
+    (tmp_path / "0.hcl").write_text(
+        'plugin "raw_exec" { config { enabled = true } }\n'
+        'plugin "docker" { config {\nallow_privileged = true\nvolumes { enabled = true }\n} }'
+    )
+    found = settings.check_security(load([str(tmp_path)], CLIENT))
+    named = {one.message.partition(":")[0] for one in found}
+    assert named >= {
+        "acl.enabled",
+        "plugin.docker.config.volumes.enabled",
+        "telemetry.require_token",
+    }
+    (tmp_path / "1.hcl").write_text("\n".join(one.fix.split("`")[1] for one in found))
+    assert [one.status for one in settings.check_security(load([str(tmp_path)], CLIENT))] == ["ok"]
+
+
+def test_cluster_problems_are_named_and_missing_permissions_skip_a_check():
+    answers = {
+        "/v1/status/leader": (200, "10.0.0.1:4647"),
+        "/v1/operator/autopilot/health": (
+            429,
+            {"FailureTolerance": 0, "Servers": [{"Name": "s2", "Healthy": False}]},
+        ),
+        "/v1/nodes": (200, [{"Name": "n1", "Status": "down"}]),
+        "/v1/agent/self": (403, "Permission denied"),
+    }
+
+    def get(path):
+        status, body = answers[path]
+        headers = {"date": "Fri, 15 Jan 2027 08:05:00 GMT"}
+        return SimpleNamespace(status=status, headers=headers, body=json.dumps(body).encode())
+
+    found = {one.check: one for one in cluster.check_cluster(get, lambda: NOW_S)}
+    assert "300 seconds" in found["clock"].message
+    assert "s2" in found["quorum"].message
+    assert "n1 (down)" in found["nodes"].message
+    assert found["backups"].status == "skip"
+    answers["/v1/status/leader"] = (200, "")
+    assert list(cluster.check_cluster(get, lambda: NOW_S))[-1][:2] == ("leader", "fail")
+
+
+@pytest.mark.parametrize(
+    ("stats", "status"),
+    [
+        ({"last_snapshot_at": "2027-01-15T07:30:00.123456789Z"}, "ok"),
+        ({"last_snapshot_at": "2027-01-15T01:00:00Z"}, "warn"),
+        ({"last_error": "No space left on device"}, "fail"),
+    ],
+)
+def test_failed_and_overdue_backups_are_reported(stats, status):
+    known = {"interval": "3600s", "path": "/b", "last_error": "", **stats}
+    agent = {"stats": {"snapshot_agent": known, "nomad": {"leader": "true"}}}
+    assert cluster.check_backups(agent, NOW_S)[0].status == status
+
+
+def test_a_broken_configuration_fails_with_its_file_and_line(capsys, tmp_path):
+    (tmp_path / "a.hcl").write_text("servr {}\n")
+    words = ("-json", "-config", str(tmp_path), "-address", f"unix://{tmp_path}/none")
+    status, out, _ = run(capsys, "doctor", *words)
+    config, api = json.loads(out)
+    assert (status, config["Status"], api["Status"]) == (1, "fail", "fail")
+    assert "a.hcl:1" in config["Message"]
