@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from nomadpy import logs
+from nomadpy.agent.drivers.base import PROBE_TIMED_OUT
 from nomadpy.agent.local_state import LocalState, NodeIdentity
 from nomadpy.agent.server_list import Backoff, ServerList
 from nomadpy.clock import Clock
@@ -26,6 +27,7 @@ READY = "ready"
 _SECOND = 1_000_000_000
 _CALL_TIMEOUT_S = 10.0
 _DEFAULT_TTL_S = 10.0
+_PROBE_RETRY_S = 2.0
 _ANSWER_S = 1.0
 
 Fingerprint = Callable[[], Awaitable[Node]]
@@ -143,7 +145,10 @@ class Registration:
 
     async def _look_again(self) -> None:
         while True:
-            await asyncio.sleep(self._interval_s * self._entropy.uniform(0.9, 1.1))
+            drivers = (self._found.drivers or {}).values()
+            timed_out = any(driver.health_description == PROBE_TIMED_OUT for driver in drivers)
+            interval_s = min(_PROBE_RETRY_S, self._interval_s) if timed_out else self._interval_s
+            await asyncio.sleep(interval_s * self._entropy.uniform(0.9, 1.1))
             await self.look()
 
     async def _beat(self) -> None:

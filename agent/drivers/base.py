@@ -94,7 +94,7 @@ class TaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     `env` that came from device plugins.
     log_max_files, log_max_file_mb: rotation of `<task>.<stdout|stderr>.<n>` under paths.logs.
     fetched: what the driver's own `make_ready` found, see MakesReady. volumes: only for a start. network_namespace: path of the one that the task starts in, see JoinsNetworks; "" for the
-    driver's choice. hostname: of that network, "" for the driver's choice. kill_timeout_s: only a hint here; `stop` has its own.
+    driver's choice. hostname: of that network, "" for the driver's choice. kill_timeout_s, kill_signal: for a host shutdown; `stop` has its own.
     """
 
     id: str
@@ -123,6 +123,7 @@ class TaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     log_max_file_mb: int = 10
     log_disabled: bool = False
     kill_timeout_s: float = 5.0
+    kill_signal: str = ""
 
 
 class TaskHandle(msgspec.Struct, frozen=True, kw_only=True):
@@ -157,6 +158,7 @@ class ExitResult(msgspec.Struct, frozen=True, kw_only=True):
     """How a task ended. signal: 0 when it was not killed by one. error: "" unless the driver lost track of it.
 
     limits_met: which limits it had reached, and what to change, as sentences.
+    interrupted: the host or the container runtime shut down under it, so its exit code says nothing about its work.
     """
 
     exit_code: int = 0
@@ -164,11 +166,16 @@ class ExitResult(msgspec.Struct, frozen=True, kw_only=True):
     oom_killed: bool = False
     error: str = ""
     limits_met: str = ""
+    interrupted: bool = False
 
     @property
     def successful(self) -> bool:
         """Exit code 0, no signal, no error."""
         return self.exit_code == 0 and self.signal == 0 and not self.error
+
+
+PROBE_TIMED_OUT = "Health check timed out; retrying"
+"""The description of a driver whose fingerprint took too long. The agent repeats such a fingerprint soon."""
 
 
 class DriverFingerprint(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,7 +1,7 @@
 """Find where on this host a task's control group can be, version 1, 2 or both mounted.
 
 Out: the folders that a task joins so that none of its processes can hide. Making, joining and killing is the
-supervisor's (drivers/supervisor/process.py); limits are not set here.
+supervisor's (drivers/supervisor/process.py); CPU limits are set in cpu_control.py.
 """
 
 from __future__ import annotations
@@ -78,9 +78,57 @@ def task_folders(found: Hierarchies, parent: str, name: str) -> list[str]:
     if "memory" in found.legacy:
         # It counts the kills for want of memory.
         candidates.append(_below_own(found, "memory", parent, name))
+    for controller in ("cpu", "cpuset"):
+        if candidates and controller in found.legacy:
+            # Next to the other drivers' tasks, because weights only compare between siblings.
+            top = os.path.join(found.legacy[controller], parent.strip("/"))
+            if controller == "cpu" or _prepare_cpuset(found.legacy[controller], parent):
+                candidates.append(os.path.join(top, name))
+    candidates = list(dict.fromkeys(candidates))
     usable = [folder for folder in candidates if _can_make(os.path.dirname(folder))]
     tracks = bool(usable) and usable[0] == candidates[0]
     return usable if tracks else []
+
+
+def _prepare_cpuset(mount: str, parent: str) -> bool:
+    """Have new version 1 cpusets below `parent` inherit its CPUs and memory nodes; an empty one cannot be joined."""
+    above = Path(mount)
+    try:
+        for name in parent.strip("/").split("/"):
+            folder = above / name
+            folder.mkdir(exist_ok=True)
+            for file in ("cpuset.cpus", "cpuset.mems"):
+                if not (folder / file).read_text(encoding="ascii").strip():
+                    (folder / file).write_bytes((above / file).read_bytes())
+            above = folder
+        (above / "cgroup.clone_children").write_text("1", encoding="ascii")
+    except OSError:
+        return False
+    return True
+
+
+def folders_of(found: Hierarchies, pid: int, name: str) -> list[str]:
+    """The cgroups of a process, each cut off after the component that contains `name`; others are left out."""
+    mounts = {"": found.unified, **found.legacy}
+    folders = []
+    for controller, path in _membership(f"/proc/{pid}/cgroup").items():
+        head, matched, tail = path.partition(name)
+        if matched and mounts.get(controller):
+            folders.append(mounts[controller] + head + name + tail.partition("/")[0])
+    return list(dict.fromkeys(folders))
+
+
+def memory_use(folders: list[str]) -> tuple[int, int]:
+    """Current and peak memory use in bytes; 0 where the kernel does not report it. Blocking."""
+
+    def read(*names: str) -> int:
+        lines = (line for one in folders for name in names for line in _lines(f"{one}/{name}"))
+        return max(map(int, lines), default=0)
+
+    return (
+        read("memory.current", "memory.usage_in_bytes"),
+        read("memory.peak", "memory.max_usage_in_bytes"),
+    )
 
 
 def container_folders(found: Hierarchies, path: str) -> list[str]:
@@ -125,15 +173,19 @@ def _tracked(found: Hierarchies) -> dict[str, str]:
 
 
 def enable_controllers(found: Hierarchies, parent: str) -> None:
-    """On version 2, let the children of `parent` have memory events; what is not allowed is left."""
+    """On version 2, enable memory, cpu and cpuset for the children of `parent`, as far as the host allows."""
     if found.version != "2":
         return
     folder = found.unified
     # A group can enable only what its parent has enabled.
     for name in ("", *parent.strip("/").split("/")):
         folder = os.path.join(folder, name)
-        with contextlib.suppress(OSError):
-            Path(folder, "cgroup.subtree_control").write_text("+memory", encoding="ascii")
+        # One write each: the kernel rejects a whole write if one controller is unavailable.
+        for controller in ("cpuset", "cpu", "memory"):
+            with contextlib.suppress(OSError):
+                Path(folder, "cgroup.subtree_control").write_text(
+                    f"+{controller}", encoding="ascii"
+                )
 
 
 def overrides(found: Hierarchies, v2: str, v1: Iterable[tuple[str, str]]) -> list[str]:

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import os
 import shutil
 import tempfile
 
+from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.capabilities import Granted
 from nomadpy.agent.drivers.oci import DEFAULT_CHROOT, Container, Limits, bundle_config, chroot_binds
 
 RUNTIMES = ("runc", "crun")
-PROBE_TIMEOUT_S = 4.0
+PROBE_TIMEOUT_S = 25.0
+PROBE_ATTEMPTS = 3
 _NAME = "probe"
 
 
@@ -24,24 +27,38 @@ async def find_runtime(cgroup_parent: str, *, no_pivot: bool = False) -> str:
     """The path of the first runtime that runs a trivial container with limits. Raises NoRuntimeError.
 
     A version says too little: crun refuses hosts with both versions of control groups, and any may lack rights.
+    A probe that times out is retried. If every attempt does, this raises a recoverable DriverError instead.
     """
     if os.geteuid() != 0:
         raise NoRuntimeError("the agent is not root")
-    reasons = []
+    reasons, timed_out = [], False
     for name in RUNTIMES:
         path = shutil.which(name)
         if path is None:
             reasons.append(f"{name} is not installed")
             continue
-        said = await _try_runtime(path, cgroup_parent, no_pivot=no_pivot)
-        if not said:
-            return path
-        reasons.append(f"{name} cannot run a container: {said}")
+        for _ in range(PROBE_ATTEMPTS):
+            try:
+                said = await _try_runtime(path, cgroup_parent, no_pivot=no_pivot)
+            except TimeoutError:
+                continue
+            if not said:
+                return path
+            reasons.append(f"{name} cannot run a container: {said}")
+            break
+        else:
+            timed_out = True
+            reasons.append(
+                f"{name} did not run a test container within {PROBE_TIMEOUT_S:g} s"
+                f" in {PROBE_ATTEMPTS} attempts (check the host's load)"
+            )
+    if timed_out:
+        raise DriverError("; ".join(reasons), recoverable=True)
     raise NoRuntimeError("; ".join(reasons))
 
 
 async def _try_runtime(path: str, cgroup_parent: str, *, no_pivot: bool) -> str:
-    """Run `true` in a container; "" when that works."""
+    """Run `true` in a container; "" when that works. Raises TimeoutError."""
     folder = await asyncio.to_thread(tempfile.mkdtemp, prefix="nomadpy-probe-")
     common = (path, "--root", f"{folder}/state")
     pivot = ("--no-pivot",) if no_pivot else ()
@@ -54,7 +71,10 @@ async def _try_runtime(path: str, cgroup_parent: str, *, no_pivot: bool) -> str:
             return said
         finally:
             if not ended_well:
-                await _said_by(*common, "delete", "--force", _NAME)
+                with contextlib.suppress(TimeoutError):
+                    await _said_by(*common, "delete", "--force", _NAME)
+    except TimeoutError:
+        raise
     except OSError as error:
         return str(error)
     finally:
@@ -77,7 +97,7 @@ def _write_bundle(folder: str, cgroup_parent: str) -> None:
 
 
 async def _said_by(*command: str) -> str:
-    """Why a command failed; "" when it did not."""
+    """Why a command failed; "" when it did not. Raises TimeoutError."""
     child = await asyncio.create_subprocess_exec(
         *command,
         stdin=asyncio.subprocess.DEVNULL,
@@ -88,8 +108,6 @@ async def _said_by(*command: str) -> str:
     try:
         async with asyncio.timeout(PROBE_TIMEOUT_S):
             _, said = await child.communicate()
-    except TimeoutError:
-        return f"no end within {PROBE_TIMEOUT_S:.0f} s"
     finally:
         if child.returncode is None:
             child.kill()

@@ -10,9 +10,10 @@ import msgspec
 
 from nomadpy import logs
 from nomadpy.agent.drivers import foreign
-from nomadpy.agent.drivers.base import Driver, DriverFingerprint
+from nomadpy.agent.drivers.base import PROBE_TIMED_OUT, Driver, DriverFingerprint
 from nomadpy.agent.drivers.cgroups import DEFAULT_PARENT
 from nomadpy.agent.drivers.config_schema import decode
+from nomadpy.agent.drivers.cpu_control import CpuControl
 from nomadpy.agent.drivers.docker.driver import DockerDriver
 from nomadpy.agent.drivers.docker.policy import DockerPolicy
 from nomadpy.agent.drivers.exec import ExecDriver, ExecPolicy
@@ -25,6 +26,8 @@ from nomadpy.errors import ConfigError
 log = logs.get(__name__)
 
 FINGERPRINT_TIMEOUT_S = 5.0
+"""For the first fingerprint, which the agent's startup waits for."""
+LATER_FINGERPRINT_TIMEOUT_S = 90.0
 P = TypeVar("P", bound=msgspec.Struct)
 
 
@@ -33,6 +36,7 @@ class Drivers(Mapping[str, Driver]):
 
     def __init__(self, drivers: Mapping[str, Driver]) -> None:
         self._drivers = dict(drivers)
+        self._timeout_s = FINGERPRINT_TIMEOUT_S
 
     def __getitem__(self, name: str) -> Driver:
         return self._drivers[name]
@@ -46,7 +50,8 @@ class Drivers(Mapping[str, Driver]):
     async def fingerprint_all(self) -> dict[str, DriverFingerprint]:
         """Ask every driver at once; one that fails or hangs is undetected, with the reason."""
         names = list(self._drivers)
-        found = await asyncio.gather(*(_fingerprint(self._drivers[name]) for name in names))
+        timeout_s, self._timeout_s = self._timeout_s, LATER_FINGERPRINT_TIMEOUT_S
+        found = await asyncio.gather(*(_fingerprint(self._drivers[n], timeout_s) for n in names))
         return dict(zip(names, found, strict=True))
 
     async def close(self) -> None:
@@ -85,6 +90,7 @@ def build(
     if "volumes" not in docker and "docker.volumes.enabled" in old:
         docker["volumes"] = {"enabled": old["docker.volumes.enabled"]}
     fork_server = ForkServer()
+    cpu = CpuControl()
     drivers: dict[str, Driver] = {
         "raw_exec": RawExecDriver(
             clock,
@@ -92,6 +98,7 @@ def build(
             core_mhz=core_mhz,
             cgroup_parent=cgroup_parent,
             fork_server=fork_server,
+            cpu=cpu,
         ),
         "exec": _checked(
             "exec",
@@ -102,6 +109,7 @@ def build(
                 core_mhz=core_mhz,
                 cgroup_parent=cgroup_parent,
                 fork_server=fork_server,
+                cpu=cpu,
             ),
         ),
         "docker": _checked(
@@ -112,6 +120,8 @@ def build(
                 core_mhz=core_mhz,
                 state_dir=state_dir,
                 alloc_dir=alloc_dir,
+                cgroup_parent=cgroup_parent,
+                cpu=cpu,
             ),
         ),
     }
@@ -132,14 +142,18 @@ def build(
     )
 
 
-async def _fingerprint(driver: Driver) -> DriverFingerprint:
+async def _fingerprint(driver: Driver, timeout_s: float) -> DriverFingerprint:
     try:
-        async with asyncio.timeout(FINGERPRINT_TIMEOUT_S):
+        async with asyncio.timeout(timeout_s):
             return await driver.fingerprint()
+    except TimeoutError:
+        log.warning("driver health check timed out", driver=driver.name, timeout_s=timeout_s)
+        return DriverFingerprint(detected=False, healthy=False, description=PROBE_TIMED_OUT)
     except Exception as error:  # noqa: BLE001
         # A driver's task ends here; the agent starts without it.
-        log.warning("driver cannot be fingerprinted", driver=driver.name, error=str(error))
-        return DriverFingerprint(detected=False, healthy=False, description=str(error))
+        reason = str(error) or type(error).__name__
+        log.warning("driver cannot be fingerprinted", driver=driver.name, error=reason)
+        return DriverFingerprint(detected=False, healthy=False, description=reason)
 
 
 def _checked(name: str, make: Callable[[], Driver]) -> Driver:

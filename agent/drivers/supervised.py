@@ -15,8 +15,10 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
+import msgspec
+
 from nomadpy import logs
-from nomadpy.agent.drivers import cgroups, terminal
+from nomadpy.agent.drivers import cgroups, shutdown, terminal
 from nomadpy.agent.drivers.base import (
     DriverError,
     ExecInput,
@@ -27,6 +29,7 @@ from nomadpy.agent.drivers.base import (
     TaskHandle,
     TaskNotFoundError,
 )
+from nomadpy.agent.drivers.cpu_control import CpuControl
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.drivers.supervisor.client import SupervisorClient, SupervisorGoneError
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
@@ -89,6 +92,8 @@ class SupervisedTask:
         self.key = key
         self.config = task
         self.sampler = sampler
+        self.cgroups: list[str] = []
+        self.peak_memory = 0
 
 
 class SupervisedDriver:
@@ -105,8 +110,10 @@ class SupervisedDriver:
         cgroup_parent: str = cgroups.DEFAULT_PARENT,
         host_env: Mapping[str, str] | None = None,
         fork_server: ForkServer | None = None,
+        cpu: CpuControl | None = None,
     ) -> None:
-        """fork_server: shared with other drivers; None for one of its own."""
+        """fork_server, cpu: shared with other drivers; None for its own."""
+        self._cpu = cpu or CpuControl()
         self._clock = clock
         self._fork_server = fork_server or ForkServer()
         self._host_policy = policy
@@ -128,10 +135,12 @@ class SupervisedDriver:
             raise TaskNotFoundError(f"task {handle.task_id} left no record")
         if record["exit"] is None and record["boot_id"] != process.boot_id():
             await asyncio.to_thread(client.forget, key)
+            await asyncio.to_thread(notes_of(task).remove)
             raise TaskNotFoundError(f"task {handle.task_id} ended with a restart of the host")
+        found = self._tasks[handle.task_id] = SupervisedTask(client, key, task, self._sampler())
         if record["exit"] is None:
             await self._leave_service(client, key)
-        self._tasks[handle.task_id] = SupervisedTask(client, key, task, self._sampler())
+            await self._track(found, record["pid"], record["start_ticks"], record["cgroups"])
 
     async def wait(self, task_id: str) -> ExitResult:
         """The end of the task, even when nobody watched it."""
@@ -141,9 +150,10 @@ class SupervisedDriver:
         except SupervisorGoneError:
             answer = {}
         record = answer.get("exit") or (task.client.record(task.key) or {}).get("exit")
-        if record is None:
-            return await self._lost(task)
-        return self._result(task, record)
+        result = await self._lost(task) if record is None else self._result(task, record)
+        if (record or {}).get("interrupted") or notes_of(task.config).was_interrupted():
+            return msgspec.structs.replace(result, interrupted=True, error=shutdown.INTERRUPTED)
+        return result
 
     async def stop(self, task_id: str, *, signal: str, timeout_s: float) -> None:
         """Signal the main process, which knows what to do with the others; then SIGKILL all of the task."""
@@ -170,6 +180,8 @@ class SupervisedDriver:
         task = self._tasks.pop(task_id, None)
         if task is not None:
             await self._clear(task.client, task.key)
+            await self._cpu.remove(task_id)
+            await asyncio.to_thread(notes_of(task.config).remove)
 
     async def stats(self, task_id: str) -> ResourceUsage:
         """Use of all live processes together."""
@@ -184,7 +196,7 @@ class SupervisedDriver:
             answer = await task.client.request("pids", key=task.key)
         except SupervisorGoneError:
             answer = {}
-        return await asyncio.to_thread(task.sampler.sample, answer.get("pids", []))
+        return await asyncio.to_thread(_sample, task, answer.get("pids", []))
 
     async def close(self) -> None:
         """Supervisors go on; every request has its own connection."""
@@ -209,9 +221,18 @@ class SupervisedDriver:
         answer = await self._start(client, request)
         if "error" in answer:
             raise DriverError(f"failed to start task: {answer['error']}", recoverable=False)
-        self._tasks[task.id] = SupervisedTask(client, key, task, self._sampler())
+        started = self._tasks[task.id] = SupervisedTask(client, key, task, self._sampler())
+        await self._track(started, answer["pid"], answer["start_ticks"], request["cgroups"])
         state = {"key": key, "pid": answer["pid"], "start_ticks": answer["start_ticks"]}
         return Started(handle=TaskHandle(driver=self.name, task_id=task.id, state=state))
+
+    async def _track(
+        self, task: SupervisedTask, pid: int, start_ticks: int, folders: list[str]
+    ) -> None:
+        """Apply a running task's CPU claim, and record its process for a host shutdown."""
+        task.cgroups = folders
+        await self._cpu.add(task.config, folders)
+        await note_process(task.config, pid, start_ticks, task.config.kill_signal)
 
     def _beside(
         self,
@@ -342,6 +363,38 @@ class SupervisedDriver:
         env = {**self.inherited(task.user), **task.env}
         unwanted = (*self._host_policy.denied_envvars, *denied)
         return {k: v for k, v in env.items() if not _matches(k, unwanted)}
+
+
+def notes_of(task: TaskConfig) -> shutdown.TaskNotes:
+    """The files through which a host shutdown finds this start of the task."""
+    return shutdown.TaskNotes.of(task.paths.alloc, task.task, task.attempt)
+
+
+async def note_process(task: TaskConfig, pid: int, start_ticks: int, signal: str) -> None:
+    """Record a task's main process for a host shutdown. A full disk does not fail the running task."""
+    try:
+        await asyncio.to_thread(notes_of(task).write, pid, start_ticks, signal, task.kill_timeout_s)
+    except OSError as error:
+        log.warning("task will not stop gracefully at shutdown", task=task.id, error=str(error))
+
+
+def _sample(task: SupervisedTask, pids: list[int]) -> TaskResourceUsage:
+    """Measure the task's processes, and add what its cgroup reports. Blocking."""
+    sample = task.sampler.sample(pids)
+    usage, peak = cgroups.memory_use(task.cgroups)
+    whole = sample.resource_usage
+    if not usage or whole is None or whole.memory_stats is None:
+        return sample
+    # cgroup v2 reports the peak since Linux 5.19.
+    task.peak_memory = max(task.peak_memory, usage, peak)
+    memory = msgspec.structs.replace(
+        whole.memory_stats,
+        usage=usage,
+        max_usage=task.peak_memory,
+        measured=[*(whole.memory_stats.measured or ()), "Usage", "Max Usage"],
+    )
+    whole = msgspec.structs.replace(whole, memory_stats=memory)
+    return msgspec.structs.replace(sample, resource_usage=whole)
 
 
 def signal_number(name: str) -> int:

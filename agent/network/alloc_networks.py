@@ -21,12 +21,19 @@ from contextlib import contextmanager
 from typing import Any
 
 import msgspec
+import psutil
 
 from nomadpy import logs
 from nomadpy.agent.network import chains, namespaces
 from nomadpy.agent.network.firewall import Firewall, belonging
 from nomadpy.agent.network.namespaces import NamespaceError
-from nomadpy.agent.network.plugins import TIMEOUT_S, Attachment, PluginError, Plugins
+from nomadpy.agent.network.plugins import (
+    TIMEOUT_S,
+    Attachment,
+    PluginError,
+    Plugins,
+    PluginTimeoutError,
+)
 from nomadpy.clock import Clock
 
 log = logs.get(__name__)
@@ -162,9 +169,18 @@ class AllocNetworks:
             return record
         if record.bridge:
             self._firewall.open_bridge(record.bridge, record.subnets)
+        record = _with_current_macs(record)
         for step in range(self.steps(record)):
             try:
                 self._call("CHECK", record, step)
+            except PluginTimeoutError as error:
+                # Rebuilding would cut the connections of a network that is probably intact.
+                log.warning(
+                    "network check timed out", alloc_id=record.container, error=error.message
+                )
+                if record.container in self._expected:
+                    # `is_whole` reported damage; the caller's next check retries.
+                    raise
             except PluginError as error:
                 self._require_present(record)
                 if step == 0:
@@ -286,6 +302,27 @@ def gateways(record: Record) -> list[str]:
     """The node's addresses in the network."""
     ips = (record.result or {}).get("ips") or []
     return [one["gateway"] for one in ips if one.get("gateway")]
+
+
+def _with_current_macs(record: Record) -> Record:
+    """The record with the MAC addresses that its host interfaces have now.
+
+    The plugins' CHECK compares them, but they change harmlessly: udev (`MACAddressPolicy=persistent`) replaces a new
+    interface's, and a bridge takes the lowest address of its ports.
+    """
+    if not record.result or not record.result.get("interfaces"):
+        return record
+    macs = {
+        name: entry.address
+        for name, entries in psutil.net_if_addrs().items()
+        for entry in entries
+        if entry.family == psutil.AF_LINK
+    }
+    interfaces = [
+        {**one, "mac": macs[one["name"]]} if not one.get("sandbox") and one["name"] in macs else one
+        for one in record.result["interfaces"]
+    ]
+    return msgspec.structs.replace(record, result={**record.result, "interfaces": interfaces})
 
 
 def _index(interface: str) -> int:

@@ -22,7 +22,13 @@ from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part
 from nomadpy.agent.network import chains, namespaces
 from nomadpy.agent.network.firewall import VARIANTS, Firewall
 from nomadpy.agent.network.namespaces import NamespaceError
-from nomadpy.agent.network.plugins import Attachment, PluginError, Plugins, search_path
+from nomadpy.agent.network.plugins import (
+    Attachment,
+    PluginError,
+    Plugins,
+    PluginTimeoutError,
+    search_path,
+)
 from nomadpy.agent.network.settings import NetworkSettings
 from nomadpy.models.node import NodeNetworkResource
 from nomadpy.models.resources import NetworkResource
@@ -89,7 +95,10 @@ class NetworkFingerprint:
             self._plugins.programs = self._firewall.choose(variant)
             try:
                 self._try()
-            except (PluginError, NamespaceError) as error:
+            except (PluginTimeoutError, NamespaceError) as error:
+                # Neither rules out this variant, and rules of two variants do not see each other.
+                return f"{error.message}; retrying"
+            except PluginError as error:
                 failures.append(f"with {variant}: {error.message}")
             else:
                 self._worked_with = versions

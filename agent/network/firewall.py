@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import fcntl
 import os
+import shlex
 import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from nomadpy.agent.network.chains import ADMIN_CHAIN
-from nomadpy.agent.network.plugins import PluginError, search_path
+from nomadpy.agent.network.plugins import PluginError, PluginTimeoutError, search_path
 
 VARIANTS = ("iptables", "iptables-nft", "iptables-legacy")
 _TIMEOUT_S = 20.0
@@ -29,6 +30,13 @@ _SHARED = (
     "-j CNI-HOSTPORT-DNAT",
     "-j CNI-HOSTPORT-MASQ",
 )
+
+# Chains that are unused once they are empty, each with the chains that only serve it. The first is reached from the second.
+_SHARED_CHAINS = {
+    ADMIN_CHAIN: (),
+    "CNI-FORWARD": (),
+    "CNI-HOSTPORT-DNAT": ("CNI-HOSTPORT-SETMARK", "CNI-HOSTPORT-MASQ"),
+}
 
 
 class Firewall:
@@ -72,6 +80,41 @@ class Firewall:
                     known = [program, "-w", "-t", table, "-C", chain, *rule]
                     if self._run(known, inside, may_fail=True) is None:
                         self._run([program, "-w", "-t", table, "-A", chain, *rule], inside)
+
+    def close_bridge(self, name: str) -> int:
+        """Delete a bridge's rules, and the plugins' shared chains that no network uses. Raises PluginError.
+
+        Returns the number of deleted rules.
+        """
+        deleted = 0
+        with self._locked():
+            for program in ("iptables", "ip6tables"):
+                for table in ("filter", "nat"):
+                    deleted += self._clear([program, "-w", "-t", table], f"nomadpy bridge {name}")
+        return deleted
+
+    def _clear(self, command: list[str], comment: str) -> int:
+        def listed() -> list[list[str]]:
+            lines = self._run([*command, "-S"], "", may_fail=True) or ""
+            return [shlex.split(line) for line in lines.splitlines()]
+
+        def delete(rules: list[list[str]]) -> int:
+            for rule in rules:
+                self._run([*command, "-D", *rule[1:]], "")
+            return len(rules)
+
+        deleted = delete([rule for rule in listed() if comment in rule])
+        for chain, helpers in _SHARED_CHAINS.items():
+            rules = listed()
+            if ["-N", chain] not in rules or any(rule[:2] == ["-A", chain] for rule in rules):
+                continue
+            unused = [one for one in (chain, *helpers) if ["-N", one] in rules]
+            deleted += delete(
+                [r for r in rules if r[0] == "-A" and (r[1] in unused or r[-1] in unused)]
+            )
+            for one in unused:
+                self._run([*command, "-X", one], "")
+        return deleted
 
     def guard(self, inside: str, ports: list[tuple[str, int]], *, v6: bool) -> None:
         """Have a namespace refuse what comes from outside to these ports, protocol and number. Raises PluginError."""
@@ -122,7 +165,9 @@ class Firewall:
                 timeout=_TIMEOUT_S,
                 check=False,
             )
-        except (OSError, subprocess.TimeoutExpired) as error:
+        except subprocess.TimeoutExpired as error:
+            raise PluginTimeoutError(f"{command[0]} timed out after {_TIMEOUT_S:g} s") from error
+        except OSError as error:
             raise PluginError(f"{command[0]}: {error}") from error
         if done.returncode == 0:
             return done.stdout

@@ -19,7 +19,7 @@ from nomadpy.errors import DefiniteError
 
 TIMEOUT_S = 30.0
 SPEC_VERSION = "0.4.0"
-_VERSION_TIMEOUT_S = 5.0
+_VERSION_TIMEOUT_S = 15.0
 _RELEASE = re.compile(r"plugin v?(\d+\.\d+\.\d+\S*)")
 _SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
@@ -33,6 +33,10 @@ class PluginError(DefiniteError):
     """A CNI plugin is not there, or it refused."""
 
     code = "cni"
+
+
+class PluginTimeoutError(PluginError):
+    """A plugin or iptables took too long, which says nothing about whether it works."""
 
 
 class Attachment(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,7 +82,11 @@ class Plugins:
                     continue
                 key = (path, os.stat(path).st_mtime)
                 if key not in self._versions:
-                    self._versions[key] = self._version(path)
+                    try:
+                        self._versions[key] = self._version(path)
+                    except subprocess.TimeoutExpired:
+                        # Not cached, so the next fingerprint retries.
+                        continue
                 if self._versions[key]:
                     found[name] = self._versions[key]
         return dict(sorted(found.items()))
@@ -124,7 +132,7 @@ class Plugins:
                 pass_fds=held,
             )
         except subprocess.TimeoutExpired as error:
-            raise PluginError(
+            raise PluginTimeoutError(
                 f"CNI plugin {name!r}: no answer to {command} within {TIMEOUT_S:.0f} s"
             ) from error
         except OSError as error:
@@ -138,7 +146,7 @@ class Plugins:
         return found if isinstance(found, dict) else {}
 
     def _version(self, path: str) -> str:
-        """ "" for a program that is no CNI plugin."""
+        """ "" for a program that is no CNI plugin. Raises subprocess.TimeoutExpired."""
         try:
             done = subprocess.run(
                 [path],
@@ -161,7 +169,7 @@ class Plugins:
                 timeout=_VERSION_TIMEOUT_S,
                 check=False,
             )
-        except (OSError, subprocess.TimeoutExpired, ValueError, KeyError, TypeError):
+        except (OSError, ValueError, KeyError, TypeError):
             return ""
         release = _RELEASE.search(told.stdout + told.stderr)
         return release[1] if release else str(spoken[-1]) if spoken else ""

@@ -11,6 +11,7 @@ import sys
 import msgspec
 
 from nomadpy import logs
+from nomadpy.agent.drivers import cgroups
 from nomadpy.agent.proxy import control, process
 from nomadpy.agent.proxy.messages import SOCKET, Request, Status, code_version
 from nomadpy.errors import DefiniteError
@@ -36,6 +37,7 @@ class ProxyClient:
     def __init__(self, directory: str) -> None:
         self._directory = directory
         self._version = code_version()
+        self._moved = 0
 
     async def ask(self, request: Request) -> Status:
         """Send a request. Raises ProxyError when nobody answers."""
@@ -49,6 +51,16 @@ class ProxyClient:
 
     async def ensure(self) -> Status:
         """Have a process with the present code. Raises ProxyError when it does not start."""
+        status = await self._ensure()
+        if status.pid != self._moved:
+            # Like tasks, the proxy outlives the agent's systemd service.
+            await asyncio.to_thread(
+                cgroups.leave_service, cgroups.detect(), cgroups.DEFAULT_PARENT, [status.pid]
+            )
+            self._moved = status.pid
+        return status
+
+    async def _ensure(self) -> Status:
         try:
             status = await self.ask(Request(op="status"))
         except ProxyError:

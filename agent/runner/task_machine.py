@@ -244,6 +244,11 @@ class TaskMachine:
         self._add(events.terminated(now_ns, result))
         if self._kill is not None:
             return [*timer, *self._dead_by_kill(now_ns)]
+        if result.interrupted and self._restart is None:
+            # As after a power cut: the task did not fail, so the restart policy does not apply.
+            self._note_restart(now_ns, 0, "Interrupted by the host")
+            self.phase = Phase.WAITING
+            return [*timer, *self._forget()]
         return [*timer, *self._decide(now_ns, successful=result.successful, recoverable=True)]
 
     def _decide(self, now_ns: int, *, successful: bool, recoverable: bool) -> list[Instruction]:

@@ -425,6 +425,7 @@ class TaskRunner:
             result = await self._setup.driver().wait(self.task_id)
         except NomadError as cause:
             result = ExitResult(exit_code=-1, error=cause.message)
+        self._ask_first = result.interrupted
         self._log.info("task ended", exit_code=result.exit_code, signal=result.signal)
         self.post(messages.Exited(result=result))
 

@@ -122,6 +122,9 @@ COMMANDS: dict[str, Entry] = {
     "namespace inspect": Entry("namespace", "inspect", "Print a namespace as JSON"),
     "namespace list": Entry("namespace", "list_", "List namespaces"),
     "namespace status": Entry("namespace", "status", "Show a namespace"),
+    "node cleanup": Entry(
+        "node.cleanup", "cleanup", "Remove what a stopped client left on this host"
+    ),
     "node config": Entry("node.config", "config", "Show or replace the servers of an agent"),
     "node drain": Entry("node.commands", "drain", "Move all work off a node"),
     "node eligibility": Entry("node.commands", "eligibility", "Allow or forbid new work on a node"),

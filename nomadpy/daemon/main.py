@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -12,6 +13,7 @@ from nomadpy.clock import SystemClock
 from nomadpy.config.cluster_defaults import unsafe_settings
 from nomadpy.config.load import load, unused_settings
 from nomadpy.config.model import Config
+from nomadpy.daemon import systemd
 from nomadpy.daemon.gc_tuning import collect_what_is_new
 from nomadpy.daemon.log_file import open_log_file
 from nomadpy.daemon.process import Node, describe, discard_temporary, serve
@@ -34,6 +36,7 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
     build: makes the node, whose parts may be changed before it runs.
     Raises ConfigError before anything is started.
     """
+    notifier = systemd.Notifier(os.environ)
     config = load(list(flags.get("config") or []), flags, bool(flags.get("dev")))
     logs.configure(
         "error" if config.log_level.upper() == "OFF" else config.log_level, as_json=config.log_json
@@ -46,7 +49,7 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
         use_growing_buffers()
         repair_timeouts()
         with asyncio.Runner(loop_factory=new_loop) as runner:
-            return runner.run(_run(config, build))
+            return runner.run(_run(config, build, notifier))
     finally:
         discard_temporary(config)
 
@@ -63,7 +66,7 @@ def _warn_of_missing_safeguards(config: Config) -> None:
             )
 
 
-async def _run(config: Config, build: Callable[[Config], Node]) -> int:
+async def _run(config: Config, build: Callable[[Config], Node], notifier: systemd.Notifier) -> int:
     try:
         node = build(config)
     except OSError as cause:
@@ -74,12 +77,22 @@ async def _run(config: Config, build: Callable[[Config], Node]) -> int:
         _say(f"  {name:>{width}}: {value}")
     _say(f"  {'Version':>{width}}: {__version__}\n")
 
+    if config.client.enabled and (service := systemd.own_service()):
+        await asyncio.to_thread(systemd.start_tasks_unit, service, config.client.alloc_dir)
+
     def started() -> None:
+        # Ready means that the ports are open. Waiting for a leader would deadlock servers that start one at a time.
+        notifier.send("READY=1")
         _say("==> nomadpy agent started! Log data will stream in below:\n")
         collect_what_is_new(SystemClock(), lambda: _rows(node), has_state=node.server is not None)
         sys.setswitchinterval(SWITCH_INTERVAL_S)
 
-    return await serve(node, started)
+    watchdog = asyncio.get_running_loop().create_task(notifier.keep_alive(), name="sd-watchdog")
+    try:
+        return await serve(node, started)
+    finally:
+        watchdog.cancel()
+        notifier.send("STOPPING=1")
 
 
 def _rows(node: Node) -> int:

@@ -10,7 +10,9 @@ from typing import Any
 import msgspec
 
 from nomadpy import logs
+from nomadpy.agent.drivers import cgroups
 from nomadpy.agent.drivers.base import (
+    PROBE_TIMED_OUT,
     DriverError,
     DriverFingerprint,
     ExecInput,
@@ -24,7 +26,9 @@ from nomadpy.agent.drivers.base import (
     TaskPaths,
 )
 from nomadpy.agent.drivers.config_schema import decode
+from nomadpy.agent.drivers.cpu_control import CpuControl
 from nomadpy.agent.drivers.docker import config as docker_config
+from nomadpy.agent.drivers.docker import host as docker_host
 from nomadpy.agent.drivers.docker import join as docker_join
 from nomadpy.agent.drivers.docker import stats as docker_stats
 from nomadpy.agent.drivers.docker.dangling import DanglingContainers
@@ -43,13 +47,16 @@ from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 from nomadpy.agent.drivers.docker.seccomp import with_profiles
 from nomadpy.agent.drivers.docker.user import give_secrets
 from nomadpy.agent.drivers.session import Put, merge
+from nomadpy.agent.drivers.supervised import note_process, notes_of
+from nomadpy.agent.drivers.supervisor import process
+from nomadpy.agent.fingerprint.parts import parse_ids
 from nomadpy.clock import Clock
 from nomadpy.models.agent_folders import STATE_DIR
 from nomadpy.models.stats import ResourceUsage
 
 log = logs.get(__name__)
 
-FINGERPRINT_TIMEOUT_S = 3.0
+FINGERPRINT_TIMEOUT_S = 45.0
 LOG_IDLE_S = 5.0
 KILL_GRACE_S = 30.0
 HEALTH_S = 1.0
@@ -77,6 +84,8 @@ class _Task:
         self.meter = meter
         self.health = health
         self.signalled = False
+        self.seen_running = False
+        self.cgroups: list[str] = []
         self.log: LogFollower | None = None
         self.follower: asyncio.Task[None] | None = None
 
@@ -103,8 +112,18 @@ class DockerDriver:
         core_mhz: float = 0.0,
         state_dir: str = "",
         alloc_dir: str = "",
+        cgroup_parent: str = cgroups.DEFAULT_PARENT,
+        cpu: CpuControl | None = None,
     ) -> None:
-        """state_dir: for what must outlive the agent, "" for nowhere. alloc_dir: where allocations are kept. Raises ValueError for a policy that has no meaning."""
+        """Raises ValueError for an invalid policy.
+
+        state_dir: for what must outlive the agent, "" for nowhere. alloc_dir: where allocations are kept.
+        cgroup_parent, cpu: shared with the other drivers.
+        """
+        self._cgroup_parent = cgroup_parent
+        self._cpu = cpu or CpuControl()
+        self._hierarchies = cgroups.detect()
+        self._info: dict[str, Any] | None = None
         self._clock = clock
         self._policy = policy or DockerPolicy()
         self._core_mhz = core_mhz
@@ -135,13 +154,13 @@ class DockerDriver:
                 version, info = await asyncio.gather(self._engine.version(), self._engine.info())
                 bridge = await self._bridge_ip()
         except TimeoutError:
-            return DriverFingerprint(
-                detected=True, healthy=False, description="Docker does not answer"
-            )
+            return DriverFingerprint(detected=True, healthy=False, description=PROBE_TIMED_OUT)
         except DriverError as error:
             return DriverFingerprint(
                 detected=False, healthy=False, description=f"Failed to connect to docker: {error}"
             )
+        self._info = info
+        await self._cpu.refresh()
         await self._images.watch()
         self._dangling.watch()
         attributes = {
@@ -220,6 +239,8 @@ class DockerDriver:
             resolve=os.path.realpath,
             network_of=network_of,
         )
+        if parent := await self._parent():
+            spec.body["HostConfig"]["CgroupParent"] = parent
         container = await self._create(task, config, spec.body)
         follows = self._collects(task)
         try:
@@ -229,6 +250,8 @@ class DockerDriver:
             await self._engine.start(container)
             facts = await self._engine.inspect(container)
         except BaseException as error:
+            # The daemon may have restarted with another cgroup driver.
+            self._info = None
             await self._remove_quietly(container)
             if isinstance(error, EngineError | OSError):
                 raise DriverError(
@@ -237,6 +260,7 @@ class DockerDriver:
                 ) from error
             raise
         self._adopt(task, container, image, health_of(facts), tty=spec.tty, follows=follows)
+        await self._track(self._tasks[task.id], facts)
         log.info("container started", task=task.id, container=container[:12])
         state = {"container_id": container, "tty": spec.tty, "follows": follows}
         return Started(
@@ -275,6 +299,7 @@ class DockerDriver:
             tty=bool(handle.state.get("tty", facts["Config"].get("Tty", False))),
             follows=self._collects(task),
         )
+        await self._track(self._tasks[task.id], facts)
 
     async def wait(self, task_id: str) -> ExitResult:
         """The end of the container, through restarts of the daemon; its log is complete then."""
@@ -313,6 +338,7 @@ class DockerDriver:
             await self._remove_named(alloc_id, name, task_too=self._policy.gc.container)
             return
         await _cancel(task.follower)
+        await self._cpu.remove(task_id)
         try:
             if self._policy.gc.container:
                 await self._engine.remove(task.container)
@@ -320,6 +346,7 @@ class DockerDriver:
             await docker_join.close_network(self._engine, task.config)
         finally:
             self._images.release(task.image)
+        await asyncio.to_thread(notes_of(task.config).remove)
         position = _position_path(task.config)
         if await asyncio.to_thread(os.path.exists, position):
             await asyncio.to_thread(os.unlink, position)
@@ -328,7 +355,8 @@ class DockerDriver:
         """Use of the whole container."""
         task = self._find(task_id)
         raw = await self._engine.stats(task.container)
-        return task.meter.read(raw)
+        _, peak = await asyncio.to_thread(cgroups.memory_use, task.cgroups)
+        return task.meter.read(raw, peak)
 
     def failing_check(self, task_id: str) -> str:
         """See ChecksHealth: HEALTHCHECK of the image."""
@@ -404,6 +432,33 @@ class DockerDriver:
         return ran
 
     # -- containers ----------------------------------------------------------------------------
+
+    async def _parent(self) -> str:
+        """The CgroupParent that puts containers next to the other drivers' tasks; "" for the daemon's default."""
+        if os.geteuid() != 0 or not self._engine.is_local():
+            return ""
+        if self._info is None:
+            self._info = await self._engine.info()
+        return docker_host.cgroup_parent(self._info, self._cgroup_parent)
+
+    async def _track(self, task: _Task, facts: dict[str, Any]) -> None:
+        """Apply a running container's CPU claim, and record its process for a host shutdown."""
+        config, state = task.config, facts["State"]
+        pid = int(state.get("Pid") or 0)
+        if "Running" not in state:
+            # The daemon is unreachable, but an earlier agent may have recorded the process.
+            note = await asyncio.to_thread(notes_of(config).read)
+            pid = note.pid if note is not None and note.lives() else 0
+        task.seen_running = bool(pid)
+        if not pid:
+            return
+        # Empty unless the PID really is this container's, which a remote daemon's is not.
+        task.cgroups = cgroups.folders_of(self._hierarchies, pid, task.container)
+        pinned = parse_ids(str(config.config.get("cpuset_cpus") or ""))
+        await self._cpu.add(config, task.cgroups, pinned)
+        if task.cgroups and "Running" in state and (stat := process.read_stat(pid)):
+            signal = config.kill_signal or str(facts["Config"].get("StopSignal") or "")
+            await note_process(config, pid, stat.start_ticks, signal)
 
     async def _create(
         self, task: TaskConfig, config: DockerTaskConfig, body: dict[str, Any]

@@ -6,9 +6,12 @@ import asyncio
 from typing import Any, Protocol
 
 import msgspec
+import psutil
 
 from nomadpy import logs
+from nomadpy.agent.drivers import shutdown
 from nomadpy.agent.drivers.base import ExitResult, TaskConfig
+from nomadpy.agent.drivers.docker import host
 from nomadpy.agent.drivers.docker.engine import (
     DockerEngine,
     EngineError,
@@ -16,6 +19,8 @@ from nomadpy.agent.drivers.docker.engine import (
     parse_timestamp,
 )
 from nomadpy.agent.drivers.docker.progress import size_text
+from nomadpy.agent.drivers.supervised import notes_of
+from nomadpy.agent.drivers.supervisor import process
 
 log = logs.get(__name__)
 
@@ -24,15 +29,22 @@ RETRY_MOST_S = 5.0
 STOP_SIGNALS = frozenset(("2", "3", "9", "15"))
 _STOP_SIGNAL_NAMES = frozenset(("INT", "QUIT", "KILL", "TERM"))
 INTERRUPTED_WITHIN_S = 60
+_EXIT_KILLED = 137
+# What Docker reports for a container that was running when the host crashed.
+_EXIT_UNKNOWN = 255
 INTERRUPTED = "Docker or one of its users stopped the container, so its work may not be done"
 
 
 class Ending(Protocol):
-    """A container of ours. signalled: whether we asked it to stop; then an end is no surprise."""
+    """A container of ours. signalled: whether we asked it to stop; then an end is no surprise.
+
+    seen_running: whether this agent process has seen it run.
+    """
 
     container: str
     config: TaskConfig
     signalled: bool
+    seen_running: bool
 
 
 def is_stop_signal(signal: str) -> bool:
@@ -51,14 +63,17 @@ async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
             state = facts["State"]
             if not state.get("Running") and not state.get("Restarting"):
                 limit = int((facts.get("HostConfig") or {}).get("Memory") or 0)
+                if code == _EXIT_KILLED and not state.get("OOMKilled") and not task.signalled:
+                    state["OOMKilled"] = await asyncio.to_thread(
+                        host.was_oom_killed, task.container
+                    )
                 result = _exit_result(code, state, limit)
-                if result.successful and await _was_interrupted(engine, task, state, away=away):
-                    return msgspec.structs.replace(result, error=INTERRUPTED)
-                return result
+                return await _explained(engine, task, result, state, away=away)
             delay_s = RETRY_FIRST_S
             away = False
         except EngineUnreachableError as error:
-            away = True
+            # A container that no agent watched may have finished long before the daemon stopped.
+            away = task.seen_running
             log.info("waiting for docker", task=task.config.id, reason=error.message)
         except EngineError as error:
             if error.answer_status == 404:
@@ -68,23 +83,46 @@ async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
         delay_s = min(delay_s * 2, RETRY_MOST_S)
 
 
-async def _was_interrupted(
-    engine: DockerEngine, task: Ending, state: dict[str, Any], *, away: bool
-) -> bool:
-    """Whether somebody else stopped a container that ended well, above all a daemon that stopped itself.
-
-    away: the daemon did not answer for a while. Without live-restore no container does its work to the end then."""
-    if task.signalled:
-        return False
-    if away:
-        return not (await engine.info()).get("LiveRestoreEnabled")
+async def _explained(
+    engine: DockerEngine, task: Ending, result: ExitResult, state: dict[str, Any], *, away: bool
+) -> ExitResult:
+    """The result, corrected if the container did not exit on its own. away: the daemon was unreachable as it ran."""
+    if notes_of(task.config).was_interrupted():
+        return msgspec.structs.replace(result, interrupted=True, error=shutdown.INTERRUPTED)
+    if task.signalled or result.oom_killed:
+        return result
     try:
         ended_ns = parse_timestamp(str(state.get("FinishedAt")))
+    except ValueError:
+        return result
+    if await _ended_with_daemon(engine, task, result, ended_ns, away=away):
+        return msgspec.structs.replace(result, interrupted=True, error=INTERRUPTED)
+    if result.successful and await _was_stopped(engine, task, ended_ns):
+        return msgspec.structs.replace(result, error=INTERRUPTED)
+    return result
+
+
+async def _ended_with_daemon(
+    engine: DockerEngine, task: Ending, result: ExitResult, ended_ns: int, *, away: bool
+) -> bool:
+    """Whether a shutdown of the daemon, or a crash of the host, stopped the container."""
+    if result.exit_code == _EXIT_UNKNOWN and ended_ns >= psutil.boot_time() * 10**9:
+        note = notes_of(task.config).read()
+        if note is not None and note.boot_id != process.boot_id():
+            return True
+    if away or (engine.is_local() and await host.daemon_was_stopping(ended_ns)):
+        return not (await engine.info()).get("LiveRestoreEnabled")
+    return False
+
+
+async def _was_stopped(engine: DockerEngine, task: Ending, ended_ns: int) -> bool:
+    """Whether the daemon remembers sending the container a stop signal, as for `docker stop`."""
+    try:
         sent = await engine.signals_sent(
             task.container, ended_ns - INTERRUPTED_WITHIN_S * 10**9, ended_ns
         )
     except (ValueError, EngineError) as error:
-        log.debug("nobody knows who ended a container", task=task.config.id, reason=str(error))
+        log.debug("cannot tell what stopped a container", task=task.config.id, reason=str(error))
         return False
     return bool(sent & STOP_SIGNALS)
 

@@ -28,6 +28,9 @@ from nomadpy.pki.pem import client_context, load_certificate
 DEFAULT_ENDPOINT = "unix:///var/run/docker.sock"
 CALL_TIMEOUT_S = 60.0
 CONNECT_TIMEOUT_S = 5.0
+API_VERSION = (1, 47)
+"""The newest API version that the driver requests. A daemon's own version applies if it is older."""
+_FALLBACK_API_VERSION = (1, 41)
 DAEMON_ERROR = "daemon"
 """The stream of a log message that is the daemon's own: it could not read its files."""
 _STREAM_NAMES = {0: "stdin", 1: "stdout", 2: "stderr"}
@@ -74,6 +77,7 @@ class DockerEngine:
         self.endpoint = endpoint or os.environ.get("DOCKER_HOST", "") or DEFAULT_ENDPOINT
         self._tls = tls or TLSPolicy()
         self._session: aiohttp.ClientSession | None = None
+        self._prefix = ""
 
     async def close(self) -> None:
         """Drop all connections."""
@@ -246,8 +250,9 @@ class DockerEngine:
         With a terminal the output is raw, else it is framed: see `read_frame`.
         """
         body = json.dumps({"Detach": False, "Tty": tty}).encode()
+        prefix = await self._versioned()
         head = (
-            f"POST /exec/{exec_id}/start HTTP/1.1\r\nHost: docker\r\nContent-Type: application/json\r\n"
+            f"POST {prefix}/exec/{exec_id}/start HTTP/1.1\r\nHost: docker\r\nContent-Type: application/json\r\n"
             f"Connection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: {len(body)}\r\n\r\n"
         )
         connection = await self._connect()
@@ -261,7 +266,7 @@ class DockerEngine:
                     raise EngineError(_message(text), answer_status=status)
         except (OSError, TimeoutError, asyncio.IncompleteReadError) as error:
             connection.close()
-            raise EngineUnreachableError(f"docker at {self.endpoint}: {error}") from error
+            raise self._unreachable(error) from error
         except BaseException:
             connection.close()
             raise
@@ -304,7 +309,10 @@ class DockerEngine:
         data: Any = None,
         headers: Mapping[str, str] | None = None,
         timeout_s: float | None = CALL_TIMEOUT_S,
+        versioned: bool = True,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
+        if versioned:
+            path = await self._versioned() + path
         timeout = aiohttp.ClientTimeout(total=timeout_s, sock_connect=CONNECT_TIMEOUT_S)
         try:
             async with self._open_session().request(
@@ -316,15 +324,37 @@ class DockerEngine:
                 timeout=timeout,
             ) as answer:
                 if answer.status >= 400:
+                    message = _message(await answer.text())
+                    if answer.status == 400 and message.startswith("client version "):
+                        # Docker was upgraded or downgraded; the caller's retry negotiates again.
+                        raise self._unreachable(ValueError(message))
                     raise EngineError(
-                        _message(await answer.text()),
-                        answer_status=answer.status,
-                        recoverable=answer.status >= 500,
+                        message, answer_status=answer.status, recoverable=answer.status >= 500
                     )
                 yield answer
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
-            reason = str(error) or type(error).__name__
-            raise EngineUnreachableError(f"docker at {self.endpoint}: {reason}") from error
+            raise self._unreachable(error) from error
+
+    async def _versioned(self) -> str:
+        """The path prefix of the negotiated API version, such as /v1.45."""
+        if prefix := self._prefix:
+            return prefix
+        async with self._answer("GET", "/_ping", versioned=False) as answer:
+            await answer.read()
+            newest = _api_version(answer.headers.get("Api-Version")) or _FALLBACK_API_VERSION
+        chosen = min(newest, API_VERSION)
+        if newest > API_VERSION:
+            async with self._answer("GET", "/version", versioned=False) as answer:
+                oldest = _api_version(json.loads(await answer.read()).get("MinAPIVersion"))
+            chosen = max(chosen, oldest or chosen)
+        self._prefix = f"/v{chosen[0]}.{chosen[1]}"
+        return self._prefix
+
+    def _unreachable(self, error: Exception) -> EngineUnreachableError:
+        # The daemon that comes back may be another version.
+        self._prefix = ""
+        reason = str(error) or ("timed out" if isinstance(error, TimeoutError) else repr(error))
+        return EngineUnreachableError(f"docker at {self.endpoint}: {reason}")
 
     def _open_session(self) -> aiohttp.ClientSession:
         if self._session is None:
@@ -353,11 +383,15 @@ class DockerEngine:
                     raise
                 return connection
         except (OSError, TimeoutError) as error:
-            raise EngineUnreachableError(f"docker at {self.endpoint}: {error}") from error
+            raise self._unreachable(error) from error
 
     def is_absent(self) -> bool:
         """Whether there is no daemon on this host at all, not even one that is down for a while."""
         return self._is_unix() and not os.path.exists(self._path())
+
+    def is_local(self) -> bool:
+        """Whether the daemon is reached through a Unix socket, and so runs on this host."""
+        return self._is_unix()
 
     def _is_unix(self) -> bool:
         return self.endpoint.startswith(("unix:", "/"))
@@ -500,6 +534,11 @@ async def _json_lines(answer: aiohttp.ClientResponse) -> AsyncIterator[dict[str,
                 yield json.loads(line)
     if buffer.strip():
         yield json.loads(buffer)
+
+
+def _api_version(text: str | None) -> tuple[int, int] | None:
+    found = re.fullmatch(r"(\d+)\.(\d+)", text or "")
+    return (int(found[1]), int(found[2])) if found else None
 
 
 def _failure(message: dict[str, Any]) -> str:

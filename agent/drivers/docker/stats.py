@@ -19,10 +19,16 @@ class Meter:
         self._clock = clock
         self._core_mhz = core_mhz
         self._before: tuple[float, int, int, int] | None = None
+        self._peak = 0
 
-    def read(self, raw: dict[str, Any]) -> ResourceUsage:
-        """Read an answer of /containers/ID/stats; control groups of both versions."""
-        return ResourceUsage(memory_stats=_memory(raw), cpu_stats=self._cpu(raw))
+    def read(self, raw: dict[str, Any], peak: int = 0) -> ResourceUsage:
+        """Read a response of /containers/ID/stats, for either cgroup version.
+
+        peak: the cgroup's own peak memory use, which Docker omits on cgroup v2. Without it, the highest sample counts.
+        """
+        stats = raw.get("memory_stats") or {}
+        self._peak = max(self._peak, peak, *(int(stats.get(k, 0)) for k in ("usage", "max_usage")))
+        return ResourceUsage(memory_stats=_memory(raw, self._peak), cpu_stats=self._cpu(raw))
 
     def _cpu(self, raw: dict[str, Any]) -> CpuStats:
         stats = raw.get("cpu_stats") or {}
@@ -51,7 +57,7 @@ class Meter:
         )
 
 
-def _memory(raw: dict[str, Any]) -> MemoryStats:
+def _memory(raw: dict[str, Any], peak: int) -> MemoryStats:
     stats = raw.get("memory_stats") or {}
     detail = stats.get("stats") or {}
     usage = int(stats.get("usage", 0))
@@ -61,7 +67,7 @@ def _memory(raw: dict[str, Any]) -> MemoryStats:
         cache=cache,
         swap=int(detail.get("swap", 0)),
         usage=usage,
-        max_usage=int(stats.get("max_usage", 0)),
+        max_usage=peak,
         mapped_file=int(detail.get("mapped_file", detail.get("file_mapped", 0))),
         measured=MEASURED_MEMORY,
     )

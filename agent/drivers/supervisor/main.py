@@ -33,6 +33,9 @@ LOCK = "lock"
 ALREADY_RUNS = 3
 IDLE_S = 10.0
 RETRY_S = 1.0
+SHUTDOWN_S = 120.0
+"""A task that exits this soon after the supervisor's SIGTERM was interrupted: an init system signals every process at
+shutdown, and systemd kills the rest after 90 seconds."""
 MAX_REQUEST = 4 * 1024 * 1024
 MAX_FDS = 3
 
@@ -69,6 +72,7 @@ class Supervisor:
         # Who ended while a runtime made a container: it may be the container itself.
         self._unclaimed: dict[int, int] = {}
         self._leaving = False
+        self._shutdown_until = 0.0
         self._idle_since = _now()
         self._wake, wake_write = os.pipe()
         for fd in (self._wake, wake_write):
@@ -239,6 +243,7 @@ class Supervisor:
                 self._launched(task, status)
                 return
             if task.identity.pid == pid and task.status is None:
+                task.interrupted = _now() < self._shutdown_until
                 task.ended(status)
                 return
         for connection in list(self._connections.values()):
@@ -301,6 +306,7 @@ class Supervisor:
 
     def _leave(self, *_: object) -> None:
         self._leaving = True
+        self._shutdown_until = _now() + SHUTDOWN_S
 
     def _is_idle(self) -> bool:
         return not self._connections and all(t.exit is not None for t in self._tasks.values())

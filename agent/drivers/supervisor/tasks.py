@@ -70,6 +70,7 @@ class Task:
         self.identity = process.Identity(0, 0)
         self.status: int | None = None
         self.exit: dict[str, Any] | None = None
+        self.interrupted = False
         self.drain_until = 0.0
         self._started_ns = 0
         self._logs = request.get("logs")
@@ -168,6 +169,7 @@ class Task:
             "exit_code": 128 + killed if killed else os.WEXITSTATUS(self.status),
             "signal": killed,
             "oom_killed": bool(killed and oom),
+            "interrupted": self.interrupted,
             "ended_ns": time.time_ns(),  # noqa: TID251 - its own process, no Clock
         }
         if self.bundle:

@@ -15,7 +15,8 @@ from nomadpy.daemon.lock import is_locked
 
 UNIT = Path("/etc/systemd/system/nomadpy.service")
 SYSTEMD = Path("/run/systemd/system")
-COMMAND_S = 90.0
+COMMAND_S = 630.0
+"""`systemctl start` returns when the agent is ready, which the unit allows 10 minutes for."""
 
 
 def has_systemd() -> bool:
@@ -103,5 +104,5 @@ def _run(*words: str) -> None:
     if done.returncode:
         raise CliError(
             f"`{' '.join(words)}` failed: {(done.stderr or done.stdout).strip()}\n"
-            "Repeat this command when that is mended: it goes on where it stopped."
+            "Fix the problem and run this command again; it resumes where it stopped."
         )

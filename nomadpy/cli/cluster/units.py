@@ -21,12 +21,18 @@ Wants=network-online.target
 After=network-online.target
 
 [Service]
+Type=notify
 ExecStart={start}
 ExecReload=/bin/kill -HUP $MAINPID
 # Tasks outlive the agent.
 KillMode=process
+OOMPolicy=continue
 Restart=on-failure
 RestartSec=5
+# A server loads its state before it is ready.
+TimeoutStartSec=10min
+WatchdogSec=2min
+SyslogIdentifier=nomadpy
 LimitNOFILE=65536
 {more}
 [Install]

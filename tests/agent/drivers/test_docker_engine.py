@@ -57,3 +57,50 @@ async def test_a_pull_or_load_fails_with_either_error_field(tmp_path: Path, line
                 await engine.load(str(archive))
         finally:
             await engine.close()
+
+
+class VersionedDaemon:
+    """Checks API versions as dockerd does, and records the versioned paths that it accepts."""
+
+    def __init__(self, oldest, newest):
+        self.oldest, self.newest, self.paths = oldest, newest, []
+
+    async def answer(self, request):
+        if request.path in ("/_ping", "/version"):
+            body = {"ApiVersion": self.newest, "MinAPIVersion": self.oldest}
+            return web.json_response(body, headers={"Api-Version": self.newest})
+        version = request.path.split("/")[1].removeprefix("v")
+        if version < self.oldest:
+            message = f"client version {version} is too old. Minimum supported API version is {self.oldest}"
+            return web.json_response({"message": message}, status=400)
+        self.paths.append(request.path)
+        return web.json_response({})
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    ("oldest", "newest", "chosen"),
+    [("1.12", "1.41", "1.41"), ("1.44", "1.52", "1.47"), ("1.50", "1.60", "1.50")],
+)
+async def test_requests_use_a_version_that_the_daemon_supports(oldest, newest, chosen):
+    daemon = VersionedDaemon(oldest, newest)
+    async with RawTestServer(daemon.answer) as server:
+        engine = DockerEngine(f"tcp://127.0.0.1:{server.port}")
+        await engine.info()
+        await engine.close()
+    assert daemon.paths == [f"/v{chosen}/info"]
+
+
+@pytest.mark.real_time
+async def test_the_version_is_negotiated_again_after_a_docker_upgrade():
+    daemon = VersionedDaemon("1.12", "1.41")
+    async with RawTestServer(daemon.answer) as server:
+        engine = DockerEngine(f"tcp://127.0.0.1:{server.port}")
+        await engine.info()
+        daemon.oldest, daemon.newest = "1.44", "1.52"
+        with pytest.raises(EngineUnreachableError, match="too old") as raised:
+            await engine.info()
+        await engine.info()
+        await engine.close()
+    assert raised.value.recoverable
+    assert daemon.paths == ["/v1.41/info", "/v1.47/info"]

@@ -229,3 +229,55 @@ def test_a_repair_that_outlives_its_hook_adds_nothing_to_a_network_that_is_remov
         repair()
     assert "24310" not in str(firewall.rules())
     assert not os.path.exists(networks.folder("late"))
+
+
+def connected(settings):
+    networks = AllocNetworks(
+        settings.run_dir, Plugins(settings.plugin_dirs), Firewall(settings.run_dir), SystemClock()
+    )
+    record = Record(
+        container="kept",
+        chain=chains.bridge(settings),
+        runtime={"portMappings": [{"hostPort": 24310, "containerPort": 80, "protocol": "tcp"}]},
+        bridge=settings.bridge,
+        subnets=[settings.subnet],
+    )
+    networks.create(record)
+    for step in range(networks.steps(record)):
+        record = networks.add(record, step)
+    return networks, record
+
+
+def test_a_mac_address_that_udev_changed_does_not_rebuild_the_network(settings):
+    networks, record = connected(settings)
+    links = socket.if_nameindex()
+    for index, name in links[1:]:
+        ip("link", "set", name, "address", f"02:00:00:00:00:{index % 256:02x}")
+    record = networks.mend(record)
+    assert socket.if_nameindex() == links
+    networks.remove(record)
+
+
+def test_a_check_that_times_out_does_not_rebuild_the_network(settings, monkeypatch):
+    networks, record = connected(settings)
+    links = socket.if_nameindex()
+    with monkeypatch.context() as patch:
+        patch.setattr("nomadpy.agent.network.plugins.TIMEOUT_S", 0.0)
+        record = networks.mend(record)
+    assert socket.if_nameindex() == links
+    networks.remove(record)
+
+
+def test_closing_a_bridge_removes_its_rules_and_keeps_those_of_others(settings):
+    firewall = Firewall(settings.run_dir)
+    networks, record = connected(settings)
+    networks.remove(record)
+    foreign = ["CNI-FORWARD", "-s", "10.88.0.2/32", "-j", "ACCEPT"]
+    subprocess.run(["iptables", "-A", *foreign], check=True)
+    firewall.close_bridge(settings.bridge)
+    assert {rule.split()[1] for rule in firewall.rules()} == {"FORWARD", "CNI-FORWARD"}
+    subprocess.run(["iptables", "-D", *foreign], check=True)
+    firewall.close_bridge(settings.bridge)
+    saved = subprocess.run(["iptables-save"], check=True, capture_output=True, text=True).stdout
+    assert "CNI" not in saved
+    assert "NOMAD" not in saved

@@ -356,3 +356,14 @@ def test_a_task_that_ends_during_the_delay_of_its_restart_starts_at_once() -> No
         messages.Discard(),
         messages.Prepare(),
     ]
+
+
+@pytest.mark.parametrize("code", [0, 143])
+def test_interrupted_work_runs_again_without_using_up_the_restart_policy(code):
+    it = running(attempts=0, restart_on_success=False)
+    history = it.record.history
+    result = ExitResult(exit_code=code, interrupted=True)
+    assert it.handle(messages.Exited(result=result), NOW) == [messages.Discard()]
+    assert (it.state.state, it.state.failed, it.record.history) == ("pending", False, history)
+    assert shape(it)[-2:] == ["Terminated", "Restarting"]
+    assert it.handle(messages.Allowed(), NOW) == [messages.Prepare()]

@@ -1,0 +1,41 @@
+"""`node cleanup`: remove what a stopped client has left on this host."""
+
+from __future__ import annotations
+
+import os
+
+from nomadpy.cli.command import Call, command
+from nomadpy.cli.errors import CliError
+from nomadpy.cli.flags import Flag, many
+from nomadpy.cli.output import say
+from nomadpy.errors import NomadError
+
+
+@command(
+    "node cleanup [options]",
+    """Remove what a stopped client has left on this host, before you uninstall nomadpy.
+
+Run it as the agent's user after stopping the agent. It removes containers, the service proxy, allocation networks, the bridge
+and its firewall rules, mounts and cgroups. It keeps the configuration, the data directory and host volumes.""",
+    flags=(
+        many(
+            "config", "The agent's configuration file or directory; default /etc/nomadpy.", "path"
+        ),
+        Flag("force", "Stop tasks that are still running."),
+    ),
+    general=False,
+)
+def cleanup(call: Call) -> int:
+    """Clean up, and print each step."""
+    from nomadpy.config.load import load
+    from nomadpy.daemon.host_cleanup import clean_up
+
+    try:
+        config = load(call.options.many("config") or ["/etc/nomadpy"], {})
+        if not config.client.enabled or not os.path.isdir(config.client.alloc_dir):
+            say("Nothing to clean up: no client has run with this configuration.")
+            return 0
+        clean_up(config, say, force=call.options.on("force"))
+    except NomadError as error:
+        raise CliError(f"Error cleaning up: {error.message}") from error
+    return 0

@@ -1,0 +1,159 @@
+"""Remove what a stopped client has left on its host. Every step can be repeated."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+
+from nomadpy.agent.drivers import cgroups, shutdown
+from nomadpy.agent.drivers.registry import build
+from nomadpy.agent.drivers.supervisor import process
+from nomadpy.agent.drivers.supervisor.client import SupervisorClient, SupervisorGoneError
+from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
+from nomadpy.agent.network.alloc_networks import AllocNetworks
+from nomadpy.agent.network.firewall import VARIANTS, Firewall
+from nomadpy.agent.network.plugins import Plugins, search_path
+from nomadpy.agent.network.settings import NetworkSettings
+from nomadpy.agent.proxy.client import ProxyClient, ProxyError
+from nomadpy.agent.proxy.messages import Request
+from nomadpy.agent.strays import end_stray
+from nomadpy.agent.task_dir import HostDirectories
+from nomadpy.clock import SystemClock
+from nomadpy.config.model import Config
+from nomadpy.daemon import systemd
+from nomadpy.daemon.devices import driver_plugins
+from nomadpy.daemon.lock import lock_data_dir
+from nomadpy.daemon.settings import network_settings
+from nomadpy.errors import DefiniteError
+from nomadpy.models.agent_folders import STATE_DIR
+
+_COMMAND_TIMEOUT_S = 60.0
+_LEASES = "/var/lib/cni/networks"
+_EXIT_WAIT_S = 20.0
+
+Report = Callable[[str], None]
+
+
+def clean_up(config: Config, report: Report, *, force: bool) -> None:
+    """Raises NomadError if the agent is running, if tasks are running without `force`, or if a step fails."""
+    alloc_dir = config.client.alloc_dir
+    with contextlib.closing(lock_data_dir(Path(config.data_dir))):
+        if running := shutdown.running_tasks(alloc_dir):
+            if not force:
+                raise DefiniteError(
+                    f"tasks are still running ({len(running)}). Start the agent and drain the node,"
+                    " or use -force to stop them."
+                )
+            report(f"Stopped tasks: {shutdown.stop_tasks(alloc_dir)}")
+        allocs = asyncio.run(_remove_workloads(config, report))
+        if os.geteuid() == 0:
+            _remove_networks(network_settings(config), allocs, report)
+            _unmount_below(os.path.realpath(alloc_dir), report)
+            systemd.stop_tasks_units(alloc_dir)
+            _remove_cgroups(allocs)
+    report("Cleanup complete.")
+
+
+async def _remove_workloads(config: Config, report: Report) -> list[str]:
+    """Remove containers and task records, and stop the proxy. Returns the allocation IDs."""
+    client = config.client
+    directories = HostDirectories(Path(client.alloc_dir))
+    allocs = await directories.known()
+    drivers = build(driver_plugins(config.plugins), SystemClock(), options=client.options)
+    try:
+        for alloc_id in allocs:
+            if not await end_stray(drivers, directories, alloc_id):
+                raise DefiniteError(
+                    f"cannot remove the tasks of allocation {alloc_id}. If Docker is installed, start it and retry."
+                )
+    finally:
+        await drivers.close()
+    exiting = []
+    for alloc_id in allocs:
+        state = os.path.join(directories.root(alloc_id), STATE_DIR)
+        with contextlib.suppress(SupervisorGoneError, ProcessLookupError):
+            exiting.append((await SupervisorClient(state, ForkServer()).request("ping"))["pid"])
+            os.kill(exiting[-1], signal.SIGTERM)
+    with contextlib.suppress(ProxyError):
+        proxy = ProxyClient(os.path.join(client.state_dir, "proxy"))
+        exiting.append((await proxy.ask(Request(op="stop"))).pid)
+        report("Stopped the service proxy")
+    try:
+        async with asyncio.timeout(_EXIT_WAIT_S):
+            while exiting := list(filter(process.read_stat_alive, exiting)):  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+    except TimeoutError as error:
+        raise DefiniteError(f"processes {exiting} have not exited yet. Retry.") from error
+    return allocs
+
+
+def _remove_networks(settings: NetworkSettings, allocs: list[str], report: Report) -> None:
+    plugins, firewall = Plugins(settings.plugin_dirs), Firewall(settings.run_dir)
+    variants = [one for one in VARIANTS if shutil.which(one, path=search_path(""))]
+    # The agent leaves a directory for each variant that it fell back to; see Firewall.choose.
+    used = [one for one in variants if os.path.isdir(os.path.join(settings.run_dir, one))]
+    plugins.programs = firewall.choose(used[-1] if used else VARIANTS[0])
+    networks = AllocNetworks(settings.run_dir, plugins, firewall, SystemClock())
+    for alloc_id in allocs:
+        if (record := networks.noted(alloc_id)) is not None:
+            networks.remove(record)
+            report(f"Removed the network of allocation {alloc_id[:8]}")
+    bridge = settings.bridge
+    if bridge in [name for _, name in socket.if_nameindex()]:
+        if _run("ip", "-oneline", "link", "show", "master", bridge):
+            report(f"Kept bridge {bridge} and its firewall rules: other interfaces still use it")
+            return
+        _run("ip", "link", "delete", "dev", bridge, "type", "bridge")
+        report(f"Removed bridge {bridge}")
+    if deleted := firewall.close_bridge(bridge):
+        report(f"Removed firewall rules: {deleted}")
+    shutil.rmtree(os.path.join(_LEASES, bridge), ignore_errors=True)
+    # Other agents on this host keep their allocations' networks in the same directory.
+    if set(os.listdir(settings.run_dir)) <= {"firewall.lock", *VARIANTS}:
+        shutil.rmtree(settings.run_dir)
+        with contextlib.suppress(OSError):
+            os.rmdir(os.path.dirname(settings.run_dir))
+
+
+def _unmount_below(directory: str, report: Report) -> None:
+    lines = Path("/proc/self/mounts").read_bytes().splitlines()
+    points = [
+        os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda m: bytes([int(m[1], 8)]), line.split(b" ")[1]))
+        for line in reversed(lines)
+    ]
+    ours = [point for point in points if point.startswith(f"{directory}/")]
+    for point in ours:
+        _run("umount", "--lazy", "--no-canonicalize", point)
+    if ours:
+        report(f"Unmounted task directories: {len(ours)}")
+
+
+def _remove_cgroups(allocs: list[str]) -> None:
+    """Remove the allocations' cgroups, and the shared ones if they are empty."""
+    found = cgroups.detect()
+    for alloc_id in allocs:
+        cgroups.remove_empty(found, cgroups.DEFAULT_PARENT, alloc_id)
+    for parent in cgroups.container_folders(found, cgroups.DEFAULT_PARENT):
+        for folder in (f"{parent}/supervisors", parent):
+            with contextlib.suppress(OSError):
+                os.rmdir(folder)
+
+
+def _run(program: str, *arguments: str) -> str:
+    words = [shutil.which(program, path=search_path("")) or program, *arguments]
+    try:
+        done = subprocess.run(
+            words, capture_output=True, text=True, timeout=_COMMAND_TIMEOUT_S, check=True
+        )
+    except (OSError, subprocess.SubprocessError) as error:
+        reason = getattr(error, "stderr", None) or error
+        raise DefiniteError(f"`{' '.join(words)}` failed: {str(reason).strip()}") from error
+    return done.stdout

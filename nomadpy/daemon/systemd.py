@@ -1,0 +1,127 @@
+"""Integrate with systemd: readiness, the watchdog, and a unit that stops tasks when the host shuts down.
+
+Source: sd_notify(3) and systemd-run(1). Outside systemd, nothing here has an effect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+import socket
+import subprocess
+import sys
+from collections.abc import MutableMapping
+
+from nomadpy import logs
+from nomadpy.agent.drivers import cgroups, shutdown
+from nomadpy.errors import DefiniteError
+
+log = logs.get(__name__)
+
+COMMAND_TIMEOUT_S = 60.0
+_PINGS_PER_PERIOD = 4
+_RUNNING = "/run/systemd/system"
+
+
+class Notifier:
+    """Sends state changes to the service manager that started this process."""
+
+    def __init__(self, environ: MutableMapping[str, str]) -> None:
+        """Removes systemd's variables from `environ`: runc waits for its container to notify if it inherits them."""
+        address = environ.pop("NOTIFY_SOCKET", "")
+        self._address = f"\0{address[1:]}" if address.startswith("@") else address
+        period_us = environ.pop("WATCHDOG_USEC", "")
+        is_ours = environ.pop("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
+        self._period_s = int(period_us) / 1e6 if is_ours and period_us.isdecimal() else 0.0
+
+    def send(self, state: str) -> None:
+        """Send a state such as `READY=1`."""
+        if not self._address:
+            return
+        try:
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
+                sock.settimeout(5.0)
+                sock.sendto(state.encode(), self._address)
+        except OSError as error:
+            log.warning("cannot notify systemd", state=state, error=str(error))
+
+    async def keep_alive(self) -> None:
+        """Ping the watchdog until canceled. This runs on the event loop, so a hung loop gets the agent restarted."""
+        while self._address and self._period_s:
+            self.send("WATCHDOG=1")
+            await asyncio.sleep(self._period_s / _PINGS_PER_PERIOD)
+
+
+def own_service() -> str:
+    """The system service whose main process this is; "" when there is none."""
+    if os.geteuid() != 0 or os.getppid() != 1 or not os.path.isdir(_RUNNING):
+        return ""
+    own = cgroups.detect().own
+    unit = os.path.basename(own.get("name=systemd") or own.get("", ""))
+    # A background agent that a service once started has the same parent and cgroup.
+    is_main = os.environ.get("SYSTEMD_EXEC_PID", str(os.getpid())) == str(os.getpid())
+    return unit if is_main and unit.endswith(".service") else ""
+
+
+def tasks_unit(service: str) -> str:
+    """The name of the unit that stops the tasks of an agent's service."""
+    return f"{service.removesuffix('.service').replace('@', '-')}-tasks.service"
+
+
+def start_tasks_unit(service: str, alloc_dir: str) -> None:
+    """Create the transient unit that stops tasks at shutdown, unless it exists. Blocking; logs a failure.
+
+    The agent's own unit cannot do this: tasks must survive its restarts, and it may be stopped when the host shuts down.
+    """
+    unit = tasks_unit(service)
+    stop = shlex.join([sys.executable, "-I", "-S", os.path.abspath(shutdown.__file__)])
+    properties = (
+        "Type=oneshot",
+        "RemainAfterExit=yes",
+        f"ExecStop={stop}",
+        # Each task's kill_timeout is the real limit.
+        "TimeoutStopSec=15min",
+        f"WorkingDirectory={os.path.abspath(alloc_dir)}",
+        "SyslogIdentifier=nomadpy",
+        # Units stop in reverse order: the agent, its tasks, and then what the tasks use.
+        f"Before={service}",
+        "After=docker.service containerd.service network-online.target remote-fs.target",
+        # Otherwise systemd disables the slice's controllers when its last container exits.
+        f"Slice={cgroups.DEFAULT_PARENT}",
+        "Delegate=yes",
+    )
+    try:
+        if _run("systemctl", "show", "--property=LoadState", "--value", unit) == "loaded":
+            return
+        _run(
+            *("systemd-run", "--no-block", "--collect", f"--unit={unit}"),
+            "--description=nomadpy tasks",
+            *(f"--property={one}" for one in properties),
+            "true",
+        )
+    except (OSError, subprocess.SubprocessError) as error:
+        reason = getattr(error, "stderr", None) or error
+        log.warning("tasks will not stop gracefully at shutdown", unit=unit, error=str(reason))
+
+
+def stop_tasks_units(alloc_dir: str) -> None:
+    """Remove the units that `start_tasks_unit` created for this directory. Blocking. Raises DefiniteError."""
+    if not os.path.isdir(_RUNNING):
+        return
+    try:
+        listed = _run("systemctl", "list-units", "--plain", "--no-legend", "*-tasks.service")
+        for unit in (line.split()[0] for line in listed.splitlines()):
+            directory = _run("systemctl", "show", "--property=WorkingDirectory", "--value", unit)
+            if directory == os.path.abspath(alloc_dir):
+                _run("systemctl", "stop", unit)
+    except (OSError, subprocess.SubprocessError) as error:
+        reason = getattr(error, "stderr", None) or error
+        raise DefiniteError(f"cannot stop the tasks unit: {reason}") from error
+
+
+def _run(*words: str) -> str:
+    done = subprocess.run(
+        words, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=True
+    )
+    return done.stdout.strip()

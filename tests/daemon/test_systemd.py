@@ -1,0 +1,63 @@
+"""What an agent process tells systemd, received on a socket as sd_notify(3) describes."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+
+import pytest
+from agent_process import AgentProcess
+
+from nomadpy.daemon.systemd import Notifier
+
+LONELY_SERVER = """
+data_dir  = "{}"
+bind_addr = "127.0.0.1"
+server {{
+  enabled          = true
+  bootstrap_expect = 3
+}}
+"""
+
+
+@pytest.fixture(params=["path", "abstract"])
+def manager(request, tmp_path, monkeypatch):
+    name = str(tmp_path / "n") if request.param == "path" else f"@nomadpy-test-{os.getpid()}"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
+        sock.bind(name.replace("@", "\0"))
+        sock.settimeout(60)
+        monkeypatch.setenv("NOTIFY_SOCKET", name)
+        monkeypatch.setenv("WATCHDOG_USEC", "400000")
+        yield sock
+
+
+def until_message(manager, wanted):
+    while manager.recv(100) != wanted:
+        pass
+
+
+def test_a_server_without_a_leader_is_ready_and_pings_the_watchdog(tmp_path, manager):
+    with AgentProcess(tmp_path, LONELY_SERVER.format(tmp_path / "data")) as agent:
+        until_message(manager, b"READY=1")
+        socket.create_connection(("127.0.0.1", agent.http)).close()
+        agent.signal(signal.SIGHUP)
+        assert [manager.recv(100) for _ in range(3)] == [b"WATCHDOG=1"] * 3
+        agent.signal(signal.SIGTERM)
+        until_message(manager, b"STOPPING=1")
+        assert agent.exit_code() == 0
+
+
+@pytest.mark.parametrize("manager", ["path"], indirect=True)
+def test_an_agent_with_an_invalid_setting_is_never_ready(tmp_path, manager):
+    with AgentProcess(tmp_path, "no_such_setting = 1", "-dev") as agent:
+        assert agent.exit_code() == 1
+    manager.setblocking(False)
+    with pytest.raises(BlockingIOError):
+        manager.recv(100)
+
+
+def test_child_processes_do_not_inherit_systemds_variables():
+    environ = {"NOTIFY_SOCKET": "/run/x", "WATCHDOG_USEC": "1", "WATCHDOG_PID": "1", "HOME": "/"}
+    Notifier(environ)
+    assert environ == {"HOME": "/"}

@@ -1,0 +1,296 @@
+"""nomadpy on Debian 13 with systemd and cgroup v2. `./run test-host` runs these in order on one guest.
+
+The file name keeps `./run test` from collecting them.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+
+import pytest
+from host import jobs
+from host.guest import Guest
+from host.jobs import DRIVERS
+
+ALLOCS = "/var/lib/nomadpy/alloc"
+CLI = ". /etc/nomadpy/admin.env; nomadpy"
+
+
+@pytest.fixture(scope="module")
+def guest():
+    found = Guest(Path(os.environ["NOMADPY_HOST_CACHE"]))
+    try:
+        found.power_on()
+        yield found
+    finally:
+        try:
+            (found.cache / "journal.log").write_text(
+                found.attempt("journalctl -o short-precise").stdout
+            )
+        finally:
+            found.cut_power()
+
+
+def submit(guest, hcl):
+    guest.api("jobs", {"Job": guest.api("jobs/parse", {"JobHCL": hcl, "Canonicalize": True})})
+
+
+def allocs(guest, job):
+    """The newest allocation of each group."""
+    found = sorted(guest.api(f"job/{job}/allocations"), key=lambda alloc: alloc["CreateIndex"])
+    return {alloc["TaskGroup"]: alloc for alloc in found}
+
+
+def until_status(guest, job, status, count):
+    def check():
+        found = allocs(guest, job)
+        statuses = [alloc["ClientStatus"] for alloc in found.values()]
+        assert set(statuses) & {"failed", "complete"} <= {status}, found
+        return found if statuses == [status] * count else None
+
+    return guest.until(check, f"{count} allocations of {job} are {status}")
+
+
+def stop(guest, job):
+    guest.api(f"job/{job}", method="DELETE")
+    guest.until(
+        lambda: all(a["ClientStatus"] == "complete" for a in allocs(guest, job).values()),
+        f"{job} has stopped",
+    )
+
+
+def data(alloc):
+    return f"{ALLOCS}/{alloc['ID']}/alloc/data"
+
+
+def lives(guest, found):
+    """What each group's task has logged."""
+    lines = guest.run("; ".join(f"echo : $(cat {data(a)}/life)" for a in found.values()))
+    return {name: line.split()[1:] for name, line in zip(found, lines.splitlines(), strict=True)}
+
+
+def start_work(guest, name, drivers=DRIVERS):
+    submit(guest, jobs.work(name, drivers))
+    found = until_status(guest, name, "running", len(drivers))
+    until_lives(guest, found, dict.fromkeys(drivers, "start"))
+    return found
+
+
+def until_lives(guest, found, expected):
+    """Wait until the tasks have logged exactly this; anything else fails immediately."""
+    wanted = {name: text.split() for name, text in expected.items()}
+
+    def check():
+        now = lives(guest, found)
+        assert now == {name: wanted[name][: len(life)] for name, life in now.items()}
+        return now == wanted
+
+    guest.until(check, f"the tasks have logged {expected}")
+
+
+def release(guest, found):
+    guest.run("; ".join(f"echo > {data(alloc)}/go" for alloc in found.values()))
+
+
+def finish_without_agent(guest, found):
+    guest.run("systemctl stop nomadpy")
+    release(guest, found)
+    until_lives(guest, found, dict.fromkeys(found, "start finished"))
+    ids = "|".join(alloc["ID"] for alloc in found.values())
+    guest.until(
+        lambda: guest.run(f"! docker ps | grep -E '{ids}' && echo exited"), "its container exits"
+    )
+
+
+def until_served(guest):
+    """Every web server answers on its mapped port and through the service proxy."""
+    urls = [f"http://10.0.2.15:{jobs.MAPPED_PORTS[driver]}/" for driver in DRIVERS]
+    urls += [f"http://127.0.0.1:{jobs.PROXY_PORTS[driver]}/" for driver in DRIVERS]
+    guest.until(
+        lambda: guest.run(f"curl -sS -m 10 {' '.join(urls)}").split() == [*DRIVERS, *DRIVERS],
+        "the web servers answer",
+    )
+
+
+def until_registered(guest):
+    """The current agent process has recovered its tasks and registered the node."""
+    journal = "journalctl -o cat _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID nomadpy)"
+    guest.until(lambda: "node is ready" in guest.run(journal), "the node is ready")
+
+
+def cgroup_of(guest, name, alloc):
+    if name.startswith("docker"):
+        container = guest.run(f"docker inspect -f '{{{{.Id}}}}' t-{alloc['ID']}")
+        return f"/sys/fs/cgroup/nomad.slice/docker-{container}.scope"
+    return guest.run(f"ls -d /sys/fs/cgroup/nomad.slice/{alloc['ID']}.t.*.scope")
+
+
+def unit(guest, name):
+    return guest.run(f"systemctl show -P {name} nomadpy")
+
+
+def test_cluster_init_starts_a_node_with_all_three_drivers(guest):
+    assert guest.run("stat -fc %T /sys/fs/cgroup") == "cgroup2fs"
+    guest.run(
+        "systemctl start docker; mkdir -p /root/box/bin; cp /bin/busybox /root/box/bin/;"
+        "chroot /root/box /bin/busybox --install -s /bin;"
+        f"tar -C /root/box -c . | docker import - {jobs.IMAGE}"
+    )
+    assert guest.run("docker info -f '{{.CgroupDriver}}'") == "systemd"
+    guest.run("nomadpy cluster init -raw-exec")
+    guest.log_in()
+
+    def healthy():
+        drivers = [node["Drivers"] or {} for node in guest.api("nodes")]
+        return drivers and all(drivers[0].get(name, {}).get("Healthy") for name in DRIVERS)
+
+    guest.until(healthy, "all drivers are healthy")
+    assert unit(guest, "Type") == "notify"
+    assert "agent started" in guest.run("journalctl -t nomadpy -o cat")
+
+
+def test_doctor_finds_nothing_that_fails(guest):
+    assert json.loads(guest.run(f"{CLI} doctor -json"))
+
+
+def test_tasks_of_every_driver_serve_on_the_bridge(guest):
+    guest.run(f"cat > web.hcl; {CLI} job run -detach web.hcl", stdin=jobs.web())
+    found = until_status(guest, "web", "running", 3)
+    until_served(guest)
+    wget = "busybox wget -T 30 -qO- http://exec.proxy.nomad:8082/"
+    assert guest.run(f"docker exec t-{found['docker']['ID']} {wget}") == "exec"
+    for alloc in found.values():
+        usage = guest.api(f"client/allocation/{alloc['ID']}/stats")["ResourceUsage"]["MemoryStats"]
+        assert usage["MaxUsage"] >= usage["Usage"] > 0
+
+
+def test_an_exec_task_cannot_read_the_hosts_secrets(guest):
+    paths = ["/etc/nomadpy/admin.env", "/etc/shadow", "/etc/passwd"]
+    guest.run(f"ls {' '.join(paths)}")
+    submit(guest, jobs.snoop(paths))
+    assert lives(guest, until_status(guest, "snoop", "complete", 1)) == {"exec": ["/etc/passwd"]}
+
+
+def test_a_task_that_exceeds_its_memory_is_reported_as_oom_killed(guest):
+    submit(guest, jobs.oom())
+    for alloc in until_status(guest, "oom", "failed", 4).values():
+        events = alloc["TaskStates"]["t"]["Events"]
+        ends = [event["Details"]["oom_killed"] for event in events if event["Type"] == "Terminated"]
+        assert ends == ["true"], events
+
+
+def test_cpu_weights_hold_across_drivers_and_reserved_cores_are_exclusive(guest):
+    submit(guest, jobs.spin())
+    spinners = until_status(guest, "spin", "running", len(jobs.SHARES))
+    submit(guest, jobs.cores())
+    holder = cgroup_of(guest, "raw_exec", until_status(guest, "cores", "running", 1)["raw_exec"])
+    others = [cgroup_of(guest, name, alloc) for name, alloc in spinners.items()]
+
+    def read(name, folders):
+        return guest.run(f"for d in {' '.join(folders)}; do head -n 1 $d/{name}; done").splitlines()
+
+    (core,) = read("cpuset.cpus.effective", [holder])
+    shared = [{"0": "1", "1": "0"}[core]] * len(others)
+    assert read("cpuset.cpus.effective", others) == shared
+    guest.run("systemctl daemon-reload")
+    guest.until(lambda: read("cpuset.cpus.effective", others) == shared, "the core is exclusive")
+
+    # All four now compete for the one remaining core.
+    def used_s():
+        return [int(line.split()[1]) / 1e6 for line in read("cpu.stat", others)]
+
+    release(guest, spinners)
+    before = used_s()
+    after = guest.until(lambda: sum(now := used_s()) - sum(before) > 10 and now, "they have run")
+    used = [new - old for old, new in zip(before, after, strict=True)]
+    total = sum(jobs.SHARES.values())
+    fractions = {name: one / sum(used) for name, one in zip(spinners, used, strict=True)}
+    assert fractions == pytest.approx({n: cpu / total for n, cpu in jobs.SHARES.items()}, rel=0.25)
+    stop(guest, "spin")
+
+    web = [cgroup_of(guest, name, alloc) for name, alloc in allocs(guest, "web").items()]
+    assert read("cpuset.cpus.effective", web) == shared[:3]
+    stop(guest, "cores")
+    guest.until(lambda: read("cpuset.cpus.effective", web) == ["0-1"] * 3, "the core is shared")
+
+
+def test_a_restart_and_an_immediate_reload_leave_tasks_and_networks_alone(guest):
+    snapshot = "pgrep -f '^busybox httpd|proxy/process[.]py'; ls /sys/class/net"
+    before = guest.run(snapshot)
+    proxy = guest.run("cat /proc/$(pgrep -f 'proxy/process[.]py')/cgroup")
+    assert proxy == "0::/nomad.slice/supervisors"
+    guest.run("systemctl restart nomadpy; systemctl reload nomadpy")
+    pid = unit(guest, "MainPID")
+    until_registered(guest)
+    pinged = unit(guest, "WatchdogTimestampMonotonic")
+    guest.until(lambda: unit(guest, "WatchdogTimestampMonotonic") != pinged, "a watchdog ping")
+    until_served(guest)
+    assert (unit(guest, "MainPID"), unit(guest, "NRestarts")) == (pid, "0")
+    assert "certificates reloaded" in guest.run(f"journalctl -o cat _PID={pid}")
+    assert guest.run(snapshot) == before
+
+
+def test_a_start_with_an_invalid_setting_fails(guest):
+    guest.run("echo 'no_such_setting = 1' > /etc/nomadpy/wrong.hcl")
+    assert guest.attempt("systemctl restart nomadpy").returncode != 0
+    assert "no_such_setting" in guest.run("journalctl -u nomadpy -o cat -n 30")
+    guest.run("rm /etc/nomadpy/wrong.hcl; systemctl restart nomadpy")
+    until_registered(guest)
+
+
+def test_a_docker_restart_reruns_interrupted_work_and_no_finished_work(guest):
+    work = start_work(guest, "interrupted", ["docker"])
+    guest.run("systemctl restart docker")
+    until_lives(guest, work, {"docker": "start term-hush start"})
+    until_served(guest)
+
+    done = start_work(guest, "finished", ["docker"])
+    finish_without_agent(guest, done)
+    guest.run("sleep 1; systemctl restart docker; systemctl start nomadpy")
+    until_lives(guest, work, {"docker": "start term-hush start term-hush start"})
+    until_status(guest, "finished", "complete", 1)
+    assert lives(guest, done) == {"docker": ["start", "finished"]}
+    release(guest, work)
+    until_status(guest, "interrupted", "complete", 1)
+    until_served(guest)
+
+
+def test_a_reboot_stops_tasks_with_their_secrets_and_reruns_only_interrupted_work(guest):
+    work, done = start_work(guest, "work"), start_work(guest, "done")
+    finish_without_agent(guest, done)
+    guest.reboot()
+    until_lives(guest, work, dict.fromkeys(DRIVERS, "start term-hush start"))
+    until_status(guest, "done", "complete", 3)
+    assert lives(guest, done) == {driver: ["start", "finished"] for driver in DRIVERS}
+    until_served(guest)
+
+
+def test_work_and_services_resume_after_a_power_cut(guest):
+    work = until_status(guest, "work", "running", 3)
+    guest.run(f"sync {' '.join(f'{data(alloc)}/life' for alloc in work.values())}")
+    guest.cut_power()
+    guest.power_on()
+    until_lives(guest, work, dict.fromkeys(DRIVERS, "start term-hush start start"))
+    until_served(guest)
+    release(guest, work)
+    until_status(guest, "work", "complete", 3)
+
+
+def test_uninstalling_leaves_nothing_behind(guest):
+    guest.run("systemctl disable --now nomadpy")
+    assert "still running" in guest.attempt("nomadpy node cleanup").stderr
+    guest.run("nomadpy node cleanup -force")
+    guest.run(
+        "rm -r /etc/systemd/system/nomadpy.service /usr/local/bin/nomadpy /opt/nomadpy /etc/nomadpy"
+        " /var/lib/nomadpy; systemctl daemon-reload"
+    )
+    left = guest.run(
+        "ps -eo args; ip -br link; iptables-save; cat /proc/mounts; docker ps -a;"
+        "systemctl list-units --type=service,scope,mount; ls /run /var/lib/cni/networks;"
+        "ls /sys/fs/cgroup/nomad.slice || true"
+    )
+    words = ("nomad", "NOMAD", "CNI", "veth", "httpd", "supervisors", jobs.IMAGE)
+    lines = [line for line in left.splitlines() if "ps -eo args" not in line]
+    assert [line for line in lines if any(word in line for word in words)] == []

@@ -1,0 +1,97 @@
+#!/bin/bash
+# Builds the Debian 13 guest of `./run test-host`. Run as root.
+# Usage: unshare -m image.sh CACHE CHECKOUT
+# CACHE/base holds Debian and is reused. CACHE/disk.img is rebuilt, with CHECKOUT installed as docs/install.md describes.
+set -euo pipefail
+cache=$(realpath -m "$1")
+checkout=$(realpath "$2")
+base=$cache/base
+PACKAGES="systemd systemd-sysv udev dbus libpam-systemd linux-image-cloud-amd64 initramfs-tools zstd kmod e2fsprogs procps
+    docker.io docker-cli apparmor runc busybox-static containernetworking-plugins iptables nftables iproute2
+    python3-venv ca-certificates curl openssh-server"
+
+# Runs a command in a chroot. The private mount namespace leaves no mounts behind.
+inside() {
+    unshare -m sh -c 'mount -t proc proc "$0/proc" && exec chroot "$0" "$@"' "$1" \
+        env HOME=/root LANG=C.UTF-8 PATH=/usr/local/bin:/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive PIP_FIND_LINKS= "${@:2}"
+}
+
+base() {
+    [ "$(cat "$cache/base.done" 2> /dev/null)" != "$PACKAGES" ] || return 0
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 'Label: Debian' | sed -n 1p)
+    [ -n "$mirror" ] || { echo "apt lists no Debian mirror. Configure one and run apt-get update." >&2; exit 1; }
+    rm -rf --one-file-system "$base" "$cache/base.done"
+    unshare -m debootstrap --variant=minbase trixie "$base" "$mirror"
+    printf '#!/bin/sh\nexit 101\n' > "$base/usr/sbin/policy-rc.d"
+    chmod +x "$base/usr/sbin/policy-rc.d"
+    echo force-unsafe-io > "$base/etc/dpkg/dpkg.cfg.d/fast"
+    cp /etc/hosts "$base/etc/hosts"
+    # shellcheck disable=SC2086
+    inside "$base" apt-get install -y --no-install-recommends $PACKAGES
+    inside "$base" apt-get install -y --no-install-recommends systemd-resolved
+    inside "$base" apt-get clean
+    echo "$PACKAGES" > "$cache/base.done"
+}
+
+# Mounts a throwaway copy of the base at $root. The caller has a private mount namespace.
+overlay() {
+    root=$cache/$1/root
+    rm -rf --one-file-system "${cache:?}/$1"
+    mkdir -p "$cache/$1"/{root,upper,work}
+    mount -t overlay overlay -o "lowerdir=$base,upperdir=$cache/$1/upper,workdir=$cache/$1/work" "$root"
+}
+
+# The guest's Python builds the wheels, with this machine's resolver, CA certificates and pip configuration.
+wheels() {
+    overlay build
+    mkdir -p "$root/build" "$root/root/.cache" "$cache/downloads"
+    mount --bind "$cache/downloads" "$root/root/.cache"
+    git -C "$checkout" ls-files -z --cached --others --exclude-standard |
+        tar -C "$checkout" --null --ignore-failed-read -T - -c | tar -C "$root/build" -x
+    (cd "$checkout" && "${UV:-.venv/bin/uv}" export -q --frozen --no-dev --no-emit-project --no-hashes) > "$root/build/constraints.txt"
+    cp --remove-destination /etc/resolv.conf /etc/hosts "$root/etc/"
+    [ ! -f /etc/pip.conf ] || cp /etc/pip.conf "$root/etc/"
+    cp /etc/ssl/certs/ca-certificates.crt "$root/tmp/ca.crt"
+    inside "$root" env PIP_CERT=/tmp/ca.crt SSL_CERT_FILE=/tmp/ca.crt NODE_EXTRA_CA_CERTS=/tmp/ca.crt npm_config_cache=/root/.cache/npm sh -ec '
+        cd /build
+        python3 -m venv build-env
+        build-env/bin/pip wheel --use-pep517 -c constraints.txt -w wheels .'
+    rm -rf "$cache/wheels"
+    cp -r "$root/build/wheels" "$cache/wheels"
+    umount -R "$root"
+}
+
+# pip runs in a chroot, where it takes seconds; under software emulation it takes minutes.
+disk() {
+    overlay guest
+    cp -r "$cache/wheels" "$root/root/wheels"
+    inside "$root" sh -ec '
+        cd /root
+        /usr/bin/python3 -m venv /opt/nomadpy
+        /opt/nomadpy/bin/pip install --no-index --find-links wheels nomadpy
+        ln -s /opt/nomadpy/bin/nomadpy /usr/local/bin/nomadpy
+        systemctl enable systemd-networkd systemd-resolved ssh docker
+        systemctl mask apt-daily.timer apt-daily-upgrade.timer e2scrub_reap.service sshd-keygen.service ldconfig.service
+        systemd-machine-id-setup
+        /usr/lib/systemd/systemd-update-done'
+    rm "$root/usr/sbin/policy-rc.d"
+    ln -sf ../run/systemd/resolve/stub-resolv.conf "$root/etc/resolv.conf"
+    echo guest > "$root/etc/hostname"
+    printf '127.0.0.1 localhost guest\n::1 localhost\n' > "$root/etc/hosts"
+    echo '/dev/vda / ext4 defaults 0 1' > "$root/etc/fstab"
+    printf '[Match]\nDriver=virtio_net\n[Network]\nAddress=10.0.2.15/24\nGateway=10.0.2.2\nIPv6AcceptRA=no\nLinkLocalAddressing=no\n' \
+        > "$root/etc/systemd/network/10-lan.network"
+    [ -f "$cache/key" ] || ssh-keygen -q -t ed25519 -N '' -f "$cache/key"
+    install -D -m 600 "$cache/key.pub" "$root/root/.ssh/authorized_keys"
+    cp "$root"/boot/vmlinuz-* "$cache/vmlinuz"
+    cp "$root"/boot/initrd.img-* "$cache/initrd"
+    rm -f "$cache/disk.img"
+    mke2fs -q -t ext4 -d "$root" "$cache/disk.img" 8G
+    umount "$root"
+    rm -rf --one-file-system "$cache/build" "$cache/guest"
+}
+
+mkdir -p "$cache"
+base
+wheels
+disk
