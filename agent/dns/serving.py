@@ -13,7 +13,8 @@ from nomadpy.agent.dns.directory import Directory
 from nomadpy.agent.dns.forward import Forwarder
 from nomadpy.agent.dns.messages import SERVER_FAILURE, refusal
 from nomadpy.agent.dns.settings import DnsSettings
-from nomadpy.agent.proxy.table import Table
+from nomadpy.agent.proxy.lookups import readable
+from nomadpy.agent.proxy.table import Resident, Table
 from nomadpy.entropy import SystemEntropy
 
 MOST_AT_ONCE = 64
@@ -34,7 +35,10 @@ class NameServer:
         self._loop = asyncio.get_running_loop()
         self._tasks = tasks
         self._shuffle = SystemEntropy().shuffle
-        self._directory = Directory()
+        self._table = Table()
+        self._callers: dict[str, Resident] = {}
+        self._readable: dict[str, frozenset[str] | None] = {}
+        self._directories: dict[frozenset[str] | None, Directory] = {}
         self._forwards = False
         self._forwarder = Forwarder(self._loop)
         self._forwarded = 0
@@ -42,7 +46,10 @@ class NameServer:
 
     def follow(self, table: Table, settings: DnsSettings) -> None:
         """Answer from another table."""
-        self._directory = Directory(table.names, table.services, table.addresses)
+        self._table = table
+        # The first resident with an address wins, as in `caller_at`.
+        self._callers = {at: one for one in reversed(table.residents) for at in one.addresses}
+        self._readable, self._directories = {}, {}
         self._forwards = settings.forward is not None
         self._forwarder.chosen = settings.forward or ()
         self._forwarder.own = settings.listen
@@ -62,19 +69,36 @@ class NameServer:
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         self._tasks.create_task(_alone(work), name="dns")
 
-    def _answer(self, data: bytes, came_to: str, *, stream: bool) -> bytes | None:
+    def _directory(self, source: str) -> Directory:
+        """The names that exist for queries from an address. Other namespaces' names do not, so nothing can be probed."""
+        table, caller = self._table, self._callers.get(source)
+        key = caller.alloc_id if caller is not None else ""
+        if key not in self._readable:
+            self._readable[key] = readable(table, caller)
+        namespaces = self._readable[key]
+        if namespaces not in self._directories:
+            names, proxied = (
+                [one for one in services if namespaces is None or one.namespace in namespaces]
+                for services in (table.names, table.services)
+            )
+            self._directories[namespaces] = Directory(names, proxied, table.addresses)
+        return self._directories[namespaces]
+
+    def _answer(self, data: bytes, came_to: str, source: str, *, stream: bool) -> bytes | None:
         """The answer, "" for none; None where another server is to be asked."""
         question = answers.read(data)
         if isinstance(question, bytes):
             return question
         if self._forwards and not answers.is_ours(question):
             return None
-        return answers.answer(question, self._directory, came_to, self._shuffle, stream=stream)
+        return answers.answer(
+            question, self._directory(source), came_to, self._shuffle, stream=stream
+        )
 
     # -- datagrams --------------------------------------------------------------------------------
 
     def _take(self, sock: socket.socket, data: bytes, client: Any) -> None:
-        answer = self._answer(data, sock.getsockname()[0], stream=False)
+        answer = self._answer(data, sock.getsockname()[0], client[0], stream=False)
         if answer is not None:
             if answer:
                 _send(sock, answer, client)
@@ -95,7 +119,7 @@ class NameServer:
 
     async def _converse(self, client: socket.socket) -> None:
         try:
-            came_to = client.getsockname()[0]
+            came_to, source = client.getsockname()[0], client.getpeername()[0]
             client.setblocking(False)
             reader, writer = await asyncio.open_connection(sock=client)
             try:
@@ -103,7 +127,7 @@ class NameServer:
                     async with asyncio.timeout(IDLE_S):
                         size = int.from_bytes(await reader.readexactly(2), "big")
                         data = await reader.readexactly(size)
-                    answer = await self._whole(data, came_to)
+                    answer = await self._whole(data, came_to, source)
                     if not answer:
                         return
                     writer.write(len(answer).to_bytes(2, "big") + answer)
@@ -117,8 +141,8 @@ class NameServer:
         finally:
             self._streams -= 1
 
-    async def _whole(self, data: bytes, came_to: str) -> bytes:
-        answer = self._answer(data, came_to, stream=True)
+    async def _whole(self, data: bytes, came_to: str, source: str) -> bytes:
+        answer = self._answer(data, came_to, source, stream=True)
         if answer is None:
             answer = await self._forwarder.ask(data, stream=True) or refusal(data, SERVER_FAILURE)
         return answer

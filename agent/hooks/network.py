@@ -43,6 +43,7 @@ from nomadpy.agent.proxy.residents import Residents, guarded_ports, redirects, u
 from nomadpy.jobspec.interpolate import interpolate
 from nomadpy.jobspec.patterns import valid_hostname
 from nomadpy.models.allocation import Allocation, AllocNetworkStatus
+from nomadpy.models.host_ports import INGRESS, agent_ports
 from nomadpy.models.node import Node
 from nomadpy.models.resources import NetworkResource, PortMapping
 
@@ -195,8 +196,8 @@ class NetworkHook(AllocHook):
         mappings = chains.port_mappings(
             ports,
             any_address=settings.any_address,
-            # A name server among the tasks must not get the questions of all others.
-            kept=[PORT] if self._residents.names else [],
+            # A task must not receive what is sent to the agent on loopback or on the bridges.
+            kept=[*([PORT] if self._residents.names else []), *self._agent_ports()],
         )
         runtime = {"portMappings": mappings}
         if wanted.mode == "bridge":
@@ -219,6 +220,10 @@ class NetworkHook(AllocHook):
             **((wanted.cni.args if wanted.cni else None) or {}),
         }
         return msgspec.structs.replace(record, chain=chain, runtime=runtime, arguments=arguments)
+
+    def _agent_ports(self) -> list[int]:
+        """Without the ingress port: a job can only have that one while the ingress is unused."""
+        return [one.port for one in agent_ports(self._node()) if one.use != INGRESS]
 
     # -- telling tasks of it ----------------------------------------------------------------------
 

@@ -40,7 +40,7 @@ REPORT_S = 5.0
 LOOK_S = 5.0
 """How often it is looked whether bridges have come or gone."""
 SETTLE_STEP_S, SETTLE_STEPS = 0.1, 600
-"""How often it is looked whether a new agent has taken up what runs; until then the process keeps its last table."""
+"""How often a new agent is checked for having restored its allocations; until then its tables are partial."""
 
 
 class NodeProxy:
@@ -89,6 +89,7 @@ class NodeProxy:
         self._faults: list[Fault] = []
         self._names_at: list[str] = []
         self._runs = False
+        self._restoring = True
         self.figures: list[ServiceFigures] = []
 
     async def run(self) -> None:
@@ -96,6 +97,7 @@ class NodeProxy:
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._follow(), name="proxy-table")
+                group.create_task(self._settle(), name="proxy-settle")
                 group.create_task(self._name_feed.follow(), name="proxy-names")
                 group.create_task(self._feed(), name="proxy-feed")
                 group.create_task(self._watch(), name="proxy-watch")
@@ -116,13 +118,19 @@ class NodeProxy:
                 # Whoever feeds it says so.
                 return
 
-    async def _follow(self) -> None:
-        """Ask servers for each new table."""
+    async def _settle(self) -> None:
+        """Notice when all allocations are restored. Feeding must not wait for that: restoring one waits for the proxy."""
         await self._registered.wait()
         for _ in range(SETTLE_STEPS):
             if self._settled():
                 break
             await asyncio.sleep(SETTLE_STEP_S)
+        self._restoring = False
+        self._pulse.beat()
+
+    async def _follow(self) -> None:
+        """Ask servers for each new table."""
+        await self._registered.wait()
         async for table in tables(
             proxies.TABLE, self._caller, self._proof, self._entropy, wait_s=WAIT_S
         ):
@@ -152,12 +160,15 @@ class NodeProxy:
     ) -> tuple[int, Table] | None:
         """Send the table unless the process has it; returns whose process has what."""
         residents = self._residents.all()
+        settings = msgspec.structs.replace(
+            self._settings, lookups=known.lookups, partial=self._restoring
+        )
         table = local_table(
-            await self._names.resolved(known.services), residents, self._region, self._settings
+            await self._names.resolved(known.services), residents, self._region, settings
         )
         table = msgspec.structs.replace(table, addresses=await asyncio.to_thread(self._addresses))
         table = await self._name_feed.add_to(table)
-        wanted = bool(table.services or table.residents or table.dns)
+        wanted = bool(table.services or table.dns or any(one.upstreams for one in residents))
         if not wanted and not self._runs and not await self._is_there():
             self._residents.served(residents, [])
             return None
@@ -232,7 +243,9 @@ def local_table(
     """The servers' table as this node's process needs it: jobs are written as the certificates of their tasks name them."""
     meshed = any(one.meshed for one in services)
     if not meshed and not any(one.upstreams for one in residents):
-        return msgspec.structs.replace(settings, services=services, peers=None)
+        # Restricted lookups need the residents to tell who is calling.
+        callers = residents if settings.lookups is not None else []
+        return msgspec.structs.replace(settings, services=services, peers=None, residents=callers)
     identities = {
         instance.alloc_id: job_identity(region, service.namespace, instance.job)
         for service in services

@@ -23,6 +23,8 @@ WEB_PORT = "proxy.web_port"
 """The option that says where services with host names are reached."""
 WEB_CERTIFICATE = "proxy.web_certificate"
 """The option with the certificate and key that end TLS at that port."""
+UNATTRIBUTED = "services.unattributed_namespaces"
+"""The option with the namespaces that callers outside an allocation's own network may look up, when lookups are restricted."""
 _PORTS = {PORT: 4649, WEB_PORT: 443}
 RESOLVED_S = 30.0
 """How long the address of a name is used."""
@@ -42,7 +44,12 @@ def settings_of(options: Mapping[str, str], kept: tuple[int, ...]) -> Table:
     certificate = options.get(WEB_CERTIFICATE, "")
     if certificate and not os.path.isabs(certificate):
         raise ValueError(f'"{WEB_CERTIFICATE}" is {certificate!r}, and no absolute path')
+    namespaces = [part.strip() for part in options.get(UNATTRIBUTED, "default").split(",")]
+    for name in namespaces:
+        if not re.fullmatch(r"\*|[A-Za-z0-9-]*", name):
+            raise ValueError(f'"{UNATTRIBUTED}" has {name!r}: list namespace names, or write "*"')
     return Table(
+        unattributed=tuple(name for name in namespaces if name),
         # Both sides show certificates there.
         peers=Listener("tcp", ANYWHERE[0], port_of(options)),
         kept=(*kept, port_of(options)),

@@ -26,6 +26,7 @@ from nomadpy.agent.dns.settings import PORT
 from nomadpy.agent.proxy import control
 from nomadpy.agent.proxy.datagrams import Datagrams
 from nomadpy.agent.proxy.listening import Listening
+from nomadpy.agent.proxy.lookups import may_find
 from nomadpy.agent.proxy.loop import RelaySelector, make_loop
 from nomadpy.agent.proxy.messages import Fault, Request, Status, code_version
 from nomadpy.agent.proxy.peers import Peers
@@ -34,9 +35,11 @@ from nomadpy.agent.proxy.stats import ServiceFigures, ServiceStats
 from nomadpy.agent.proxy.table import (
     WEB,
     Listener,
+    Resident,
     ServiceKey,
     Table,
     caller_at,
+    completed,
     key_of,
     listeners,
     name_listeners,
@@ -76,7 +79,7 @@ class ProxyProcess:
             lambda _key, client, _listener, _address: self._names.accept(client),
             lambda sock, _key: self._names.datagrams(sock),
         )
-        self._web = WebPort(self._around, self._named)
+        self._web = WebPort(self._around, self._named, self._may_name)
         self._peers = Peers(
             selector,
             tasks,
@@ -123,7 +126,7 @@ class ProxyProcess:
 
     async def _handle(self, request: Request) -> control.Answer:
         if request.op == "table" and request.table is not None:
-            await self._follow(request.table)
+            await self._follow(completed(request.table, self._table))
         elif request.op == "hand_over":
             return self._hand_over()
         elif request.op == "stop":
@@ -228,8 +231,13 @@ class ProxyProcess:
         caller = caller_at(self._table.residents, listener, address)
         if key == WEB:
             self._web.accept(client, caller)
+        elif listener.inside and not may_find(self._table, caller, self._services[key].spec):
+            self._services[key].deny(client)
         else:
             self._services[key].accept(client, caller)
+
+    def _may_name(self, service: Service, caller: Resident | None) -> bool:
+        return service.spec.publish or may_find(self._table, caller, service.spec)
 
     def _datagrams(self, sock: socket.socket, key: Callable[[], ServiceKey]) -> Datagrams:
         return Datagrams(sock, lambda: self._services[key()], self._around.selector)

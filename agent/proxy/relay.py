@@ -4,7 +4,8 @@ A read goes into one buffer of the process and from there to the other side in t
 is kept, and nothing more is read until it has gone; so a slow reader holds at most one buffer.
 
 An instance can end in the moment in which a request reaches it. An HTTP/1 request that may be repeated by its definition is therefore
-kept until the first byte of the answer.
+kept until the first byte of the answer. It can also end just before: the kernel accepted the connection, and the client has not
+sent anything yet. Another instance can then take over, whatever the protocol.
 """
 
 from __future__ import annotations
@@ -140,6 +141,7 @@ class End:
     def pass_on(self, data: memoryview) -> None:
         """Give the other side what this one has sent."""
         peer, stats, relay, count = self.peer, self._stats, self._relay, len(data)
+        relay.can_reopen = False
         if self.is_client:
             stats.bytes_in += count
             relay.request = b""
@@ -207,7 +209,7 @@ class Relay:
     """A client's connection and the instance's.
 
     can_repeat: whether another instance may be asked. request: what the client has asked and may ask again, while nothing of the
-    answer has come.
+    answer has come. can_reopen: whether another instance may take over because no byte has been passed on yet.
     """
 
     __slots__ = (
@@ -216,6 +218,7 @@ class Relay:
         "_instance",
         "_selector",
         "_send_again",
+        "can_reopen",
         "can_repeat",
         "request",
         "stats",
@@ -231,6 +234,8 @@ class Relay:
         send_again: Callable[[bytes], None] | None = None,
         request: bytes = b"",
         ends: tuple[type[End], type[End]] = (End, End),
+        *,
+        can_reopen: bool = False,
     ) -> None:
         """Both sockets are connected and do not block.
 
@@ -240,6 +245,7 @@ class Relay:
         self.stats = stats
         self.request = b""
         self._send_again = send_again
+        self.can_reopen = can_reopen
         self.can_repeat = send_again is not None
         self._selector = selector
         self._ended = ended
@@ -252,7 +258,11 @@ class Relay:
 
     def repeat(self) -> bool:
         """The instance broke off: have its request sent to another one. False when that cannot be."""
-        if not self.request or self._send_again is None or self._client.finished:
+        if (
+            not (self.request or self.can_reopen)
+            or self._send_again is None
+            or self._client.finished
+        ):
             return False
         for end in (self._client, self._instance):
             self._selector.drop(end.fd)

@@ -133,6 +133,10 @@ def resident_of(
         },
         secrets=secrets,
         upstreams=[listener for _, listener in _upstreams(alloc)],
+        namespace=alloc.namespace,
+        job=(alloc.job.parent_id if alloc.job is not None else "") or alloc.job_id,
+        group=alloc.task_group,
+        tasks=[task.name for task in task_env.group_of(alloc).tasks or ()],
     )
 
 

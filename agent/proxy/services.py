@@ -75,9 +75,13 @@ class Service:
         if may_connect(self.spec, caller.identity if caller is not None else ""):
             Opening(self, client, caller).go()
         else:
-            self.stats.denied += 1
-            reset(client)
-            client.close()
+            self.deny(client)
+
+    def deny(self, client: socket.socket) -> None:
+        """Reset the connection of a caller that may not reach the service."""
+        self.stats.denied += 1
+        reset(client)
+        client.close()
 
     def give_up(self) -> None:
         """The service is gone: refuse what waits."""
@@ -135,19 +139,34 @@ class Service:
         there: socket.socket,
         caller: Resident | None,
         request: bytes,
+        *,
+        retried: bool = False,
     ) -> None:
-        """Both sides are connected, by TLS when another node's proxy is between. request: what another instance has left without an answer."""
+        """Both sides are connected, by TLS when another node's proxy is between. request: what another instance has left without an answer.
+
+        retried: another instance has already closed this client's connection.
+        """
 
         def send_again(request: bytes) -> None:
             self.around.selector.attend()
             self.failed(instance)
-            Opening(self, client, caller, request).go()
+            Opening(self, client, caller, request, retried=True).go()
 
         # Only once: what ends one instance after the other would end them all.
         repeated = None if request else send_again
         ended = self.begin(instance)
         ends = (End, SecureEnd if isinstance(there, ssl.SSLSocket) else End)
-        Relay(client, there, self.around.selector, self.stats, ended, repeated, request, ends)
+        Relay(
+            client,
+            there,
+            self.around.selector,
+            self.stats,
+            ended,
+            repeated,
+            request,
+            ends,
+            can_reopen=not retried,
+        )
 
     def begin(self, instance: ProxiedInstance) -> Callable[[], None]:
         """Count a connection to an instance; returns what to call when it has ended."""
@@ -176,6 +195,7 @@ class Opening:
         "_client",
         "_ends",
         "_request",
+        "_retried",
         "_retry",
         "_service",
         "_there",
@@ -189,8 +209,11 @@ class Opening:
         client: socket.socket,
         caller: Resident | None,
         request: bytes = b"",
+        *,
+        retried: bool = False,
     ) -> None:
-        """request: what was read from the client already."""
+        """request: what was read from the client already. retried: see Service.relay."""
+        self._retried = retried
         self._service = service
         self._client = client
         self._caller = caller
@@ -288,7 +311,9 @@ class Opening:
 
     def _connected(self, instance: ProxiedInstance, there: socket.socket) -> None:
         self._stop()
-        self._service.relay(instance, self._client, there, self._caller, self._request)
+        self._service.relay(
+            instance, self._client, there, self._caller, self._request, retried=self._retried
+        )
 
     def _wait(self) -> None:
         """Try again when there is another instance, or soon; not for longer than the service says."""

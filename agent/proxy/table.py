@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 import msgspec
 
 from nomadpy.agent.dns.settings import DnsSettings
-from nomadpy.models.proxy import ProxiedInstance, ProxiedService
+from nomadpy.models.proxy import LookupGrant, ProxiedInstance, ProxiedService
 
 LOOPBACK = ("127.0.0.1", "::1")
 ANYWHERE = ("0.0.0.0", "::")  # noqa: S104 - only for services that say `publish`
@@ -53,6 +53,7 @@ class Resident(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     identity: how the names of its tasks' certificates begin. inside, made: its network namespace, as in Listener. addresses: in it.
     ports: inside, by the names of its services. secrets: folders of its tasks, of which one has a certificate.
+    namespace, job, group, tasks: what workload policies are bound to; job is the parent of a dispatched or periodic job.
     """
 
     alloc_id: str
@@ -63,6 +64,10 @@ class Resident(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     ports: dict[str, int] = {}
     secrets: list[str] = []
     upstreams: list[Upstream] = []
+    namespace: str = ""
+    job: str = ""
+    group: str = ""
+    tasks: list[str] = []
 
 
 class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -72,6 +77,8 @@ class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     kept: ports of the agent itself. Were it away for a moment, a service could take one, and the agent could not come back.
     web_port: for services with host names. web_certificate: see web.py. peers: where the proxies of other nodes connect to, None without any need.
     dns: where names of services are answered, None nowhere. names: all registered services, for that.
+    lookups: None unless service lookups are restricted. unattributed: the namespaces then open to callers that are not residents.
+    partial: the agent is still restoring allocations, so residents may be missing; see `completed`.
     """
 
     services: list[ProxiedService] = []
@@ -84,6 +91,21 @@ class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     web_certificate: str = ""
     dns: DnsSettings | None = None
     names: list[ProxiedService] = []
+    lookups: list[LookupGrant] | None = None
+    unattributed: tuple[str, ...] = ()
+    partial: bool = False
+
+
+def completed(table: Table, previous: Table) -> Table:
+    """Fill a partial table from the previous one, so that running tasks keep their upstreams and DNS while the agent restarts."""
+    if not table.partial:
+        return table
+    known = {one.alloc_id for one in table.residents}
+    missing = [one for one in previous.residents if one.alloc_id not in known]
+    names = table if table.dns is not None else previous
+    return msgspec.structs.replace(
+        table, residents=[*table.residents, *missing], dns=names.dns, names=names.names
+    )
 
 
 def key_of(service: ProxiedService) -> ServiceKey:
@@ -95,9 +117,8 @@ def listeners(table: Table) -> dict[Listener, ServiceKey]:
     """Every listener that the table asks for, and whose it is. Of two services with one port the first one has it."""
     found: dict[Listener, ServiceKey] = {}
     for service in table.services:
-        if service.port:
-            for address in ANYWHERE if service.publish else table.addresses:
-                listener = Listener(service.protocol, address, service.port)
+        if service.port and not _takes_ingress(table, service):
+            for listener in _own_listeners(table, service):
                 found.setdefault(listener, key_of(service))
     named = [service for service in table.services if service.host_names]
     if named and table.web_port:
@@ -112,10 +133,25 @@ def listeners(table: Table) -> dict[Listener, ServiceKey]:
 
 
 def split(table: Table) -> tuple[dict[Listener, ServiceKey], list[Listener]]:
-    """The listeners that the process may open, and those at ports of the agent."""
+    """The listeners that the process may open, and those at ports of the agent or of its ingress."""
     wanted = listeners(table)
     kept = [one for one in wanted if not one.inside and one.port in table.kept]
-    return {one: key for one, key in wanted.items() if one not in kept}, kept
+    allowed = {one: key for one, key in wanted.items() if one not in kept}
+    for service in table.services:
+        if _takes_ingress(table, service):
+            kept += _own_listeners(table, service)
+    return allowed, kept
+
+
+def _own_listeners(table: Table, service: ProxiedService) -> list[Listener]:
+    addresses = ANYWHERE if service.publish else table.addresses
+    return [Listener(service.protocol, address, service.port) for address in addresses]
+
+
+def _takes_ingress(table: Table, service: ProxiedService) -> bool:
+    """Whether a service's port would receive the traffic for other services' host names."""
+    on_port = service.port > 0 and (service.protocol, service.port) == ("tcp", table.web_port)
+    return on_port and any(one.host_names for one in table.services)
 
 
 def name_listeners(table: Table) -> dict[Listener, ServiceKey]:

@@ -34,6 +34,8 @@ _UNKNOWN_HTTP = (
 
 Find = Callable[[str, str], Service | None]
 """The service with a host name that is reached at an address of the node."""
+Permits = Callable[[Service, Resident | None], bool]
+"""Whether a caller may find a service by its host name. If not, it is told that the name is unknown."""
 
 
 _Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -42,9 +44,12 @@ _Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 class WebPort:
     """Takes the connections of the port."""
 
-    def __init__(self, around: Surroundings, find: Find) -> None:
+    def __init__(
+        self, around: Surroundings, find: Find, permits: Permits = lambda _service, _caller: True
+    ) -> None:
         self._around = around
         self._find = find
+        self._permits = permits
         self._certificate: tuple[tuple[str, int], ssl.SSLContext] | None = None
         self.certificate = ""
         """Path of a PEM file with a certificate and its key; "" lets TLS through."""
@@ -74,7 +79,7 @@ class WebPort:
             late.cancel()
             selector.attend()
             service = self._find(name, client.getsockname()[0]) if name else None
-            if service is None:
+            if service is None or not self._permits(service, caller):
                 secure = data[:1] == bytes([HANDSHAKE])
                 self._refuse(client, _UNKNOWN_TLS if secure else _UNKNOWN_HTTP)
                 return

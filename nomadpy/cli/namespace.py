@@ -21,6 +21,15 @@ _PLACES: Schema = {
     "allowed": Field("Allowed", texts),
     "denied": Field("Denied", texts),
 }
+
+
+def _ports(value: Any) -> list[str]:
+    """Ports and port ranges; a single port may be a number."""
+    if isinstance(value, list) and all(type(one) in (str, int) for one in value):
+        return [str(one) for one in value]
+    raise ValueError('a list of ports and ranges, such as [443, "8000-8999"]')
+
+
 SCHEMA: Schema = {
     "name": Field("Name", a_text),
     "description": Field("Description", a_text),
@@ -36,6 +45,14 @@ SCHEMA: Schema = {
         },
     ),
     "node_pool_config": Part("NodePoolConfiguration", _PLACES),
+    "port_config": Part(
+        "PortConfiguration",
+        {"allowed": Field("Allowed", _ports), "denied": Field("Denied", _ports)},
+    ),
+    "host_name_config": Part(
+        "HostNameConfiguration",
+        {"allowed": Field("Allowed", texts), "denied": Field("Denied", texts)},
+    ),
     "vault": Part("VaultConfiguration", _PLACES),
     "consul": Part("ConsulConfiguration", _PLACES),
 }
@@ -129,6 +146,8 @@ def status(call: Call) -> int:
     rules = [
         *_rules(found["Capabilities"], _CAPABILITIES),
         *_rules(found["NodePoolConfiguration"], _POOLS),
+        *_claim_rules(found.get("PortConfiguration"), "Ports"),
+        *_claim_rules(found.get("HostNameConfiguration"), "Host Names"),
     ]
     if rules:
         section("Rules", pairs(rules))
@@ -165,6 +184,12 @@ def _rules(found: Row | None, names: dict[str, str]) -> list[tuple[str, str]]:
         if value:
             rules.append((name, value if isinstance(value, str) else ", ".join(value)))
     return rules
+
+
+def _claim_rules(found: Row | None, what: str) -> list[tuple[str, str]]:
+    rules = _rules(found, {"Allowed": f"{what} Allowed", "Denied": f"{what} Forbidden"})
+    allows_none = found is not None and found.get("Allowed") == []
+    return [(f"{what} Allowed", "<none>"), *rules] if allows_none else rules
 
 
 def _table(rows: list[Row]) -> str:

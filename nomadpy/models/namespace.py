@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.models.base import Wire
+from nomadpy.models.base import Wire, always
 
 
 class NamespaceCapabilities(Wire, frozen=True, kw_only=True):
@@ -25,22 +25,40 @@ class Places(Wire, frozen=True, kw_only=True):
     denied: list[str] | None = None
 
 
-class Namespace(Wire, frozen=True, kw_only=True):
-    """hash: base64 of a digest of what an operator wrote. quota: the name of one, "" none.
+class ClaimRules(Wire, frozen=True, kw_only=True):
+    """Which ports or host names jobs may claim; an extension of Nomad's namespace.
 
-    vault_configuration and consul_configuration are stored only.
+    allowed: None allows all, [] none. denied wins over allowed. Ports are written `443` or `8000-8999`; host names may contain `*`.
     """
 
-    name: str = ""
-    description: str = ""
-    quota: str = ""
-    capabilities: NamespaceCapabilities | None = None
-    node_pool_configuration: Places | None = None
-    vault_configuration: Places | None = None
-    consul_configuration: Places | None = None
-    meta: dict[str, str] | None = None
-    required_extra_claims: dict[str, str] | None = None
-    optional_extra_claims: dict[str, str] | None = None
-    hash: str | None = None
-    create_index: int = 0
-    modify_index: int = 0
+    allowed: list[str] | None = None
+    denied: list[str] | None = None
+
+
+class Namespace(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """hash: base64 of a digest of what an operator wrote. quota: the name of one, "" none.
+
+    vault_configuration and consul_configuration are stored only. port_configuration and host_name_configuration are extensions,
+    and are omitted when unset.
+    """
+
+    name: str = always(str)
+    description: str = always(str)
+    quota: str = always(str)
+    capabilities: NamespaceCapabilities | None = always(lambda: None)
+    node_pool_configuration: Places | None = always(lambda: None)
+    vault_configuration: Places | None = always(lambda: None)
+    consul_configuration: Places | None = always(lambda: None)
+    meta: dict[str, str] | None = always(lambda: None)
+    required_extra_claims: dict[str, str] | None = always(lambda: None)
+    optional_extra_claims: dict[str, str] | None = always(lambda: None)
+    hash: str | None = always(lambda: None)
+    create_index: int = always(int)
+    modify_index: int = always(int)
+    port_configuration: ClaimRules | None = None
+    host_name_configuration: ClaimRules | None = None
+
+    @property
+    def has_claim_rules(self) -> bool:
+        """Whether it uses fields that need log format 10."""
+        return self.port_configuration is not None or self.host_name_configuration is not None

@@ -62,6 +62,16 @@ class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):
     instances: list[ProxiedInstance] = []
 
 
+class LookupGrant(_Part, frozen=True, kw_only=True, omit_defaults=True):
+    """The namespaces that workload policies let tasks read. An empty job, group or task matches any."""
+
+    namespace: str
+    job: str = ""
+    group: str = ""
+    task: str = ""
+    readable: list[str] = []
+
+
 def pack(services: list[ProxiedService]) -> bytes:
     """The form in which all nodes get the names of services: made once, and a tenth of the size."""
     return zlib.compress(msgspec.msgpack.encode(services), level=1)

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.acl.rights import NOTHING, Rights
 from nomadpy.errors import InvalidRequestError, ValidationError
 from nomadpy.jobspec.availability import AVAILABILITY_FORMAT, uses_availability
 from nomadpy.jobspec.canonicalize import canonicalize
@@ -29,7 +30,7 @@ from nomadpy.server.namespace_rules import rule_errors, with_default_pool
 from nomadpy.server.scaling_policies import policy_notes
 from nomadpy.server.settings import ServerSettings
 from nomadpy.server.unsupported import refused, without_effect
-from nomadpy.state import proxies
+from nomadpy.state import port_claims, proxies
 from nomadpy.state.snapshot import Snapshot
 
 
@@ -52,8 +53,12 @@ def admit(
     *,
     namespace: str = "",
     new_id: Callable[[], str] | None = None,
+    rights: Rights = NOTHING,
 ) -> Admitted:
-    """Return the complete job. namespace: wins over the job's own, "" leaves it. Raises InvalidRequestError (400) or ValidationError (500) naming all faults."""
+    """Return the complete job. Raises InvalidRequestError (400) or ValidationError (500) naming all faults.
+
+    namespace: wins over the job's own, "" leaves it. rights: the caller's; errors name only those jobs of other namespaces that it may read.
+    """
     if not raw.get("ID"):
         raise InvalidRequestError("Job ID hasn't been provided")
     too_large = size_errors(raw)
@@ -86,7 +91,7 @@ def admit(
         raise ValidationError(
             format_errors([f'job "{job.id}" is in nonexistent node pool "{job.node_pool}"'])
         )
-    broken = rule_errors(job, own)
+    broken = rule_errors(job, own, restrict_privileged=settings.restrict_privileged_ports)
     broken += cycle_fault(job, snapshot.job)
     if uses_queue_or_dependencies(job) and snapshot.log_format() < DEPENDENCIES_FORMAT:
         broken.append(
@@ -94,7 +99,9 @@ def admit(
         )
     if broken:
         raise ValidationError(format_errors(broken))
-    clashes = proxies.faults(snapshot, job)
+    clashes = port_claims.conflicts(
+        snapshot, job, lambda name: rights.allows("namespace:read-job", name)
+    )
     if clashes:
         raise ValidationError(format_errors(clashes))
     notes = (

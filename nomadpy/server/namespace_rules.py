@@ -1,4 +1,4 @@
-"""Check a job against the rules of its namespace: task drivers, network modes, node pools.
+"""Check a job against the rules of its namespace: task drivers, network modes, node pools, ports and host names.
 
 A rule is asked when a job is registered, planned, validated or reverted. What runs already goes on when a rule is tightened.
 """
@@ -6,16 +6,21 @@ A rule is asked when a job is registered, planned, validated or reverted. What r
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, TypeVar
 
 from nomadpy.acl.compiled import glob_matches
+from nomadpy.models.envelope import DEFAULT_NAMESPACE
+from nomadpy.models.host_ports import host_names, port_range, proxy_ports, static_ports
 from nomadpy.models.job import Job
-from nomadpy.models.namespace import Namespace, Places
+from nomadpy.models.namespace import ClaimRules, Namespace, Places
 from nomadpy.models.node import DEFAULT_POOL
+
+T = TypeVar("T")
 
 HOST = "host"
 """The network mode of a network block that names none."""
+FIRST_UNPRIVILEGED_PORT = 1024
 
 
 def with_default_pool(raw: dict[str, Any], namespace: Namespace | None) -> dict[str, Any]:
@@ -26,8 +31,11 @@ def with_default_pool(raw: dict[str, Any], namespace: Namespace | None) -> dict[
     return {**raw, "NodePool": pools.default}
 
 
-def rule_errors(job: Job, namespace: Namespace) -> list[str]:
-    """Return every rule that the job breaks, in Nomad's words where it has some."""
+def rule_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool = False) -> list[str]:
+    """Return every rule that the job breaks, in Nomad's words where it has some.
+
+    restrict_privileged: the server setting `restrict_privileged_ports`.
+    """
     found: list[str] = []
     may = namespace.capabilities
     groups = job.task_groups or []
@@ -49,7 +57,40 @@ def rule_errors(job: Job, namespace: Namespace) -> list[str]:
         found.append(
             f'node pool "{job.node_pool}" is not allowed in namespace "{namespace.name}"; {_open(pools)}'
         )
+    found += _claim_errors(job, namespace, restrict_privileged=restrict_privileged)
     return found
+
+
+def _claim_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool) -> Iterator[str]:
+    rejected = f'is not allowed in namespace "{namespace.name}"'
+    rules = namespace.port_configuration or ClaimRules()
+    restricted = (
+        restrict_privileged and namespace.name != DEFAULT_NAMESPACE and rules.allowed is None
+    )
+    ports = [("static", port) for port in static_ports(job)]
+    ports += dict.fromkeys(("proxy", port) for _, port in proxy_ports(job))
+    for kind, port in ports:
+        if reason := _broken(rules, port, lambda entry, port: port in port_range(entry)):
+            yield f"{kind} port {port} {rejected}: {reason}"
+        elif restricted and port < FIRST_UNPRIVILEGED_PORT:
+            yield (
+                f"{kind} port {port} {rejected}: the servers set restrict_privileged_ports. Use a port of "
+                f"{FIRST_UNPRIVILEGED_PORT} or above, or ask an operator to list it in the namespace's port_config"
+            )
+    rules = namespace.host_name_configuration or ClaimRules()
+    for name in host_names(job):
+        if reason := _broken(rules, name, lambda entry, name: glob_matches(entry.lower(), name)):
+            yield f'host name "{name}" {rejected}: {reason}'
+
+
+def _broken(rules: ClaimRules, claim: T, matches: Callable[[str, T], bool]) -> str:
+    """The rule that rejects a claim, or ""."""
+    for entry in rules.denied or ():
+        if matches(entry, claim):
+            return f"it denies {entry}"
+    if rules.allowed is None or any(matches(entry, claim) for entry in rules.allowed):
+        return ""
+    return f"it allows only {', '.join(rules.allowed)}" if rules.allowed else "it allows none"
 
 
 def allows(pools: Places, name: str) -> bool:

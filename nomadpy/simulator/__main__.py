@@ -38,6 +38,9 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--planners", action="store_true", help="followers plan too")
     parser.add_argument(
+        "--claims", action="store_true", help="also tenants that compete for ports and host names"
+    )
+    parser.add_argument(
         "--graphs",
         action="store_true",
         help="also jobs that wait for each other, and dispatches that wait for their turn",
@@ -110,6 +113,7 @@ def _run_seeds(seeds: Sequence[int], options: argparse.Namespace, *, real: bool)
             options.graphs,
             options.frameworks,
             options.planners,
+            options.claims,
         )
         for seed in seeds
     ]
@@ -153,7 +157,7 @@ def _world(options: argparse.Namespace) -> str:
     found += "" if options.clients is None else f" --clients {options.clients}"
     found += "" if options.seconds is None else f" --seconds {options.seconds:g}"
     found += " --agents real" if options.agents == "real" else ""
-    for name in ("crowded", "frameworks", "graphs", "planners", "updates"):
+    for name in ("claims", "crowded", "frameworks", "graphs", "planners", "updates"):
         found += f" --{name}" if getattr(options, name) else ""
     return found
 
@@ -178,11 +182,10 @@ def _seeds(text: str) -> range:
 
 
 def _one(
-    arguments: tuple[int, int, int | None, float | None, bool, bool, bool, bool, bool, bool],
+    arguments: tuple[int, int, int | None, float | None, bool, bool, bool, bool, bool, bool, bool],
 ) -> Verdict:
-    seed, servers, clients, seconds, crowded, updates, real, graphs, frameworks, planners = (
-        arguments
-    )
+    seed, servers, clients, seconds, *switches = arguments
+    crowded, updates, real, graphs, frameworks, planners, claims = switches
     return run_seed(
         seed,
         servers=servers,
@@ -194,6 +197,7 @@ def _one(
         graphs=graphs,
         frameworks=frameworks,
         planners=planners,
+        claims=claims,
     )
 
 

@@ -17,6 +17,7 @@ from nomadpy.models.job import Job, find_group
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.scheduler.capacity.fit import allocs_fit
 from nomadpy.server.peers.state_check import Verdict
+from nomadpy.simulator.claims import claim_problem
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.simulator.frameworks import FrameworkWorkload
 from nomadpy.simulator.graphs import GraphWatch
@@ -60,6 +61,7 @@ class Watch:
         self._quotas = QuotaWatch()
         self.graphs: GraphWatch | None = None
         self.frameworks: FrameworkWorkload | None = None
+        self.claims = False
         self._newest = 0
         self.entries = 0
         self.violations: list[str] = []
@@ -100,6 +102,8 @@ class Watch:
                 problem = self.graphs.problem(snapshot, changes)
             if not problem and self.frameworks is not None:
                 problem = self.frameworks.problem(snapshot, changes)
+            if not problem and self.claims:
+                problem = claim_problem(snapshot)
             if problem:
                 self.violations.append(f"at entry {changes.index} {problem}")
             if self.updates and (problem := update_problem(snapshot, changes.changes)):

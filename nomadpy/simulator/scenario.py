@@ -11,6 +11,7 @@ from nomadpy.entropy import SeededEntropy
 from nomadpy.errors import NomadError
 from nomadpy.fsm.formats import OWN
 from nomadpy.simulator import loop as virtual
+from nomadpy.simulator.claims import ClaimUsers
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.simulator.crowded import (
     JOBS,
@@ -74,6 +75,7 @@ def run_seed(
     graphs: bool = False,
     frameworks: bool = False,
     planners: bool = False,
+    claims: bool = False,
     wire: Callable[[SimServer], None] | None = None,
 ) -> Verdict:
     """Run one seed to its verdict. The same arguments give the same verdict, always.
@@ -83,7 +85,8 @@ def run_seed(
     earlier version, which are upgraded one after another while all else goes on. real_agents: nodes run the real agent, and tasks
     that fail and hang, see real_agents/; not with crowded. graphs: also jobs that wait for others, and queued dispatches, see
     graphs.py. frameworks: also frameworks that launch tasks on offers, see frameworks.py. planners: followers plan too;
-    passes are slow and batches small, so that evaluations queue up and faults strike during passes.
+    passes are slow and batches small, so that evaluations queue up and faults strike during passes. claims: also tenants
+    that compete for ports and host names, see claims.py.
     """
 
     async def main() -> Verdict:
@@ -99,6 +102,7 @@ def run_seed(
             graphs=graphs,
             frameworks=frameworks,
             planners=planners,
+            claims=claims,
             wire=wire,
         )
 
@@ -118,6 +122,7 @@ async def _run(
     graphs: bool,
     frameworks: bool,
     planners: bool,
+    claims: bool,
     wire: Callable[[SimServer], None] | None,
 ) -> Verdict:
     watches: list[Watch] = []
@@ -151,6 +156,8 @@ async def _run(
     if dependents is not None:
         watch.graphs = GraphWatch(dependents.graph)
     offered = watch.frameworks = FrameworkWorkload(cluster, seed) if frameworks else None
+    tenants = ClaimUsers(cluster, SeededEntropy(f"{seed}-claims")) if claims else None
+    watch.claims = claims
     promises = [user.promise for user in users]
     verdict = Verdict(seed=seed)
     loop = asyncio.get_running_loop()
@@ -174,6 +181,8 @@ async def _run(
                 group.create_task(operator.run(stop), name="quotas")
             if dependents is not None:
                 group.create_task(dependents.run(stop), name="graphs")
+            if tenants is not None:
+                group.create_task(tenants.run(stop), name="claims")
             await asyncio.sleep(trouble_s)
             stop.set()
         await faults.heal()
@@ -193,6 +202,8 @@ async def _run(
             )
         if volumes is not None and not watch.restores:
             await volumes.settle()
+        if tenants is not None:
+            await tenants.stop_jobs()
         if operator is not None:
             await operator.settle()
         if dependents is not None:

@@ -15,7 +15,7 @@ from nomadpy.jobspec.dependencies import cycle_fault
 from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.job import Job, JobSubmission, JobVersionTag
 from nomadpy.models.scaling import ScalingEvent, ScalingPolicy
-from nomadpy.state import evals, host_volumes, periodic, proxies, recommendations, schema
+from nomadpy.state import evals, host_volumes, periodic, port_claims, recommendations, schema
 from nomadpy.state.derive import recount
 from nomadpy.state.transaction import Transaction
 
@@ -45,7 +45,7 @@ def register(
     existing = tx.job(*key)
     enforce(existing, enforce_index)
     _check_places(tx, job)
-    if clashes := proxies.faults(tx, job):
+    if clashes := port_claims.enforced_conflicts(tx, job):
         raise ValidationError("; ".join(clashes))
     circle = cycle_fault(job, tx.job)
     if circle:

@@ -11,10 +11,20 @@ from collections.abc import Iterable
 import msgspec
 
 from nomadpy.models.allocation import Allocation, AllocDeploymentStatus
+from nomadpy.models.host_ports import CLAIMS_FORMAT
 from nomadpy.models.job import Job
 from nomadpy.models.plan import AllocStop, Plan
 from nomadpy.models.statuses import CLIENT_TERMINAL, DEPLOYMENT_TERMINAL, DESIRED_TERMINAL
-from nomadpy.state import deployments, evals, framework_tasks, host_volumes, jobs, quotas, schema
+from nomadpy.state import (
+    deployments,
+    evals,
+    framework_tasks,
+    host_volumes,
+    jobs,
+    port_claims,
+    quotas,
+    schema,
+)
 from nomadpy.state.reads import Reads
 from nomadpy.state.transaction import Transaction
 
@@ -29,6 +39,10 @@ def launch_refusal(state: Reads, plan: Plan) -> str:
     for alloc in plan.placements:
         if alloc.job is None or state.node_pool(alloc.job.node_pool) is None:
             return "the framework's node pool does not exist"
+        if state.log_format() >= CLAIMS_FORMAT and (
+            clashes := port_claims.conflicts(state, alloc.job)
+        ):
+            return "; ".join(clashes)
     task_ids = [task.status.task_id for task in plan.tasks]
     refusal = framework_tasks.refusal(state, plan.tasks[0].framework, task_ids)
     return refusal or quotas.over(state, plan)
@@ -56,9 +70,9 @@ def _upsert(tx: Transaction, plan: Plan) -> str:
     strays = [alloc.id for alloc in plan.placements if alloc.job is None and job is None]
     if strays:
         return f'allocation "{strays[0]}" belongs to no job'
-    beyond = quotas.over(tx, plan)
-    if beyond:
-        return beyond
+    refusal = quotas.over(tx, plan) or port_claims.placement_conflict(tx, plan.placements)
+    if refusal:
+        return refusal
     if plan.deployment is not None:
         deployments.upsert_from_plan(tx, plan.deployment)
     for update in plan.deployment_updates:

@@ -6,7 +6,7 @@ run instances of one service; then they say the same of its proxy.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from nomadpy.models.job import Job, proxied_services_of
 from nomadpy.models.proxy import DEFAULT_WAIT_S, PEER_ATTRIBUTE, ProxiedInstance, ProxiedService
@@ -18,6 +18,22 @@ SINCE_FORMAT = 7
 
 Claim = tuple[str, str]
 """What only one service can have: ("tcp port", "8080") or ("host name", "www.example.org")."""
+MayRead = Callable[[str], bool]
+"""Whether the caller may read the jobs of a namespace."""
+
+
+def no_other_namespace(_namespace: str) -> bool:
+    """The MayRead for messages whose reader is unknown."""
+    return False
+
+
+def job_named(namespace: str, job_id: str, own: str, may_read: MayRead) -> str:
+    """Name a job in a message for the owner of a job in namespace `own`."""
+    if namespace == own:
+        return f'job "{job_id}"'
+    if may_read(namespace):
+        return f'job "{job_id}" in namespace "{namespace}"'
+    return "a job in another namespace"
 
 
 def claims_of(proxy: ServiceProxy) -> list[Claim]:
@@ -26,11 +42,17 @@ def claims_of(proxy: ServiceProxy) -> list[Claim]:
     return [*port, *(("host name", name.lower()) for name in proxy.host_names or ())]
 
 
-def faults(reads: Reads, job: Job) -> list[str]:
-    """Why the services of a job cannot have the ports and names that they ask for; empty when they can."""
+def faults(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) -> list[str]:
+    """Return the conflicts of a job's proxy blocks with other proxy blocks. Part of the check in port_claims.py."""
     wanted = proxied_services_of(job)
     if not wanted:
         return []
+
+    def named(owner: Job, service: Service) -> str:
+        name = job_named(owner.namespace, owner.id, job.namespace, may_read)
+        visible = owner.namespace == job.namespace or may_read(owner.namespace)
+        return f'service "{service.name}" of {name}' if visible else name
+
     taken: dict[Claim, tuple[Job, Service]] = {}
     settings: dict[tuple[str, str], tuple[Job, Service]] = {}
     others = [one for one in reads.proxied_jobs() if (one.namespace, one.id) != _key(job)]
@@ -40,7 +62,7 @@ def faults(reads: Reads, job: Job) -> list[str]:
             known = settings.setdefault((owner.namespace, service.name), (owner, service))
             if owner is job and known[1].proxy != service.proxy:
                 found.append(
-                    f"{_named(job, service)} has another proxy block than {_named(*known)}: one service has one proxy, so write "
+                    f"{named(job, service)} has another proxy block than {named(*known)}: one service has one proxy, so write "
                     "the same in both, or give it another name"
                 )
                 continue
@@ -49,7 +71,7 @@ def faults(reads: Reads, job: Job) -> list[str]:
                 same = (holder[0].namespace, holder[1].name) == (owner.namespace, service.name)
                 if owner is job and not same:
                     found.append(
-                        f"{_named(job, service)} asks for the proxy's {' '.join(claim)}, which {_named(*holder)} has: choose another one"
+                        f"{named(job, service)} asks for the proxy's {' '.join(claim)}, which {named(*holder)} has: choose another one"
                     )
     return found
 
@@ -119,8 +141,3 @@ def _instances(reads: Reads, namespace: str, name: str, *, meshed: bool) -> list
 
 def _key(job: Job) -> tuple[str, str]:
     return job.namespace, job.id
-
-
-def _named(job: Job, service: Service) -> str:
-    place = "" if job.namespace == "default" else f' in namespace "{job.namespace}"'
-    return f'service "{service.name}" of job "{job.id}"{place}'

@@ -171,3 +171,20 @@ def test_a_node_pool_is_shown_with_its_scheduler_settings(
         assert "Node Identity TTL = 24h0m0s" in out
         assert run(capsys, "node", "pool", "nodes", "g")[1] == "No nodes\n"
         assert run(capsys, "node", "pool", "jobs", "gpu")[0] == 0
+
+
+def test_port_and_host_name_rules_are_sent_and_shown(tmp_path, monkeypatch, capsys):
+    spec = 'name = "a"\nport_config {\n allowed = [443, "8000-8999"]\n}\nhost_name_config {\n allowed = []\n}\n'
+    rules = {
+        "PortConfiguration": {"Allowed": ["443", "8000-8999"]},
+        "HostNameConfiguration": {"Allowed": []},
+    }
+    unset = dict.fromkeys(("Meta", "Capabilities", "NodePoolConfiguration"))
+    stored = {"Name": "a", "Description": "", "Quota": "", **unset, **rules}
+    routes = {"PUT /v1/namespace": (200, ""), "GET /v1/namespaces": [stored]}
+    with answering(routes, monkeypatch) as agent:
+        assert run(capsys, "namespace", "apply", written(tmp_path, spec))[0] == 0
+        ((_, body),) = agent.of("PUT /v1/namespace")
+        _, out, _ = run(capsys, "namespace", "status", "a")
+    assert body == {"Name": "a", **rules}
+    assert "Ports Allowed = 443, 8000-8999 Host Names Allowed = <none>" in " ".join(out.split())

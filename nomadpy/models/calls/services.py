@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions
-from nomadpy.models.proxy import ProxiedService
+from nomadpy.models.proxy import LookupGrant, ProxiedService
 from nomadpy.models.service import ServiceRegistration
 
 
@@ -54,10 +54,11 @@ class ProxyTableRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ProxyTable(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """All services with a `proxy` block. mark: of their contents."""
+    """All services with a `proxy` block. mark: of the contents. lookups: None unless service lookups are restricted."""
 
     mark: str = ""
     services: list[ProxiedService] = []
+    lookups: list[LookupGrant] | None = None
 
 
 class NameTable(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -1,7 +1,8 @@
 """Track the taken host ports of a node, and assign static and dynamic ones.
 
 A port belongs to one address of the node. A network ask names a host network (an alias of an address; "default" when
-empty). Ports that the node reserves for itself count as taken on every address.
+empty). Ports that the node reserves for itself count as taken on every address. The agent's own ports are never
+assigned on the addresses where it listens. Ports that every node listens on are checked at registration: state/port_claims.py.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import msgspec
 from nomadpy.entropy import Entropy
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.exclusive import ports_of
+from nomadpy.models.host_ports import INGRESS, agent_ports
 from nomadpy.models.node import Node
 from nomadpy.models.resources import NetworkResource, Port, PortMapping
 from nomadpy.scheduler.capacity.errors import GrantError
@@ -88,6 +90,7 @@ class NodePorts:
     def __init__(self, node: Node, *, avoid: frozenset[int] = frozenset()) -> None:
         """avoid: ports that no task gets as a dynamic one."""
         self._avoid = avoid
+        self._agent_ports = agent_ports(node)
         resources = node.node_resources
         self.addresses = host_addresses(node)
         self._low = (resources.min_dynamic_port if resources else 0) or DEFAULT_MIN_DYNAMIC_PORT
@@ -173,6 +176,10 @@ class NodePorts:
     ) -> None:
         if not 0 < port.value <= _MAX_PORT:
             raise NoPortError(f"network: invalid port {port.value} (out of range)")
+        for own in self._agent_ports:
+            # The ingress port is free while no service has host names.
+            if own.port == port.value and own.use != INGRESS and own.covers(host.address):
+                raise NoPortError(f"network: port {port.value} is used for {own.description}")
         if port.ignore_collision:
             return
         if self._is_taken(host, port.value) or (host, port.value) in chosen:
@@ -210,6 +217,7 @@ class NodePorts:
             not self._is_taken(host, port)
             and (host, port) not in chosen
             and port not in self._avoid
+            and all(port != own.port for own in self._agent_ports)
         )
 
     def _take(self, chosen: list[tuple[HostAddress, int]]) -> None:

@@ -12,6 +12,7 @@ from nomadpy.jobspec.multiregion import given_back
 from nomadpy.models.deployment import Deployment
 from nomadpy.models.job import Job
 from nomadpy.state.jobs import same_spec
+from nomadpy.state.port_claims import enforced_conflicts
 from nomadpy.state.snapshot import Snapshot
 
 
@@ -52,6 +53,11 @@ def rollback(
     if same_spec(own, _scaled_as(given_back(stable), own)):
         return Rollback(
             f"{reason} - not rolling back to stable job version {stable.version} as current job has same specification"
+        )
+    if clashes := enforced_conflicts(snapshot, stable):
+        # The state machine would reject the rollback, and the deployment would never end.
+        return Rollback(
+            f"{reason} - not rolling back to stable job version {stable.version} as {clashes[0]}"
         )
     return Rollback(f"{reason} - rolling back to job version {stable.version}", stable)
 

@@ -107,8 +107,8 @@ class JobChildren:
     def _check(self, snapshot: Snapshot, job: Job) -> None:
         check_registration_enabled(snapshot)
         namespace = snapshot.namespace(job.namespace)
-        broken = [] if namespace is None else rule_errors(job, namespace)
-        if broken:
+        restrict = self._core.settings.restrict_privileged_ports
+        if namespace and (broken := rule_errors(job, namespace, restrict_privileged=restrict)):
             raise ValidationError(format_errors(broken))
 
 

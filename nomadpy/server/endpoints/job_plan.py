@@ -42,7 +42,7 @@ class JobPlan:
     async def plan(self, context: CallContext, request: JobWrite) -> Answer:
         """Admit, diff and schedule the job where nobody else sees it."""
         snapshot = self._core.snapshot()
-        job, notes = await self._long_work.do(lambda: self._admitted(request, snapshot))
+        job, notes = await self._long_work.do(lambda: self._admitted(context, request, snapshot))
         notes += await self._enforcement.check(
             snapshot, job, context.principal, override=request.policy_override
         )
@@ -50,9 +50,17 @@ class JobPlan:
             lambda: self._planned(job, notes, snapshot, context, diff=request.diff)
         )
 
-    def _admitted(self, request: JobWrite, snapshot: Snapshot) -> tuple[Job, list[str]]:
+    def _admitted(
+        self, context: CallContext, request: JobWrite, snapshot: Snapshot
+    ) -> tuple[Job, list[str]]:
         core = self._core
-        admitted = admit(request.job, core.settings, snapshot, namespace=request.options.namespace)
+        admitted = admit(
+            request.job,
+            core.settings,
+            snapshot,
+            namespace=request.options.namespace,
+            rights=context.principal.rights,
+        )
         remember = core.log_format() >= SCALED_COUNTS
         counted = with_preserved_fields(admitted.job, request, snapshot, remember=remember)
         return counted.job, [*admitted.notes, *counted.lost, *counted.kept]

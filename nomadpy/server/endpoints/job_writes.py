@@ -58,7 +58,7 @@ class JobWrites:
         """Create a job or give it a new version, and have it evaluated."""
         core = self._core
         snapshot = core.snapshot()
-        admitted = await self._admit(request, snapshot, core.entropy.uuid)
+        admitted = await self._admit(context, request, snapshot, core.entropy.uuid)
         job = admitted.job
         check_registration_enabled(snapshot)
         counted = with_preserved_fields(
@@ -81,7 +81,11 @@ class JobWrites:
         )
 
     async def _admit(
-        self, request: calls.JobWrite, snapshot: Snapshot, new_id: Callable[[], str] | None = None
+        self,
+        context: CallContext,
+        request: calls.JobWrite,
+        snapshot: Snapshot,
+        new_id: Callable[[], str] | None = None,
     ) -> Admitted:
         """Admit a large job beside the event loop; for a small one a thread costs more than the work."""
         work = functools.partial(
@@ -91,6 +95,7 @@ class JobWrites:
             snapshot,
             namespace=request.options.namespace,
             new_id=new_id,
+            rights=context.principal.rights,
         )
         admitted: Admitted = await self._run_blocking(work) if is_large(request.job) else work()
         return admitted
@@ -141,13 +146,13 @@ class JobWrites:
             applied.index,
         )
 
-    async def validate(self, _: CallContext, request: calls.JobWrite) -> Answer:
+    async def validate(self, context: CallContext, request: calls.JobWrite) -> Answer:
         """Say every fault of a job; nothing is stored."""
         warnings = ""
         faults: list[str] = []
         text = ""
         try:
-            warnings = (await self._admit(request, self._core.snapshot())).warnings
+            warnings = (await self._admit(context, request, self._core.snapshot())).warnings
         except (InvalidRequestError, ValidationError) as error:
             text = error.message
             faults = [line.strip()[2:] for line in text.splitlines() if line.strip()[:2] == "* "]
@@ -282,10 +287,6 @@ class JobWrites:
             raise ValidationError(
                 f"Current job has version {job.version}; enforcing version {prior}"
             )
-        namespace = snapshot.namespace(job.namespace)
-        broken = [] if namespace is None else rule_errors(earlier, namespace)
-        if broken:
-            raise ValidationError(format_errors(broken))
         revived = msgspec.structs.replace(
             earlier,
             stop=False,
@@ -294,6 +295,10 @@ class JobWrites:
             status="pending",
             submit_time=core.clock.now_ns(),
         )
+        namespace = snapshot.namespace(job.namespace)
+        restrict = core.settings.restrict_privileged_ports
+        if namespace and (broken := rule_errors(revived, namespace, restrict_privileged=restrict)):
+            raise ValidationError(format_errors(broken))
         remember = core.log_format() >= SCALED_COUNTS
         revived = reverted(revived, job, snapshot, remember=remember)
         unmet = await self._enforcement.check(snapshot, revived, context.principal)

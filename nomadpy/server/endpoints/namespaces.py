@@ -10,10 +10,12 @@ import msgspec
 
 from nomadpy.errors import ValidationError
 from nomadpy.fsm import commands
+from nomadpy.jobspec.durations import go_quote
 from nomadpy.jobspec.faults import format_errors
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
-from nomadpy.models.namespace import Namespace
+from nomadpy.models.host_ports import CLAIMS_FORMAT, port_range
+from nomadpy.models.namespace import ClaimRules, Namespace
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import namespaces
 from nomadpy.server.endpoints.base import Services
@@ -24,6 +26,8 @@ from nomadpy.server.reads.visibility import visible_namespaces
 from nomadpy.state.snapshot import Snapshot
 
 MOST_DESCRIPTION = 256
+MAX_CLAIM_RULES = 1000
+_HOST_PATTERN = re.compile(r"[a-zA-Z0-9*._-]{0,252}[a-zA-Z0-9*]")
 _NAME = re.compile(r"^[a-zA-Z0-9-]{1,128}$")
 
 
@@ -69,6 +73,10 @@ class Namespaces:
         faults = faults_of(namespace)
         if faults:
             raise ValidationError(f'Invalid namespace "{namespace.name}": {format_errors(faults)}')
+        if namespace.has_claim_rules and self._core.log_format() < CLAIMS_FORMAT:
+            raise ValidationError(
+                "port_config and host_name_config need all servers to run this release: upgrade them, then try again"
+            )
         applied = await self._core.propose(
             commands.NamespaceUpsert(
                 namespaces=[msgspec.structs.replace(namespace, hash=_hash(namespace))]
@@ -96,7 +104,25 @@ def faults_of(namespace: Namespace) -> list[str]:
     pools = namespace.node_pool_configuration
     if pools is not None and pools.allowed is not None and pools.denied is not None:
         faults.append("node pools are either allowed or denied: give only one of the two lists")
+    ports = _entries(namespace.port_configuration)
+    names = _entries(namespace.host_name_configuration)
+    if max(len(ports), len(names)) > MAX_CLAIM_RULES:
+        return [*faults, f"port_config and host_name_config allow {MAX_CLAIM_RULES} entries each"]
+    faults += [
+        f'port_config has {go_quote(entry)}: write a port from 1 to 65535, or a range such as "8000-8999"'
+        for entry in ports
+        if not port_range(entry)
+    ]
+    faults += [
+        f'host_name_config has {go_quote(entry)}: write a host name, or a pattern such as "*.example.org"'
+        for entry in names
+        if not _HOST_PATTERN.fullmatch(entry)
+    ]
     return faults
+
+
+def _entries(rules: ClaimRules | None) -> list[str]:
+    return [*(rules.allowed or ()), *(rules.denied or ())] if rules is not None else []
 
 
 def _hash(namespace: Namespace) -> str:

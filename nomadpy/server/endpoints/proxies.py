@@ -9,12 +9,15 @@ import hashlib
 
 import msgspec
 
+from nomadpy.acl.shared_rights import SharedRights
 from nomadpy.models import calls
 from nomadpy.models.job import proxied_services_of
+from nomadpy.models.proxy import LookupGrant
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.nodes import known_node
+from nomadpy.server.identity.lookup_grants import lookup_grants
 from nomadpy.server.reads.query import Found
 from nomadpy.state.proxies import table_of, upstreams_of
 from nomadpy.state.snapshot import Snapshot
@@ -22,6 +25,7 @@ from nomadpy.state.watch import Key
 
 MOST_WATCHED = 100
 """Services whose registrations are watched one by one; with more of them, any registration wakes the readers."""
+_GRANT_TABLES = ("acl_policies", "namespaces")
 
 
 class Proxies:
@@ -31,6 +35,9 @@ class Proxies:
         self._core = services.core
         self._queries = services.queries
         self._made: tuple[tuple[int, ...], calls.ProxyTable] = ((), calls.ProxyTable())
+        self._restricted = services.core.settings.restrict_service_lookups
+        self._rights = SharedRights()
+        self._grants: tuple[tuple[int, ...], list[LookupGrant]] = ((), [])
         services.router.register(proxies.TABLE, self.table)
 
     async def table(self, _: CallContext, request: calls.ProxyTableRequest) -> calls.ProxyTable:
@@ -44,17 +51,29 @@ class Proxies:
             changed = table.mark != request.mark
             return Found(index=request.options.min_index + changed, value=table)
 
-        found = await self._queries.find(request.options, watched(snapshot), read)
+        keys = watched(snapshot)
+        if self._restricted:
+            keys += [("table", name) for name in _GRANT_TABLES]
+        found = await self._queries.find(request.options, keys, read)
         table: calls.ProxyTable = found.value
         return table
 
     def _table(self, snapshot: Snapshot) -> calls.ProxyTable:
-        indexes = tuple(snapshot.table_index(name) for name in ("jobs", "services", "nodes"))
+        indexes = tuple(map(snapshot.table_index, ("jobs", "services", "nodes", *_GRANT_TABLES)))
         if self._made[0] != indexes:
             rows = table_of(snapshot)
-            mark = hashlib.blake2b(msgspec.msgpack.encode(rows), digest_size=16).hexdigest()
-            self._made = (indexes, calls.ProxyTable(mark=mark, services=rows))
+            lookups = self._lookups(snapshot) if self._restricted else None
+            # Without restrictions the mark is the one that older servers compute.
+            contents = msgspec.msgpack.encode(rows if lookups is None else (rows, lookups))
+            mark = hashlib.blake2b(contents, digest_size=16).hexdigest()
+            self._made = (indexes, calls.ProxyTable(mark=mark, services=rows, lookups=lookups))
         return self._made[1]
+
+    def _lookups(self, snapshot: Snapshot) -> list[LookupGrant]:
+        indexes = tuple(map(snapshot.table_index, _GRANT_TABLES))
+        if self._grants[0] != indexes:
+            self._grants = (indexes, lookup_grants(snapshot, self._rights))
+        return self._grants[1]
 
 
 def watched(snapshot: Snapshot) -> list[Key]:

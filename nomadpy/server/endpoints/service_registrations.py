@@ -141,12 +141,14 @@ class ServiceRegistrations:
     def _visible(self, context: CallContext, request: calls.Read) -> Visible:
         """Callers need read-job. Tasks do not in their own namespace, nor in any other unless lookups are restricted."""
         namespace, principal = namespace_of(request), context.principal
+        is_task = principal.kind == "workload"
+        own = (principal.claims or {}).get("nomad_namespace") if is_task else None
         if namespace == ALL_NAMESPACES:
-            return visible_to(context, request.options)
-        exempt = principal.kind == "workload" and (
-            not self._core.settings.restrict_service_lookups
-            or namespace == (principal.claims or {}).get("nomad_namespace")
-        )
+            granted = visible_to(context, request.options)
+            if not is_task:
+                return granted
+            return Visible(None, lambda row: row.namespace == own or granted.shows(row))
+        exempt = is_task and (namespace == own or not self._core.settings.restrict_service_lookups)
         if not exempt:
             require(context.needs, principal.rights, namespace)
         return Visible(namespace)

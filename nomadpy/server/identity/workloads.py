@@ -39,7 +39,7 @@ class Workloads:
         if alloc is None or alloc.client_status in CLIENT_ENDED:
             return None
         workload = _workload(alloc, claims)
-        rules = [policy.rules for policy in _bound(snapshot, workload)]
+        rules = [policy.rules for policy in bound_policies(snapshot, workload)]
         return Principal(
             kind="workload",
             rights=self._rights_of(workload, self._shared.of(rules)),
@@ -82,10 +82,11 @@ def policies_of_task(snapshot: Snapshot, principal: Principal) -> list[Policy]:
     alloc = snapshot.alloc(principal.accessor_id) if principal.kind == "workload" else None
     if alloc is None or principal.claims is None:
         return []
-    return _bound(snapshot, _workload(alloc, principal.claims))
+    return bound_policies(snapshot, _workload(alloc, principal.claims))
 
 
-def _bound(snapshot: Snapshot, workload: Workload) -> list[Policy]:
+def bound_policies(snapshot: Snapshot, workload: Workload) -> list[Policy]:
+    """The policies that are bound to a task, its group, its job or its namespace."""
     places = {(workload.namespace, workload.job_id), (workload.namespace, "")}
     return [
         policy

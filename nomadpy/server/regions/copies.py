@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from nomadpy.fsm.commands import Replicate
+from nomadpy.models.host_ports import CLAIMS_FORMAT
 from nomadpy.models.quota_limits import for_region
 from nomadpy.models.regions import RowKey, Shared, SharedRows
 from nomadpy.state import schema
@@ -53,6 +54,11 @@ def compare(snapshot: Snapshot, shared: Shared, region: str, now_ns: int) -> Dif
     for key, row in wanted.items():
         if key[0] == "quotas":
             row = for_region(row, region)
+        elif key[0] == "namespaces" and snapshot.log_format() < CLAIMS_FORMAT:
+            # Older servers would drop these fields. They are copied once this region is upgraded.
+            row = msgspec.structs.replace(
+                row, port_configuration=None, host_name_configuration=None
+            )
         present = row_at(snapshot, key)
         if present is None and key[0] == "acl_tokens" and 0 < row.expires_ns <= now_ns:
             # This region may have collected it before the authoritative one does.

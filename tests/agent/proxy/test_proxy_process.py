@@ -11,108 +11,20 @@ import signal
 import socket
 import ssl
 import subprocess
-import tempfile
-import threading
-from collections.abc import Iterator
 from typing import Any
 
 import msgspec
 import pytest
+from proxy_world import WITHIN_S, Backend, World
 
 from nomadpy.agent.proxy import client as client_module
 from nomadpy.agent.proxy.client import ProxyClient, ProxyError
 from nomadpy.agent.proxy.messages import Request, Status
-from nomadpy.agent.proxy.stats import ServiceFigures
+from nomadpy.agent.proxy.relay import reset
 from nomadpy.agent.proxy.table import Table
-from nomadpy.demo.cluster import free_ports
 from nomadpy.models.proxy import ProxiedInstance, ProxiedService
 
 pytestmark = pytest.mark.real_time
-
-WITHIN_S = 10.0
-
-
-class Backend:
-    """Says its name to each connection and then repeats what it gets, until the client has ended."""
-
-    def __init__(self, name: str) -> None:
-        self.name = name
-        self.sock = socket.create_server(("127.0.0.1", 0))
-        self.instance = ProxiedInstance(
-            id=name, address="127.0.0.1", port=self.sock.getsockname()[1]
-        )
-        threading.Thread(target=self._serve, daemon=True).start()
-
-    def _serve(self) -> None:
-        with contextlib.suppress(OSError):
-            while True:
-                connection, _ = self.sock.accept()
-                threading.Thread(target=self._repeat, args=(connection,), daemon=True).start()
-
-    def _repeat(self, connection: socket.socket) -> None:
-        with connection, contextlib.suppress(OSError):
-            connection.sendall(self.name.encode())
-            while data := connection.recv(65536):
-                connection.sendall(data)
-
-    def close(self) -> None:
-        """Refuse connections from now on; those that are open go on."""
-        with contextlib.suppress(OSError):
-            self.sock.shutdown(socket.SHUT_RDWR)
-        self.sock.close()
-
-
-class World:
-    """A process, and instances behind it."""
-
-    def __init__(self, directory: str) -> None:
-        self.directory = directory
-        self.client = ProxyClient(directory)
-        (self.port,) = free_ports(1)
-
-    async def serve(self, *backends: Backend, **more: Any) -> Status:
-        """Have one service with these instances."""
-        instances = [one.instance for one in backends]
-        fields = {"namespace": "default", "name": "web", "port": self.port, **more}
-        table = Table(
-            services=[ProxiedService(instances=instances, **fields)], addresses=("127.0.0.1",)
-        )
-        return await self.client.ask(Request(op="table", table=table))
-
-    async def figures(self) -> ServiceFigures:
-        return (await self.client.ask(Request(op="status"))).services[0]
-
-    async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        return await asyncio.open_connection("127.0.0.1", self.port)
-
-    async def greeting(self) -> str:
-        """The name of the instance that one connection got."""
-        async with asyncio.timeout(WITHIN_S):
-            reader, writer = await self.connect()
-            try:
-                return (await reader.readexactly(1)).decode()
-            finally:
-                writer.close()
-
-
-@pytest.fixture
-def world() -> Iterator[World]:
-    directory = tempfile.mkdtemp(prefix="nomadpy-proxy-")
-    try:
-        made = World(directory)
-        asyncio.run(made.client.ensure())
-        yield made
-    finally:
-        # It ends with its directory.
-        shutil.rmtree(directory, ignore_errors=True)
-
-
-@pytest.fixture
-def backends() -> Iterator[list[Backend]]:
-    made = [Backend(name) for name in "abc"]
-    yield made
-    for one in made:
-        one.close()
 
 
 async def until(condition: Any) -> None:
@@ -183,6 +95,31 @@ async def test_a_request_left_without_an_answer_is_sent_to_one_other_instance(
     for one in instances:
         one.close()
     await until(lambda: _has_none_open(world))
+
+
+class Exiting(Backend):
+    """Closes each connection before the client has sent anything, as a server that exits does."""
+
+    resets = False
+
+    def _repeat(self, connection: socket.socket) -> None:
+        if self.resets:
+            reset(connection)
+        connection.close()
+
+
+@pytest.mark.parametrize("resets", [False, True])
+async def test_a_connection_that_an_instance_closes_before_any_data_goes_to_another(
+    world: World, backends: list[Backend], resets: bool
+) -> None:
+    exiting = Exiting("exiting")
+    exiting.resets = resets
+    with contextlib.closing(exiting):
+        await world.serve(exiting, backends[0])
+        assert [await world.greeting() for _ in range(2)] == ["a", "a"]
+        await world.serve(exiting)
+        with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
+            await world.greeting()
 
 
 async def _has_none_open(world: World) -> bool:

@@ -1,0 +1,40 @@
+"""Decide which namespaces' services a caller may find by name, when the servers restrict lookups. Pure."""
+
+from __future__ import annotations
+
+from nomadpy.agent.proxy.table import Resident, Table, may_connect
+from nomadpy.models.proxy import ProxiedService
+
+ALL = "*"
+
+
+def readable(table: Table, caller: Resident | None) -> frozenset[str] | None:
+    """Return the namespaces that a caller may look up; None means all.
+
+    caller: None if the request came from no allocation's own network. Tasks share their allocation's network, so it gets what any
+    of them may read.
+    """
+    if table.lookups is None:
+        return None
+    if caller is None:
+        return None if ALL in table.unattributed else frozenset(table.unattributed)
+    grants = {
+        (one.job, one.group, one.task): one.readable
+        for one in table.lookups
+        if one.namespace == caller.namespace
+    }
+    found = {caller.namespace}
+    job, group = caller.job, caller.group
+    for task in caller.tasks:
+        scopes = ((job, group, task), (job, group, ""), (job, "", ""), ("", "", ""))
+        # The narrowest grant already includes the policies of the wider ones.
+        found.update(next((grants[scope] for scope in scopes if scope in grants), ()))
+    return frozenset(found)
+
+
+def may_find(table: Table, caller: Resident | None, service: ProxiedService) -> bool:
+    """Whether a caller may reach a service by name. A service that lists the caller in `allow` has granted that itself."""
+    namespaces = readable(table, caller)
+    if namespaces is None or service.namespace in namespaces:
+        return True
+    return service.allow is not None and may_connect(service, caller.identity if caller else "")

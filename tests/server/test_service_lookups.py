@@ -1,0 +1,76 @@
+"""`acl { restrict_service_lookups = true }` on the servers: the API, and the grants that nodes get."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from test_access_control import ROOT, controlled, put
+from test_port_claims import apply
+from test_proxies import table
+from test_workload_access import identity_of
+
+from nomadpy.errors import PermissionDeniedError
+from nomadpy.fsm import commands
+from nomadpy.models import calls
+from nomadpy.models.acl import JobACL, Policy
+from nomadpy.models.service import ServiceRegistration
+from nomadpy.rpc.methods import service_registrations
+
+
+async def bind(access, name, rules, **scope):
+    policy = Policy(name=name, rules=rules, job_acl=JobACL(namespace="default", **scope))
+    await access.propose(commands.ACLPolicyUpsert(policies=[policy]))
+
+
+async def test_a_task_reads_its_own_namespace_and_those_that_its_policies_grant():
+    async with controlled(restrict_service_lookups=True) as (world, access):
+        node = await world.node()
+        await apply(world, "team", ROOT)
+        await put(world, ROOT, "web")
+        await put(world, ROOT, "db", "team")
+        token = await identity_of(world, node, "web")
+        services = {
+            alloc.id: [ServiceRegistration(id=alloc.id, service_name="s", address="10.0.0.1")]
+            for alloc in node.wanted()
+        }
+        report = calls.ServiceReport(
+            node_id=node.id, secret_id=node.node.secret_id, services=services
+        )
+        await world.call(service_registrations.REPORT, report)
+        methods = (service_registrations.LIST, service_registrations.GET_SERVICE)
+
+        async def seen(method, namespace):
+            rows = await world.get(method, "s", token=token, namespace=namespace)
+            return [row["Namespace"] for row in rows]
+
+        for method in methods:
+            assert await seen(method, "default") == await seen(method, "*") == ["default"]
+            with pytest.raises(PermissionDeniedError):
+                await seen(method, "team")
+        await bind(access, "team", 'namespace "team" { policy = "read" }', job_id="web")
+        for method in methods:
+            assert await seen(method, "team") == ["team"]
+            assert await seen(method, "*") == ["default", "team"]
+
+
+async def test_nodes_hear_of_changed_grants():
+    async with controlled(restrict_service_lookups=True) as (world, access):
+        node = await world.node()
+        for name in ("team-a", "team-b"):
+            await apply(world, name, ROOT)
+        first = await table(world, node)
+        assert first.lookups == []
+        async with asyncio.TaskGroup() as group:
+            waiting = group.create_task(table(world, node, first.mark))
+            await asyncio.sleep(1)
+            await bind(access, "all", 'namespace "team-*" { policy = "read" }')
+        assert [one.readable for one in waiting.result().lookups] == [["team-a", "team-b"]]
+        await bind(access, "web", 'namespace "team-b" { policy = "deny" }', job_id="web")
+        grants = {one.job: one.readable for one in (await table(world, node)).lookups}
+        assert grants == {"": ["team-a", "team-b"], "web": ["team-a"]}
+
+
+async def test_lookups_are_unrestricted_by_default():
+    async with controlled() as (world, _):
+        assert (await table(world, await world.node())).lookups is None
