@@ -89,17 +89,34 @@ class ServiceReports:
         self._mark = _NOTHING
         self._pulse = Pulse()
         self._runs = False
+        self._restoring = True
+        self._held: dict[str, list[str]] = {}
 
     def put(self, alloc_id: str, rows: list[ServiceRegistration]) -> None:
-        """Say what an allocation has from now on."""
-        if self._wanted.get(alloc_id, []) != rows:
+        """Say what an allocation has from now on.
+
+        Checks start over as pending when the agent restarts. Reporting that would take healthy instances out of every proxy, so
+        the servers keep what they know until the checks of a restored allocation have a result.
+        """
+        ids = [row.id for row in rows]
+        statuses = {row.status for row in rows}
+        held = self._held.pop(alloc_id, None)
+        restored = self._restoring and alloc_id not in self._wanted
+        self._note_settled()
+        if (restored or held == ids) and "pending" in statuses and "failure" not in statuses:
+            self._held[alloc_id] = ids
+        elif held is not None or self._wanted.get(alloc_id, []) != rows:
             self._wanted[alloc_id] = rows
             self._unreported.add(alloc_id)
             self._pulse.beat()
 
+    def _note_settled(self) -> None:
+        self._restoring = self._restoring and not self._settled()
+
     def hear(self, mark: str) -> None:
         """Compare the mark of a heartbeat's reply with that of the last report; an empty mark is ignored."""
-        if not mark or self._unreported or self._in_flight or not self._settled():
+        self._note_settled()
+        if not mark or self._unreported or self._in_flight or self._held or not self._settled():
             return
         # What an earlier agent process reported is known to servers alone, so the first time everything is compared.
         if mark != self._mark or (mark != _NOTHING and not self._compared):
@@ -117,6 +134,7 @@ class ServiceReports:
     async def run(self) -> None:
         """Report for ever."""
         await self._registered.wait()
+        self._note_settled()
         backoff = Backoff(self._entropy)
         self._runs = True
         try:
