@@ -26,6 +26,7 @@ from nomadpy.agent.task_dir import let_through
 from nomadpy.api.task_sockets import TaskSockets
 from nomadpy.clock import Clock
 from nomadpy.config.model import Config
+from nomadpy.daemon.agent_ports import own_ports
 from nomadpy.daemon.alloc_networks import NodeNetworks
 from nomadpy.daemon.devices import build_devices, driver_plugins
 from nomadpy.daemon.gauges.collect import (
@@ -41,6 +42,7 @@ from nomadpy.daemon.settings import (
 )
 from nomadpy.entropy import Entropy
 from nomadpy.errors import ConfigError
+from nomadpy.models.host_ports import agent_ports_attribute
 from nomadpy.models.node import Node as NodeFacts
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.dispatch import Dispatcher
@@ -146,6 +148,7 @@ class ClientParts:
                 tasks=(TaskApiHook(self._task_sockets),),
             ),
         )
+        agent.say("ports", agent_ports_attribute(own_ports(config, node_settings, dns)))
         agent.register_endpoints(self._calls)
         self._calls.guard = Guard(agent.tokens, self._held_allocations)
         bridge = network_settings(config).bridge
