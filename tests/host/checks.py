@@ -240,6 +240,19 @@ def test_a_start_with_an_invalid_setting_fails(guest):
     until_registered(guest)
 
 
+def test_the_unit_of_an_older_release_still_works(guest):
+    path = "/etc/systemd/system/nomadpy.service"
+    newer = "Type|OOMPolicy|TimeoutStartSec|WatchdogSec|SyslogIdentifier"
+    guest.run(f"cp {path} unit; sed -i -E '/^({newer})=/d' {path}; systemctl daemon-reload")
+    guest.run("systemctl restart nomadpy")
+    assert unit(guest, "Type") == "simple"
+    until_registered(guest)
+    until_served(guest)
+    guest.run(f"systemctl stop nomadpy; cp unit {path}; systemctl daemon-reload")
+    guest.run("systemctl start nomadpy")
+    until_registered(guest)
+
+
 def test_a_docker_restart_reruns_interrupted_work_and_no_finished_work(guest):
     work = start_work(guest, "interrupted", ["docker"])
     guest.run("systemctl restart docker")

@@ -58,6 +58,9 @@ async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
     away = False
     while True:
         try:
+            if away and (await engine.inspect(task.container))["State"].get("Running"):
+                # It survived the outage, so a later exit has another cause.
+                away = False
             code = await engine.wait(task.container)
             facts = await engine.inspect(task.container)
             state = facts["State"]
@@ -72,8 +75,9 @@ async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
             delay_s = RETRY_FIRST_S
             away = False
         except EngineUnreachableError as error:
-            # A container that no agent watched may have finished long before the daemon stopped.
-            away = task.seen_running
+            # A slow daemon has not stopped, and a container that no agent watched may have finished long before.
+            is_slow = isinstance(error.__cause__, TimeoutError)
+            away = away or (task.seen_running and not is_slow)
             log.info("waiting for docker", task=task.config.id, reason=error.message)
         except EngineError as error:
             if error.answer_status == 404:

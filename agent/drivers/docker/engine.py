@@ -337,18 +337,24 @@ class DockerEngine:
 
     async def _versioned(self) -> str:
         """The path prefix of the negotiated API version, such as /v1.45."""
-        if prefix := self._prefix:
-            return prefix
+        if not self._prefix:
+            try:
+                major, minor = await self._negotiate()
+            except (EngineError, ValueError) as error:
+                # Callers would take a 404 to mean that their container is gone.
+                raise self._unreachable(ValueError(f"API version negotiation: {error}")) from error
+            self._prefix = f"/v{major}.{minor}"
+        return self._prefix
+
+    async def _negotiate(self) -> tuple[int, int]:
         async with self._answer("GET", "/_ping", versioned=False) as answer:
             await answer.read()
             newest = _api_version(answer.headers.get("Api-Version")) or _FALLBACK_API_VERSION
-        chosen = min(newest, API_VERSION)
-        if newest > API_VERSION:
-            async with self._answer("GET", "/version", versioned=False) as answer:
-                oldest = _api_version(json.loads(await answer.read()).get("MinAPIVersion"))
-            chosen = max(chosen, oldest or chosen)
-        self._prefix = f"/v{chosen[0]}.{chosen[1]}"
-        return self._prefix
+        if newest <= API_VERSION:
+            return newest
+        async with self._answer("GET", "/version", versioned=False) as answer:
+            oldest = _api_version(json.loads(await answer.read()).get("MinAPIVersion"))
+        return max(API_VERSION, oldest or API_VERSION)
 
     def _unreachable(self, error: Exception) -> EngineUnreachableError:
         # The daemon that comes back may be another version.

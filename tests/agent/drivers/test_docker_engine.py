@@ -104,3 +104,15 @@ async def test_the_version_is_negotiated_again_after_a_docker_upgrade():
         await engine.close()
     assert raised.value.recoverable
     assert daemon.paths == ["/v1.41/info", "/v1.47/info"]
+
+
+@pytest.mark.real_time
+async def test_a_failed_negotiation_is_not_mistaken_for_a_missing_container():
+    async def answer(_request):
+        return web.Response(status=404, text="no route")
+
+    async with RawTestServer(answer) as server:
+        engine = DockerEngine(f"tcp://127.0.0.1:{server.port}")
+        with pytest.raises(EngineUnreachableError, match="API version negotiation: no route"):
+            await engine.inspect("web")
+        await engine.close()

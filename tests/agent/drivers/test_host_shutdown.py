@@ -15,6 +15,7 @@ from plain_tasks import until
 
 from nomadpy.agent.drivers import shutdown
 from nomadpy.agent.drivers.docker import host
+from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineUnreachableError
 from nomadpy.agent.drivers.exec import ExecDriver, ExecPolicy
 from nomadpy.agent.drivers.supervised import notes_of
 from nomadpy.clock import SystemClock
@@ -105,6 +106,10 @@ async def test_a_task_is_interrupted_when_init_signals_every_process(tmp_path, n
     assert (result.exit_code, result.interrupted) == (0, True)
 
 
+async def without_live_restore(_engine):
+    return {"LiveRestoreEnabled": False}
+
+
 def install_journal(tmp_path, monkeypatch, stopping_s, stopped_s):
     """A journalctl that has one stop of Docker, with the message IDs of systemd's catalog."""
     entries = (
@@ -131,17 +136,36 @@ async def test_only_an_exit_during_dockers_shutdown_counts_as_caused_by_it(tmp_p
 async def test_a_docker_restart_that_no_agent_saw_interrupted_the_container(
     tmp_path, monkeypatch, docker_host
 ):
-    async def without_live_restore(_engine):
-        return {"LiveRestoreEnabled": False}
-
     node = Node("docker", tmp_path, docker_host)
     await node.start_and_leave(WORK)
     now_s = SystemClock().now_ns() / 1e9
     install_journal(tmp_path, monkeypatch, now_s, now_s + 100)
-    monkeypatch.setattr(
-        "nomadpy.agent.drivers.docker.engine.DockerEngine.info", without_live_restore
-    )
+    monkeypatch.setattr(DockerEngine, "info", without_live_restore)
     # Sent behind the daemon's back, so that it has no event, like one that has restarted.
     os.kill(notes_of(node.task).read().pid, signal.SIGTERM)
     result = await node.recovered_result()
     assert (result.exit_code, result.interrupted) == (0, True)
+
+
+@pytest.mark.parametrize("trouble", [ConnectionResetError, TimeoutError])
+async def test_a_dropped_or_slow_docker_request_does_not_rerun_finished_work(
+    tmp_path, monkeypatch, docker_host, trouble
+):
+    wait, calls = DockerEngine.wait, []
+
+    async def failing_once(engine, container):
+        calls.append(container)
+        if len(calls) == 1 and trouble is ConnectionResetError:
+            raise EngineUnreachableError("reset") from trouble()
+        (tmp_path / "a1/web/local/go").touch()
+        code = await wait(engine, container)
+        if len(calls) == 1:
+            raise EngineUnreachableError("timed out") from trouble()
+        return code
+
+    node = Node("docker", tmp_path, docker_host)
+    await node.start_and_leave("echo up; until [ -e /local/go ]; do sleep 0.05; done")
+    monkeypatch.setattr(DockerEngine, "info", without_live_restore)
+    monkeypatch.setattr(DockerEngine, "wait", failing_once)
+    result = await node.recovered_result()
+    assert (result.successful, result.interrupted, len(calls)) == (True, False, 2)
