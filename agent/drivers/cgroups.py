@@ -19,6 +19,8 @@ from nomadpy.agent.drivers.supervisor import process
 log = logs.get(__name__)
 
 DEFAULT_PARENT = "nomad.slice"
+RUNTIME_UNITS = "/run/systemd/system"
+"""Where an agent that runs as a systemd service defines its slice; see daemon/systemd.py."""
 _NAMED = "name=systemd"
 
 

@@ -12,6 +12,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import MutableMapping
+from pathlib import Path
 
 from nomadpy import logs
 from nomadpy.agent.drivers import cgroups, shutdown
@@ -21,7 +22,11 @@ log = logs.get(__name__)
 
 COMMAND_TIMEOUT_S = 60.0
 _PINGS_PER_PERIOD = 4
-_RUNNING = "/run/systemd/system"
+_SLICE = """[Unit]
+Description=nomadpy tasks
+# By default, systemd stops a slice's containers as soon as shutdown begins, before they are marked as interrupted.
+DefaultDependencies=no
+"""
 
 
 class Notifier:
@@ -55,7 +60,7 @@ class Notifier:
 
 def own_service() -> str:
     """The system service whose main process this is; "" when there is none."""
-    if os.geteuid() != 0 or os.getppid() != 1 or not os.path.isdir(_RUNNING):
+    if os.geteuid() != 0 or os.getppid() != 1 or not os.path.isdir(cgroups.RUNTIME_UNITS):
         return ""
     own = cgroups.detect().own
     unit = os.path.basename(own.get("name=systemd") or own.get("", ""))
@@ -70,7 +75,7 @@ def tasks_unit(service: str) -> str:
 
 
 def start_tasks_unit(service: str, alloc_dir: str) -> None:
-    """Create the transient unit that stops tasks at shutdown, unless it exists. Blocking; logs a failure.
+    """Create the tasks' slice and the unit that stops them at shutdown, unless they exist. Blocking; logs a failure.
 
     The agent's own unit cannot do this: tasks must survive its restarts, and it may be stopped when the host shuts down.
     """
@@ -92,6 +97,9 @@ def start_tasks_unit(service: str, alloc_dir: str) -> None:
         "Delegate=yes",
     )
     try:
+        if not _slice_file().exists():
+            _slice_file().write_text(_SLICE, encoding="ascii")
+            _run("systemctl", "daemon-reload")
         if _run("systemctl", "show", "--property=LoadState", "--value", unit) == "loaded":
             return
         _run(
@@ -107,7 +115,7 @@ def start_tasks_unit(service: str, alloc_dir: str) -> None:
 
 def stop_tasks_units(alloc_dir: str) -> None:
     """Remove the units that `start_tasks_unit` created for this directory. Blocking. Raises DefiniteError."""
-    if not os.path.isdir(_RUNNING):
+    if not os.path.isdir(cgroups.RUNTIME_UNITS):
         return
     try:
         listed = _run("systemctl", "list-units", "--plain", "--no-legend", "*-tasks.service")
@@ -115,9 +123,19 @@ def stop_tasks_units(alloc_dir: str) -> None:
             directory = _run("systemctl", "show", "--property=WorkingDirectory", "--value", unit)
             if directory == os.path.abspath(alloc_dir):
                 _run("systemctl", "stop", unit)
+        users = _run(
+            "systemctl", "show", "--property=RequiredBy", "--value", cgroups.DEFAULT_PARENT
+        )
+        if not users and _slice_file().exists():
+            _run("systemctl", "stop", cgroups.DEFAULT_PARENT)
+            _slice_file().unlink()
     except (OSError, subprocess.SubprocessError) as error:
         reason = getattr(error, "stderr", None) or error
         raise DefiniteError(f"cannot stop the tasks unit: {reason}") from error
+
+
+def _slice_file() -> Path:
+    return Path(cgroups.RUNTIME_UNITS, cgroups.DEFAULT_PARENT)
 
 
 def _run(*words: str) -> str:

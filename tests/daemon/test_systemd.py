@@ -9,7 +9,7 @@ import socket
 import pytest
 from agent_process import AgentProcess
 
-from nomadpy.daemon.systemd import Notifier
+from nomadpy.daemon import systemd
 
 LONELY_SERVER = """
 data_dir  = "{}"
@@ -59,5 +59,19 @@ def test_an_agent_with_an_invalid_setting_is_never_ready(tmp_path, manager):
 
 def test_child_processes_do_not_inherit_systemds_variables():
     environ = {"NOTIFY_SOCKET": "/run/x", "WATCHDOG_USEC": "1", "WATCHDOG_PID": "1", "HOME": "/"}
-    Notifier(environ)
+    systemd.Notifier(environ)
     assert environ == {"HOME": "/"}
+
+
+def test_tasks_stop_after_the_agent_and_before_docker_and_their_slice_outlasts_both(
+    tmp_path, monkeypatch
+):
+    commands = []
+    monkeypatch.setattr(systemd.cgroups, "RUNTIME_UNITS", str(tmp_path))
+    monkeypatch.setattr(systemd, "_run", lambda *words: commands.append(words) or "")
+    systemd.start_tasks_unit("nomadpy.service", "/var/lib/nomadpy/alloc")
+    assert "\nDefaultDependencies=no\n" in (tmp_path / "nomad.slice").read_text()
+    assert commands[0] == ("systemctl", "daemon-reload")
+    properties = dict(w.split("=", 2)[1:] for w in commands[-1] if w.startswith("--property="))
+    assert properties["Before"] == "nomadpy.service"
+    assert "docker.service" in properties["After"].split()

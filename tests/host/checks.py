@@ -148,6 +148,7 @@ def test_cluster_init_starts_a_node_with_all_three_drivers(guest):
 
     guest.until(healthy, "all drivers are healthy")
     assert unit(guest, "Type") == "notify"
+    assert guest.run("systemctl show -P Conflicts nomad.slice") == ""
     assert "agent started" in guest.run("journalctl -t nomadpy -o cat")
 
 
@@ -301,7 +302,7 @@ def test_uninstalling_leaves_nothing_behind(guest):
     )
     left = guest.run(
         "ps -eo args; ip -br link; iptables-save; cat /proc/mounts; docker ps -a;"
-        "systemctl list-units --type=service,scope,mount; ls /run /var/lib/cni/networks;"
+        "systemctl list-units --type=service,scope,slice,mount; ls /run /run/systemd/system /var/lib/cni/networks;"
         "ls /sys/fs/cgroup/nomad.slice || true"
     )
     words = ("nomad", "NOMAD", "CNI", "veth", "httpd", "supervisors", jobs.IMAGE)

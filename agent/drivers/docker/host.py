@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from nomadpy import logs
+from nomadpy.agent.drivers import cgroups
 
 log = logs.get(__name__)
 
@@ -31,7 +32,8 @@ def cgroup_parent(info: dict[str, Any], parent: str) -> str:
         return ""
     name = parent.strip("/")
     if info.get("CgroupDriver") == "systemd":
-        return name if name.endswith(".slice") and "/" not in name else ""
+        # In a slice that the agent has not defined, systemd would stop containers behind Docker's back at shutdown.
+        return name if os.path.isfile(os.path.join(cgroups.RUNTIME_UNITS, name)) else ""
     return f"/{name}" if info.get("CgroupDriver") == "cgroupfs" else ""
 
 

@@ -121,7 +121,12 @@ def test_weights_stay_within_the_kernels_range():
         ({"CgroupDriver": "systemd", "SecurityOptions": ["name=rootless"]}, ""),
     ],
 )
-def test_the_parent_is_written_as_the_daemons_cgroup_driver_expects(info, parent):
+def test_the_parent_is_written_as_the_daemons_cgroup_driver_expects(
+    tmp_path, monkeypatch, info, parent
+):
+    monkeypatch.setattr(cgroups, "RUNTIME_UNITS", str(tmp_path))
+    assert host.cgroup_parent({"CgroupDriver": "systemd"}, "nomad.slice") == ""
+    (tmp_path / "nomad.slice").touch()
     assert host.cgroup_parent(info, "nomad.slice") == parent
 
 
