@@ -11,8 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
-import errno
 import os
 import pwd
 import shutil
@@ -21,9 +19,11 @@ from pathlib import Path
 from typing import Protocol
 
 from nomadpy import logs
+from nomadpy.agent import mounts
 from nomadpy.agent.drivers import cgroups
 from nomadpy.agent.drivers.base import TaskPaths
 from nomadpy.agent.folders import open_below, remove_tree
+from nomadpy.agent.mount_stage import release_stages
 from nomadpy.errors import DefiniteError, InvalidRequestError
 
 log = logs.get(__name__)
@@ -31,10 +31,6 @@ log = logs.get(__name__)
 SHARED = "alloc"
 SHARED_PARTS = ("data", "logs", "tmp")
 SECRETS_MB = 1
-
-_MS_NOSUID_NODEV_NOEXEC = 0x2 | 0x4 | 0x8
-_MNT_DETACH = 0x2
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class DirectoryError(DefiniteError):
@@ -260,10 +256,11 @@ class HostDirectories:
     def _remove(root: Path) -> None:
         if not root.is_dir() or root.is_symlink():
             return
+        release_stages(root)
         for task in root.iterdir():
             secrets = task / "secrets"
             if not task.is_symlink() and not secrets.is_symlink() and secrets.is_mount():
-                _unmount(secrets)
+                mounts.unmount(str(secrets))
         remove_tree(root)
 
     @staticmethod
@@ -422,20 +419,4 @@ def _used_below(root: str) -> int:
 def _mount_tmpfs(path: Path, owner: tuple[int, int] | None) -> None:
     uid, gid = owner or (os.geteuid(), os.getegid())
     options = f"size={SECRETS_MB}m,mode=0700,uid={uid},gid={gid}"
-    done = _libc.mount(
-        b"tmpfs",
-        os.fsencode(path),
-        b"tmpfs",
-        ctypes.c_ulong(_MS_NOSUID_NODEV_NOEXEC),
-        options.encode(),
-    )
-    if done != 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code), str(path))
-
-
-def _unmount(path: Path) -> None:
-    if _libc.umount2(os.fsencode(path), _MNT_DETACH) != 0:
-        code = ctypes.get_errno()
-        if code not in (errno.EINVAL, errno.ENOENT):
-            raise OSError(code, os.strerror(code), str(path))
+    mounts.mount("tmpfs", str(path), "tmpfs", mounts.NO_PROGRAMS, options)

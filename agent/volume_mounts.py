@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Callable, Mapping
 
 from nomadpy.agent.drivers.base import TaskVolume
 from nomadpy.agent.hooks.base import SetupError
+from nomadpy.agent.private_paths import is_within
 from nomadpy.agent.task_env import alloc_index, group_of
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.job import VolumeRequest
@@ -55,10 +57,18 @@ def task_volumes(
                 target=target,
                 read_only=info.read_only or request.read_only or bool(mount.read_only),
                 propagation=propagation,
+                enclosing=_enclosing(info.path, on_node),
                 selinux_label=mount.se_linux_label or "",
             )
         )
     return found
+
+
+def _enclosing(path: str, on_node: Mapping[str, HostVolumeInfo]) -> str:
+    """Return the innermost other writable volume that contains the path; "" if there is none."""
+    path = posixpath.normpath(path)
+    writable = (posixpath.normpath(one.path) for one in on_node.values() if not one.read_only)
+    return max((one for one in writable if one != path and is_within(path, one)), default="")
 
 
 def uses(alloc: Allocation, volume: str) -> bool:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 
 class WebFiles:
-    """base: its address. files: body by path. headers: of answers with files. asked: the paths and headers of all requests."""
+    """base: its address. files: body by path. headers: of answers with files or a status. asked: the paths and headers of all requests."""
 
     def __init__(self) -> None:
         self.base = ""
@@ -40,7 +40,7 @@ def serving() -> Iterator[WebFiles]:
             elif bare in web.moved:
                 self.answer(302, b"", Location=web.moved[bare])
             elif bare in web.status:
-                self.answer(web.status[bare], b"")
+                self.answer(web.status[bare], b"", **web.headers)
             elif bare in web.files:
                 self.answer(200, web.files[bare], **web.headers)
             else:

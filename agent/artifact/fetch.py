@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import os
 import shutil
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
@@ -17,6 +18,7 @@ from nomadpy.agent.artifact.checksum import Checksum
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.artifact.source import Source
 from nomadpy.agent.drivers.base import TaskPaths
+from nomadpy.agent.folders import pinned_file
 from nomadpy.clock import Clock
 from nomadpy.models.task_blocks import TaskArtifact
 
@@ -153,16 +155,20 @@ class Fetcher:
         """From the host's own disk, where the operator allows it."""
         wanted = Path(unquote(urlsplit(found.url).path)).resolve()
         allowed = [Path(folder).resolve() for folder in self._settings.local_paths]
-        if not any(wanted.is_relative_to(folder) for folder in allowed):
+        within = next((folder for folder in allowed if wanted.is_relative_to(folder)), None)
+        if within is None:
             raise ArtifactError(
                 "this node's operator allows no files from there: "
                 'client { options { "artifacts.local_paths" = "/DIRECTORY" } } would'
             )
-        with wanted.open("rb") as read, file.open("xb") as written:
-            while data := read.read(1 << 20):
-                written.write(data)
-                for one in counted:
-                    one.update(data)
+        with pinned_file(str(wanted), str(within)) as pinned:
+            if self._settings.private.resolved().is_secret(os.readlink(pinned)):
+                raise ArtifactError("jobs cannot copy the agent's files or the host's secrets")
+            with open(pinned, "rb") as read, file.open("xb") as written:
+                while data := read.read(1 << 20):
+                    written.write(data)
+                    for one in counted:
+                        one.update(data)
 
 
 def _part_of(tree: Path, part: str, *, single: bool) -> Path:

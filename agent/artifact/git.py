@@ -1,6 +1,7 @@
 """Fetch a commit of a git repository with the `git` program.
 
-Settings of the host's users do not apply, nothing is asked for, and submodules are not fetched.
+The git settings of the host's users do not apply, nothing is asked for, and submodules are not fetched. The agent's SSH keys
+and .netrc are used, as in Nomad, unless the operator sets `artifacts.isolate_git`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,10 @@ from nomadpy.agent.artifact.source import Source
 from nomadpy.agent.artifact.web import check_host
 
 _MOST_SAID = 500
+_ISOLATED_SSH = "-F /dev/null -o IdentityAgent=none -o IdentitiesOnly=yes -o IdentityFile=none"
+_ISOLATED_VARIABLES = frozenset(
+    ("PATH", "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY", "SSL_CERT_FILE", "SSL_CERT_DIR")
+)
 
 
 async def fetch(
@@ -29,12 +34,14 @@ async def fetch(
     """Fill `into`, a new directory, with the files of the commit; `.git` included. Raises ArtifactError."""
     host = urlsplit(source.url).hostname or ""
     check_host(host, settings)
-    await _check_name(host, settings)
+    addresses = await _checked_addresses(host, settings)
     ref, depth = source.options.get("ref", ""), source.options.get("depth", "")
     if ref.startswith("-") or (depth and not depth.isdigit()):
         raise ArtifactError(f"ref = {ref!r}, depth = {depth!r}: not a reference and a number")
     key = _key(source, into)
-    git = _Git(into, source.url, insecure=insecure, key=key)
+    git = _Git(
+        into, source.url, insecure=insecure, key=key, only=addresses if settings.isolate_git else []
+    )
     try:
         async with asyncio.timeout(settings.git_timeout_s):
             await git.run("init", "--quiet", str(into))
@@ -90,9 +97,7 @@ def _key(source: Source, into: Path) -> Path | None:
     return file
 
 
-async def _check_name(host: str, settings: ArtifactSettings) -> None:
-    if not host:
-        return
+async def _checked_addresses(host: str, settings: ArtifactSettings) -> list[str]:
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, None)
     except OSError as cause:
@@ -101,14 +106,19 @@ async def _check_name(host: str, settings: ArtifactSettings) -> None:
         ) from cause
     except UnicodeError as cause:
         raise ArtifactError(f"{host!r} is not a host name") from cause
-    for *_, address in found:
-        settings.check_address(str(address[0]))
+    addresses = list(dict.fromkeys(str(address[0]) for *_, address in found))
+    for address in addresses:
+        settings.check_address(address)
+    return addresses
 
 
 class _Git:
     """Runs git in one directory."""
 
-    def __init__(self, folder: Path, url: str, *, insecure: bool, key: Path | None) -> None:
+    def __init__(
+        self, folder: Path, url: str, *, insecure: bool, key: Path | None, only: list[str]
+    ) -> None:
+        """only: isolates git, which then connects to these addresses alone; empty for no isolation."""
         self._folder = folder
         self._program = shutil.which("git") or ""
         if not self._program:
@@ -116,8 +126,15 @@ class _Git:
         ssh = "ssh -o BatchMode=yes" + (
             f" -o IdentitiesOnly=yes -i {shlex.quote(str(key))}" if key else ""
         )
+        inherited = {
+            name: value for name, value in os.environ.items() if not name.startswith("GIT_")
+        }
+        if only:
+            ssh += f" {_ISOLATED_SSH} {_pinned_ssh(url, only[0])}"
+            inherited = {k: v for k, v in inherited.items() if k.upper() in _ISOLATED_VARIABLES}
+            inherited["HOME"] = os.devnull
         self._environment = {
-            **{name: value for name, value in os.environ.items() if not name.startswith("GIT_")},
+            **inherited,
             "GIT_TERMINAL_PROMPT": "0",
             "GIT_ASKPASS": "/bin/false",
             "GIT_CONFIG_GLOBAL": "/dev/null",
@@ -125,7 +142,7 @@ class _Git:
             "GIT_ALLOW_PROTOCOL": "http:https:ssh",
             "GIT_SSH_COMMAND": ssh,
             **({"GIT_SSL_NO_VERIFY": "1"} if insecure else {}),
-            **_settings(url),
+            **_settings(url, only),
         }
 
     async def run(self, *arguments: str) -> None:
@@ -159,7 +176,22 @@ def _reason(said: str) -> str:
     return _without_password(" ".join(lines[:end][-2:]))[:_MOST_SAID]
 
 
-def _settings(url: str) -> dict[str, str]:
+def _pinned_ssh(url: str, address: str) -> str:
+    """Options that make ssh connect to the address, and still look up the host key by name."""
+    host, port = urlsplit(url).hostname, _port(url)
+    alias = host if port == 22 else f"[{host}]:{port}"
+    return shlex.join(("-o", f"HostName={address}", "-o", f"HostKeyAlias={alias}"))
+
+
+def _port(url: str) -> int:
+    parts = urlsplit(url)
+    try:
+        return parts.port or {"http": 80, "https": 443}.get(parts.scheme, 22)
+    except ValueError as cause:
+        raise ArtifactError("the port in the URL is not a number from 1 to 65535") from cause
+
+
+def _settings(url: str, only: list[str]) -> dict[str, str]:
     """Where to fetch from, as variables: other users of the host can read the arguments of a process."""
     parts = urlsplit(url)
     user, found, host = parts.netloc.rpartition("@")
@@ -171,6 +203,11 @@ def _settings(url: str) -> dict[str, str]:
             "remote.origin.url": urlunsplit(parts._replace(netloc=host)),
             "http.extraHeader": f"Authorization: Basic {base64.b64encode(pair).decode()}",
         }
+    if only:
+        settings["http.followRedirects"] = "false"
+        if parts.hostname not in only:
+            listed = ",".join(f"[{one}]" if ":" in one else one for one in only)
+            settings["http.curloptResolve"] = f"{parts.hostname}:{_port(url)}:{listed}"
     variables = {"GIT_CONFIG_COUNT": str(len(settings))}
     for number, (key, value) in enumerate(settings.items()):
         variables[f"GIT_CONFIG_KEY_{number}"] = key

@@ -6,6 +6,7 @@ import ipaddress
 
 import msgspec
 
+from nomadpy.agent.private_paths import PrivatePaths
 from nomadpy.errors import DefiniteError
 
 GIB = 1 << 30
@@ -27,6 +28,8 @@ class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
     most_bytes: of one download. most_unpacked_bytes, most_files: of one archive. denied: networks that nothing is fetched
     from, link-local ones by default, because cloud providers hand out credentials of the host there. local_paths:
     directories of the host that jobs may copy from. cache_bytes: for downloads with a checksum, 0 for none.
+    private: never copied, even from local_paths. isolate_git: git gets none of the agent's credentials, connects only to
+    the checked address, and follows no redirects.
     """
 
     most_bytes: int = 100 * GIB
@@ -37,6 +40,8 @@ class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
     denied: tuple[str, ...] = ("169.254.0.0/16", "fe80::/10", "fd00:ec2::254/128")
     local_paths: tuple[str, ...] = ()
     cache_bytes: int = GIB
+    private: PrivatePaths = PrivatePaths()
+    isolate_git: bool = False
 
     def check(self) -> None:
         """Raise ValueError for a network that is none, or a path that is not absolute."""
@@ -51,8 +56,11 @@ class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
         address = ipaddress.ip_address(ip.partition("%")[0])
         if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None:
             address = address.ipv4_mapped
+        # Linux connects the unspecified address to loopback.
+        loopback = ipaddress.ip_address("127.0.0.1" if address.version == 4 else "::1")
+        reached = (address, loopback) if address.is_unspecified else (address,)
         for network in self.denied:
-            if address in ipaddress.ip_network(network, strict=False):
+            if any(one in ipaddress.ip_network(network, strict=False) for one in reached):
                 raise ArtifactError(
-                    f"this node fetches nothing from {ip}: its operator denies {network}"
+                    f"this node fetches nothing from {ip}: its operator denies {network} (artifacts.deny)"
                 )

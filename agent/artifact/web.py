@@ -57,7 +57,11 @@ def check_host(host: str, settings: ArtifactSettings) -> None:
     try:
         ipaddress.ip_address(host.partition("%")[0])
     except ValueError:
-        return
+        try:
+            # Forms such as 127.1 and 2130706433, which the HTTP client may connect to without resolving them.
+            host = socket.inet_ntoa(socket.inet_aton(host))
+        except (OSError, ValueError):
+            return
     settings.check_address(host)
 
 

@@ -75,6 +75,7 @@ class TaskVolume(msgspec.Struct, frozen=True, kw_only=True):
     """A directory of the node that the task gets. name: what the node calls it. path: absolute, on the host.
 
     target: where the task wants it, as its driver understands paths. propagation: private | host-to-task | bidirectional.
+    enclosing: another writable volume that contains `path`, whose tasks could replace it with a symlink; "" for none.
     """
 
     name: str
@@ -83,6 +84,7 @@ class TaskVolume(msgspec.Struct, frozen=True, kw_only=True):
     read_only: bool = False
     propagation: str = "private"
     selinux_label: str = ""
+    enclosing: str = ""
 
 
 class TaskConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -293,6 +295,21 @@ class HasDefaultUser(Protocol):
     """A driver whose tasks run as a certain user of the host when their job names none."""
 
     default_user: str
+
+
+@runtime_checkable
+class AssignsUsers(Protocol):
+    """A driver that may give a task without a `user` one of its own instead of the default user."""
+
+    async def assign_user(self, paths: TaskPaths, *, stable: bool) -> None:
+        """Choose the user before the task's directories are built. Raises DriverError.
+
+        stable: the task's files outlive its allocation, so later allocations need the same user."""
+        ...
+
+    def assigned_user(self, paths: TaskPaths) -> str:
+        """Return the chosen user, also after an agent restart; "" for the default user. Does not block."""
+        ...
 
 
 class Preparing(Protocol):

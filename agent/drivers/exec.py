@@ -1,6 +1,6 @@
 """The `exec` driver: processes of the host's own programs in a container, without an image.
 
-The container's `/` is the task's directory, with the host's programs bound into it read-only. The allocation's supervisor
+The container's `/` is the task's directory, with the host's programs in it read-only (exec_root.py). The allocation's supervisor
 starts it through an OCI runtime and is then its parent, as of plain processes: it holds the logs, and outlives the agent.
 """
 
@@ -31,6 +31,8 @@ from nomadpy.agent.drivers.capabilities import Granted, grant, last_known
 from nomadpy.agent.drivers.config_schema import decode, faults
 from nomadpy.agent.drivers.exec_config import ExecTaskConfig
 from nomadpy.agent.drivers.exec_policy import ExecModes, ExecPolicy
+from nomadpy.agent.drivers.exec_root import ExecRoot
+from nomadpy.agent.drivers.host_sources import volume_source
 from nomadpy.agent.drivers.host_users import DeniedIds, HostUser, host_user
 from nomadpy.agent.drivers.supervised import (
     SupervisedDriver,
@@ -39,6 +41,8 @@ from nomadpy.agent.drivers.supervised import (
     logs_of,
 )
 from nomadpy.agent.drivers.supervisor import process, tasks
+from nomadpy.agent.mount_stage import MountStage
+from nomadpy.agent.private_paths import PrivatePaths, ResolvedPaths
 from nomadpy.clock import Clock
 from nomadpy.models.agent_folders import STATE_DIR
 
@@ -72,6 +76,7 @@ class ExecDriver(SupervisedDriver):
         *,
         chroot: Mapping[str, str] | None = None,
         users: dynamic_users.DynamicUsers | None = None,
+        private: PrivatePaths | None = None,
         **more: Any,
     ) -> None:
         """more: see SupervisedDriver. Raises ValueError for a policy that says nothing sensible."""
@@ -85,6 +90,7 @@ class ExecDriver(SupervisedDriver):
             if found := _mode_faults("allowed_modes", mode):
                 raise ValueError(found[0])
         self._policy = policy
+        self._private = private or PrivatePaths()
         self._denied = DeniedIds(self.name, policy.denied_host_uids, policy.denied_host_gids)
         self._users = users or dynamic_users.DynamicUsers()
         if policy.dynamic_users:
@@ -161,7 +167,13 @@ class ExecDriver(SupervisedDriver):
             runtime = await self._found_runtime()
         except oci_runtime.NoRuntimeError as cause:
             raise DriverError(f"exec is not available on this node: {cause}") from cause
-        return await self._launch(task, await asyncio.to_thread(self._request, task, runtime))
+        stage = MountStage(task.paths.task)
+        try:
+            request, warnings = await asyncio.to_thread(self._request, task, runtime, stage)
+            return msgspec.structs.replace(await self._launch(task, request), warnings=warnings)
+        finally:
+            # The container has its own copies of the mounts by now.
+            await asyncio.to_thread(stage.release)
 
     async def notices(self, task_id: str) -> AsyncIterator[str]:
         """See GivesNotice: what the kernel counts of the task's groups."""
@@ -256,15 +268,32 @@ class ExecDriver(SupervisedDriver):
         kept = [name for name in granted.kept if name not in _SWITCHES_USER]
         return Granted(kept=kept, added=granted.added)
 
-    def _request(self, task: TaskConfig, runtime: str) -> dict[str, Any]:
-        """All that the supervisor needs; looks at users and files, so it blocks a little."""
+    def _mounts(self, task: TaskConfig, stage: MountStage) -> tuple[list[oci.Bind], list[str]]:
+        """Stage the container's mounts; return them and warnings. Raises DriverError."""
+        private = self._private.resolved()
+        try:
+            root = ExecRoot(self._chroot, task.paths.task, stage, private)
+            on_top = _binds(task, stage, private)
+            if uid := self._users.leased(task.paths):
+                entries = dynamic_users.account_entries(uid).items()
+                on_top[:0] = [bind for path, line in entries for bind in root.extended(path, line)]
+            return root.binds(on_top), root.warnings
+        except OSError as cause:
+            raise DriverError(
+                f"failed to prepare the task's mounts: {cause}", recoverable=True
+            ) from cause
+
+    def _request(
+        self, task: TaskConfig, runtime: str, stage: MountStage
+    ) -> tuple[dict[str, Any], list[str]]:
+        """All that the supervisor needs, and warnings; looks at users and files, so it blocks a little."""
         config = decode(task.config, ExecTaskConfig)
         bundle = _bundle_of(task)
         task = msgspec.structs.replace(task, user=task.user or self.default_user)
         private_pids = (config.pid_mode or self._policy.default_pid_mode) == "private"
         private_ipc = (config.ipc_mode or self._policy.default_ipc_mode) == "private"
         user = self._task_user(task, shares_host=not (private_pids and private_ipc))
-        chroot = oci.chroot_binds(self._chroot)
+        binds, warnings = self._mounts(task, stage)
         container = oci.Container(
             args=[_command(config.command, task), *config.args],
             env=self._env(task, []),
@@ -274,7 +303,7 @@ class ExecDriver(SupervisedDriver):
             groups=user.groups,
             capabilities=self._capabilities(config, user),
             root=task.paths.task,
-            binds=[*chroot, *_binds(task, chroot)],
+            binds=binds,
             devices=task.devices,
             private_pids=private_pids,
             private_ipc=private_ipc,
@@ -309,7 +338,7 @@ class ExecDriver(SupervisedDriver):
             "logs": logs_of(task),
             "bundle": bundle,
             "config": described,
-        }
+        }, warnings
 
     def _cgroup(self, task: TaskConfig) -> str:
         name = f"{task.alloc_id}.{task.task}.{task.attempt}.scope"
@@ -369,11 +398,8 @@ def _limits(task: TaskConfig, pids: int) -> oci.Limits:
     )
 
 
-def _binds(task: TaskConfig, chroot: list[oci.Bind]) -> list[oci.Bind]:
-    """What belongs to the task: the shared directory, and what others than its config give it.
-
-    A file that replaces one of the host's read-only ones, such as /etc/resolv.conf, is left out where the host has none.
-    """
+def _binds(task: TaskConfig, stage: MountStage, private: ResolvedPaths) -> list[oci.Bind]:
+    """What belongs to the task: the shared directory, and what others than its config give it."""
     given = [
         oci.Bind(
             source=mount.host_path,
@@ -382,19 +408,14 @@ def _binds(task: TaskConfig, chroot: list[oci.Bind]) -> list[oci.Bind]:
             propagation=mount.propagation,
         )
         for mount in task.mounts
-        if all(
-            os.path.exists(bind.source + mount.task_path.removeprefix(bind.target))
-            for bind in chroot
-            if mount.task_path.startswith(f"{bind.target.rstrip('/')}/")
-        )
     ]
     for volume in task.volumes:
-        target = posixpath.normpath(posixpath.join("/", volume.target))
+        target = posixpath.normpath(posixpath.join("/", volume.target.lstrip("/")))
         if target.strip("/") == "":
             raise DriverError(f"volume {volume.name!r} cannot be the root of the task's files")
         given.append(
             oci.Bind(
-                source=volume.path,
+                source=volume_source(volume, stage, private),
                 target=target,
                 read_only=volume.read_only,
                 propagation=volume.propagation,

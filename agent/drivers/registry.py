@@ -16,10 +16,12 @@ from nomadpy.agent.drivers.config_schema import decode
 from nomadpy.agent.drivers.cpu_control import CpuControl
 from nomadpy.agent.drivers.docker.driver import DockerDriver
 from nomadpy.agent.drivers.docker.policy import DockerPolicy
+from nomadpy.agent.drivers.dynamic_users import DEFAULT_IDS, DynamicUsers
 from nomadpy.agent.drivers.exec import ExecDriver, ExecPolicy
 from nomadpy.agent.drivers.mock import MockDriver
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
+from nomadpy.agent.private_paths import PrivatePaths
 from nomadpy.clock import Clock
 from nomadpy.errors import ConfigError
 
@@ -71,6 +73,8 @@ def build(
     state_dir: str = "",
     alloc_dir: str = "",
     chroot: Mapping[str, str] | None = None,
+    dynamic_ids: range = DEFAULT_IDS,
+    private: PrivatePaths | None = None,
 ) -> Drivers:
     """Build the drivers.
 
@@ -78,6 +82,7 @@ def build(
     `driver.raw_exec.enable`, `docker.privileged.enabled`, `docker.volumes.enabled`, `driver.allowlist` and `driver.denylist` are heard. mock: whether
     the mock driver exists. state_dir: for what drivers must know after a restart of the agent, "" for nowhere.
     alloc_dir: where allocations are kept. chroot: host path to path in the containers of `exec`; empty for the usual ones.
+    dynamic_ids: the UIDs of dynamic users. private: what isolated tasks must not see.
     Raises ConfigError for a block that cannot be understood.
     """
     old = options or {}
@@ -92,13 +97,16 @@ def build(
     fork_server = ForkServer()
     cpu = CpuControl()
     drivers: dict[str, Driver] = {
-        "raw_exec": RawExecDriver(
-            clock,
-            _policy("raw_exec", raw_exec, RawExecPolicy),
-            core_mhz=core_mhz,
-            cgroup_parent=cgroup_parent,
-            fork_server=fork_server,
-            cpu=cpu,
+        "raw_exec": _checked(
+            "raw_exec",
+            lambda: RawExecDriver(
+                clock,
+                _policy("raw_exec", raw_exec, RawExecPolicy),
+                core_mhz=core_mhz,
+                cgroup_parent=cgroup_parent,
+                fork_server=fork_server,
+                cpu=cpu,
+            ),
         ),
         "exec": _checked(
             "exec",
@@ -106,6 +114,8 @@ def build(
                 clock,
                 _policy("exec", plugins.get("exec", {}), ExecPolicy),
                 chroot=chroot,
+                private=private,
+                users=DynamicUsers(dynamic_ids, alloc_dir),
                 core_mhz=core_mhz,
                 cgroup_parent=cgroup_parent,
                 fork_server=fork_server,
@@ -122,6 +132,7 @@ def build(
                 alloc_dir=alloc_dir,
                 cgroup_parent=cgroup_parent,
                 cpu=cpu,
+                private=private,
             ),
         ),
     }

@@ -12,6 +12,7 @@ import msgspec
 
 from nomadpy.agent import task_env
 from nomadpy.agent.drivers.base import (
+    AssignsUsers,
     Driver,
     DriverNetwork,
     ExecInput,
@@ -63,6 +64,7 @@ class TaskSetup:
         """
         self._context = context
         self.alloc = alloc
+        self._names_user = bool(task.user)
         self.task = self._with_user(task)
         self.network: DriverNetwork | None = None
         self.updates = Pulse()
@@ -171,6 +173,9 @@ class TaskSetup:
         if attempt == 1:
             now_ns = context.clock.now_ns()
             self._post(messages.Note(event=events.setup(now_ns, "Building Task Directory")))
+        if isinstance(driver, AssignsUsers) and not self._names_user:
+            await driver.assign_user(self.paths, stable=bool(task_env.group_of(self.alloc).volumes))
+            task = self.task = self._with_user(msgspec.structs.replace(self.task, user=""))
         await context.directories.build(self.alloc.id, task.name, task.user)
         await self.hooks.prepare()
         try:
@@ -197,7 +202,9 @@ class TaskSetup:
         driver = self._context.drivers.get(task.driver)
         if task.user or not isinstance(driver, HasDefaultUser):
             return task
-        return msgspec.structs.replace(task, user=driver.default_user)
+        paths = self._context.directories.paths(self.alloc.id, task.name)
+        assigned = driver.assigned_user(paths) if isinstance(driver, AssignsUsers) else ""
+        return msgspec.structs.replace(task, user=assigned or driver.default_user)
 
     def _prepared(self) -> Prepared:
         return combined((self._shared.prepared, self.hooks.prepared))

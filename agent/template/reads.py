@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
+import re
 from pathlib import Path
 
 import msgspec
 
+from nomadpy.agent.folders import pinned_file
 from nomadpy.agent.hooks.base import HookedTask
+from nomadpy.agent.private_paths import PrivatePaths, is_within
 from nomadpy.agent.task_dir import TaskDirectories
 from nomadpy.agent.template.inputs import Input, Kind
 from nomadpy.agent.template.limits import MAX_FILE
@@ -80,10 +85,12 @@ class TaskReads:
         subject = self._subject
         found = place(path, subject.task.name, subject.paths)
         outside = Path(path)
+        is_own = found and is_within(path, os.path.dirname(subject.paths.task))
+        on_host = self._settings.host_files and outside.is_absolute() and not is_own
         data: bytes | None
         try:
-            if self._settings.host_files and outside.is_absolute() and await _is_file(outside):
-                data = await asyncio.to_thread(_start_of, outside)
+            if on_host and await _is_file(outside):
+                data = await asyncio.to_thread(_start_of, outside, self._settings.private)
             elif found is None:
                 raise InvalidRequestError(f"file {path!r} is outside of the task's directories")
             else:
@@ -102,6 +109,11 @@ async def _is_file(path: Path) -> bool:
     return await asyncio.to_thread(path.is_file)
 
 
-def _start_of(path: Path) -> bytes:
-    with path.open("rb") as file:
-        return file.read(MAX_FILE)
+def _start_of(path: Path, private: PrivatePaths) -> bytes:
+    with pinned_file(os.path.realpath(path), "/") as pinned:
+        real = os.readlink(pinned)
+        # /proc has the environments of the agent and of other tasks.
+        if private.resolved().is_secret(real) or re.match(r"/proc/[0-9]+/", real):
+            raise OSError(errno.EACCES, "it is private to the agent or the host")
+        with open(pinned, "rb") as file:
+            return file.read(MAX_FILE)

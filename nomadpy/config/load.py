@@ -71,7 +71,8 @@ def load(paths: Sequence[str], flags: Mapping[str, Any], dev: bool = False) -> C
     if dev:
         _keep_on(said)
     said.merge(read_flags(flags))
-    return _finish(said, dev=dev)
+    sources = tuple(map(os.path.abspath, paths))
+    return msgspec.structs.replace(_finish(said, dev=dev), sources=sources)
 
 
 def load_text(

@@ -85,10 +85,12 @@ class Config(Settings, frozen=True, kw_only=True):
     """The settings in force, and where each came from.
 
     dev_mode: state and directories are temporary. origins: dotted path to "file:line", "-flag" or "-dev", for what was said.
+    sources: the absolute paths of the files and directories that were loaded.
     """
 
     dev_mode: bool = False
     origins: dict[str, str] = msgspec.field(default_factory=dict)
+    sources: tuple[str, ...] = ()
 
     @property
     def plugins(self) -> dict[str, dict[str, Any]]:

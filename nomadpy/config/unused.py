@@ -65,7 +65,6 @@ REASONS: dict[str, str] = {
     "client.template.nomad_retry.attempts": "reads are tried again for as long as a task needs them",
     "client.template.vault_default_lease_duration": _CONSUL,
     "client.template.vault_retry": _CONSUL,
-    "client.users": "dynamic users are not part of this version",
     "consul": _CONSUL,
     "disable_anonymous_signature": "nothing is ever reported",
     "disable_update_check": "nothing is ever looked up",

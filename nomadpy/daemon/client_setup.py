@@ -33,6 +33,7 @@ from nomadpy.daemon.gauges.collect import (
     HostFigures,
 )
 from nomadpy.daemon.held_allocations import HeldAllocations
+from nomadpy.daemon.private_paths import private_paths
 from nomadpy.daemon.server_process import ServerProcess
 from nomadpy.daemon.settings import (
     agent_config,
@@ -103,7 +104,7 @@ class ClientParts:
         for folder in (settings.data_dir, settings.alloc_dir):
             Path(folder).mkdir(mode=0o711, parents=True, exist_ok=True)
         let_through(Path(config.data_dir), Path(settings.alloc_dir))
-        speed = core_mhz()
+        speed, users = core_mhz(), config.client.users
         drivers = self.drivers = build(
             driver_plugins(config.plugins),
             self._clock,
@@ -113,6 +114,8 @@ class ClientParts:
             state_dir=settings.data_dir,
             alloc_dir=settings.alloc_dir,
             chroot=config.client.chroot_env,
+            dynamic_ids=range(users.dynamic_user_min, users.dynamic_user_max + 1),
+            private=private_paths(config),
         )
         self.host = HostFigures(
             HostSampler(self._clock, alloc_dir=settings.alloc_dir, core_mhz=speed), self._clock

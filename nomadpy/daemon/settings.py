@@ -12,6 +12,7 @@ from nomadpy.agent.fingerprint.parts import FingerprintConfig
 from nomadpy.agent.garbage import GarbageLimits
 from nomadpy.agent.network.settings import PACKAGED, NetworkSettings
 from nomadpy.agent.pressure import PressureLimits
+from nomadpy.agent.private_paths import PrivatePaths
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.agent.template.settings import Wait as TemplateWait
 from nomadpy.config.addresses import join_host_port, split_host_port
@@ -20,6 +21,7 @@ from nomadpy.config.blocks import ClientTemplate, Ports
 from nomadpy.config.byte_sizes import parse_size
 from nomadpy.config.cluster_defaults import inherited_settings
 from nomadpy.config.model import Config
+from nomadpy.daemon.private_paths import private_paths
 from nomadpy.errors import ConfigError
 from nomadpy.models.node import (
     HostNetworkInfo,
@@ -217,6 +219,7 @@ def agent_config(config: Config, http: str, servers: list[str]) -> AgentConfig:
     """What the client agent runs by."""
     client = config.client
     reserved = client.reserved
+    private = private_paths(config)
     return AgentConfig(
         name=config.name,
         region=config.region,
@@ -259,12 +262,14 @@ def agent_config(config: Config, http: str, servers: list[str]) -> AgentConfig:
         intro_token=config.client.intro_token,
         acl_enabled=config.acl.enabled,
         acl_token_ttl_s=config.acl.token_ttl / 1e9,
-        artifacts=_artifact_settings(config),
-        templates=template_settings(config.client.template),
+        artifacts=_artifact_settings(config, private),
+        templates=template_settings(config.client.template, private),
     )
 
 
-def template_settings(said: ClientTemplate) -> TemplateSettings:
+def template_settings(
+    said: ClientTemplate, private: PrivatePaths | None = None
+) -> TemplateSettings:
     """What templates may do on this node."""
     bounds = said.wait_bounds
     return TemplateSettings(
@@ -274,13 +279,14 @@ def template_settings(said: ClientTemplate) -> TemplateSettings:
         else TemplateWait(least_s=bounds.min / 1e9, most_s=bounds.max / 1e9),
         denied=(*said.function_denylist, *said.function_blacklist),
         host_files=said.disable_file_sandbox,
+        private=private or PrivatePaths(),
         query_s=said.block_query_wait / 1e9,
         retry_s=said.nomad_retry.backoff / 1e9,
         retry_most_s=said.nomad_retry.max_backoff / 1e9,
     )
 
 
-def _artifact_settings(config: Config) -> ArtifactSettings:
+def _artifact_settings(config: Config, private: PrivatePaths) -> ArtifactSettings:
     said, options = config.client.artifact, config.client.options
     usual = ArtifactSettings()
     try:
@@ -293,11 +299,21 @@ def _artifact_settings(config: Config) -> ArtifactSettings:
             denied=_listed(options, "artifacts.deny", usual.denied),
             local_paths=_listed(options, "artifacts.local_paths", ()),
             cache_bytes=parse_size(options.get("artifacts.cache_size", "1GiB")),
+            private=private,
+            isolate_git=_switch(options, "artifacts.isolate_git"),
         )
         settings.check()
     except ValueError as error:
         raise ConfigError(f"client.artifact and client.options: {error}") from error
     return settings
+
+
+def _switch(options: Mapping[str, str], name: str) -> bool:
+    """An option that is off by default. Raises ValueError."""
+    value = options.get(name, "false")
+    if value.lower() not in ("true", "false", "1", "0"):
+        raise ValueError(f'{name} must be "true" or "false", not {value!r}')
+    return value.lower() in ("true", "1")
 
 
 def _listed(options: Mapping[str, str], name: str, usual: tuple[str, ...]) -> tuple[str, ...]:

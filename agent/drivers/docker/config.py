@@ -395,6 +395,8 @@ def _binds(
                 raise ConfigRefusedError("volumes are not enabled; cannot use volume driver")
         else:
             source = _host_path(source, task, policy, resolve)
+            if ":" in source:
+                raise ConfigRefusedError(f"a colon in {source!r} cannot be mounted")
         options = [option for part in mode for option in part.split(",")]
         if label and not {"z", "Z"} & set(options):
             options.append(label)

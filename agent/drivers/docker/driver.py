@@ -45,11 +45,13 @@ from nomadpy.agent.drivers.docker.logs import LogFollower
 from nomadpy.agent.drivers.docker.network import driver_network, port_map
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 from nomadpy.agent.drivers.docker.seccomp import with_profiles
+from nomadpy.agent.drivers.docker.sources import BindSources, release_sources
 from nomadpy.agent.drivers.docker.user import give_secrets
 from nomadpy.agent.drivers.session import Put, merge
 from nomadpy.agent.drivers.supervised import note_process, notes_of
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.fingerprint.parts import parse_ids
+from nomadpy.agent.private_paths import PrivatePaths
 from nomadpy.clock import Clock
 from nomadpy.models.agent_folders import STATE_DIR
 from nomadpy.models.stats import ResourceUsage
@@ -114,6 +116,7 @@ class DockerDriver:
         alloc_dir: str = "",
         cgroup_parent: str = cgroups.DEFAULT_PARENT,
         cpu: CpuControl | None = None,
+        private: PrivatePaths | None = None,
     ) -> None:
         """Raises ValueError for an invalid policy.
 
@@ -126,6 +129,7 @@ class DockerDriver:
         self._info: dict[str, Any] | None = None
         self._clock = clock
         self._policy = policy or DockerPolicy()
+        self._private = private or PrivatePaths()
         self._core_mhz = core_mhz
         self._engine = DockerEngine(self._policy.endpoint, self._policy.tls)
         self._tasks: dict[str, _Task] = {}
@@ -205,6 +209,7 @@ class DockerDriver:
             started = await self._start(task, config, image)
         except BaseException:
             self._images.release(image)
+            await asyncio.to_thread(release_sources, task)
             raise
         return msgspec.structs.replace(started, warnings=[warning]) if warning else started
 
@@ -241,13 +246,17 @@ class DockerDriver:
         )
         if parent := await self._parent():
             spec.body["HostConfig"]["CgroupParent"] = parent
-        container = await self._create(task, config, spec.body)
+        sources = BindSources(task, self._private)
+        container = await self._create(
+            task, config, await asyncio.to_thread(sources.secure, spec.body)
+        )
         follows = self._collects(task)
         try:
             if follows:
                 await asyncio.to_thread(LogFollower.begin, _prefix(task), _position_path(task))
             await give_secrets(self._engine, container, task.paths.secrets)
             await self._engine.start(container)
+            await asyncio.to_thread(sources.started)
             facts = await self._engine.inspect(container)
         except BaseException as error:
             # The daemon may have restarted with another cgroup driver.
@@ -347,6 +356,7 @@ class DockerDriver:
         finally:
             self._images.release(task.image)
         await asyncio.to_thread(notes_of(task.config).remove)
+        await asyncio.to_thread(release_sources, task.config)
         position = _position_path(task.config)
         if await asyncio.to_thread(os.path.exists, position):
             await asyncio.to_thread(os.unlink, position)

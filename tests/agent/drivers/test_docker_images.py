@@ -334,3 +334,29 @@ async def test_a_start_that_is_given_up_ends_the_download(
     last.cancel()
     await until(lambda: images.dropped)
     await driver.close()
+
+
+async def test_a_private_image_runs_only_in_namespaces_that_can_pull_it(
+    docker_host: str, tmp_path: Path, images: Registry
+) -> None:
+    name = images.push("team-a", "1", says="only for team a\n")
+    images.login = "robot:hunter2"
+    login = {"auth": [{"username": "robot", "password": "hunter2"}]}
+
+    async def fetch(namespace: str, image: str = name, *, private: bool = True, **more: Any) -> str:
+        """With a new agent process each time."""
+        policy = DockerPolicy(endpoint=docker_host, private_images=private)
+        driver = DockerDriver(SystemClock(), policy, state_dir=str(tmp_path))
+        task = make_task(tmp_path, "true", namespace=namespace, more={"image": image, **more})
+        try:
+            return (await driver.make_ready(task, Preparation())).fetched["image"]
+        finally:
+            await driver.close()
+
+    image = await fetch("a", **login)
+    with pytest.raises(DriverError, match="Failed to pull"):
+        await fetch("b")
+    assert await fetch("b", private=False) == image
+    assert await fetch("c", **login) == image
+    images.forget()
+    assert await fetch("a") == await fetch("c") == image
