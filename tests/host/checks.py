@@ -169,9 +169,13 @@ def test_tasks_of_every_driver_serve_on_the_bridge(guest):
 
 def test_an_exec_task_cannot_read_the_hosts_secrets(guest):
     paths = ["/etc/nomadpy/admin.env", "/etc/shadow", "/etc/passwd"]
-    guest.run(f"ls {' '.join(paths)}")
+    # Readable by everyone, so that only the task's isolation can keep it out.
+    guest.run("chmod o+r /etc/nomadpy/admin.env /etc/shadow")
+    guest.run(f"runuser -u nobody -- cat {' '.join(paths)} > /dev/null")
     submit(guest, jobs.snoop(paths))
-    assert lives(guest, until_status(guest, "snoop", "complete", 1)) == {"exec": ["/etc/passwd"]}
+    readable = lives(guest, until_status(guest, "snoop", "complete", 1))
+    guest.run("chmod o-r /etc/nomadpy/admin.env /etc/shadow")
+    assert readable == {"exec": ["/etc/passwd"]}
 
 
 def test_a_task_that_exceeds_its_memory_is_reported_as_oom_killed(guest):
