@@ -21,7 +21,7 @@ _HOST_PATTERNS = ("/etc/ssh/ssh_host_*_key", "/var/backups/*shadow*")
 
 
 class PrivatePaths(msgspec.Struct, frozen=True, kw_only=True):
-    """The agent's private paths; the host's secrets are always included. Methods block, and resolve symlinks anew.
+    """The agent's private paths; the host's secrets are always included. Methods block, and resolve symlinks on every call.
 
     secrets: files, and directories with everything in them. patterns: globs for more secrets.
     homes: directories that are hidden as a whole, but inside which an operator may offer a path that is not a secret,
