@@ -398,15 +398,13 @@ async def test_a_container_removed_behind_our_back_is_an_error(
     await driver.close()
 
 
-async def test_a_container_that_links_its_local_folder_to_the_host_is_not_started_again(
+async def test_a_task_whose_local_directory_is_a_symlink_to_the_host_is_not_started(
     docker_host: str, tmp_path: Path
 ) -> None:
     driver = make_driver(docker_host)
-    script = "busybox mv /own/local /own/moved && busybox ln -s /etc /own/local"
-    task = make_task(tmp_path, script, more={"volumes": [".:/own"]})
-    await driver.start(task)
-    assert (await driver.wait(task.id)).successful
-    await driver.destroy(task.id)
+    task = make_task(tmp_path, "true")
+    (tmp_path / "web/local").rmdir()
+    (tmp_path / "web/local").symlink_to("/etc")
     with pytest.raises(DriverError, match="web/local was replaced by a link"):
         await driver.start(task)
     await driver.close()
