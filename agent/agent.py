@@ -19,6 +19,7 @@ from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.endpoints import Endpoints, Registry, TaskLogs
 from nomadpy.agent.garbage import GarbageCollector, GarbageLimits
 from nomadpy.agent.home_cluster import HomeCluster
+from nomadpy.agent.hooks.disk_limit import FULL_PERCENT
 from nomadpy.agent.hooks.order import HookOrder, standard_hooks
 from nomadpy.agent.hooks.services import NodeServices
 from nomadpy.agent.host_volumes import HostVolumes
@@ -263,6 +264,14 @@ class Agent:
             clock=clock,
             entropy=entropy,
         )
+        disk_rule = config.options.get(DISK_OPTION, "").lower()
+        if disk_rule not in ("", "0", "1", "false", "true", "pressure"):
+            log.warning(
+                "option must be true, false or pressure; using true",
+                option=DISK_OPTION,
+                value=disk_rule,
+            )
+        full_percent = (config.pressure.disk if config.pressure else 0.0) or FULL_PERCENT
         hooks = standard_hooks(
             credentials=signed,
             devices=self.devices,
@@ -270,7 +279,9 @@ class Agent:
             migration=DiskMigration(caller, self._directories, lambda: self._identity),
             node=lambda: self.registration.node,
             clock=clock,
-            disk_enforced=config.options.get(DISK_OPTION, "").lower() not in ("0", "false"),
+            disk_enforced=disk_rule not in ("0", "false", "pressure"),
+            disk_evict_percent=full_percent if disk_rule == "pressure" else 0.0,
+            host_stats=host_stats,
             services=self.services,
             artifacts=Fetcher(
                 config.artifacts,

@@ -23,6 +23,8 @@ _UNFIT = re.compile(r"[^A-Za-z0-9_]")
 _UNFIT_IN_META = re.compile(r"[^A-Za-z0-9_.]")
 # What a shell understands besides a name, such as ${x:-1}, is not meant for us.
 _NAME = re.compile(r"""[A-Za-z0-9_.\-]+(\[["'][^"']+["']\])?""")
+# A function call or an operator. Nomad evaluates those in `config`; here they stay as written, which must not go unnoticed.
+_EXPRESSION = re.compile(r"[a-z]+\(|[\w.-]+ +[-+*/%=!<>?&|]")
 _INDEX = re.compile(r"\[(\d+)\]$")
 
 
@@ -30,13 +32,15 @@ class TaskEnvironment(msgspec.Struct, frozen=True, kw_only=True):
     """variables: what the task gets. names: what `${...}` may refer to, node attributes and metadata included.
 
     host_names: the same with the host's paths.
-    inherited: variables that the driver adds; only the job's `Env` may refer to them, elsewhere they are left to a shell.
+    inherited: the agent's variables that the driver passes on; they are among `names`.
+    template_names: what a template's `env` function sees: `names` without secrets and what templates themselves set.
     """
 
     variables: dict[str, str]
     names: dict[str, str]
     host_names: dict[str, str]
     inherited: dict[str, str] = {}
+    template_names: dict[str, str] = {}
 
     def resolve(self, text: str) -> str:
         """Replace what is known in `text`; the rest stays verbatim."""
@@ -60,9 +64,8 @@ class TaskEnvironment(msgspec.Struct, frozen=True, kw_only=True):
         return [
             name
             for name in references(text)
-            if _NAME.fullmatch(name)
+            if (_NAME.fullmatch(name) or _EXPRESSION.match(name))
             and lookup(name, self.names) is None
-            and lookup(name, self.inherited) is None
         ]
 
 
@@ -99,23 +102,24 @@ def build(
     }
     for mapping in ports_of(alloc, task.name):
         variables.update(_port(mapping, (ports_inside or {}).get(mapping.label, mapping.to)))
+    variables.update(_task_networks(alloc, task.name))
     variables.update({key: translated(value, paths, seen) for key, value in extra.items()})
     variables.update(devices or {})
-    names = {**_node_names(node, region), **(more_names or {}), **variables}
-    meta = {
-        key: interpolate(value, names) for key, value in _merged_meta(alloc, group, task).items()
-    }
-    variables.update(_meta_variables(meta))
-    names.update(variables)
-    # Entries do not refer to each other: the order of a map on the wire means nothing.
-    known = {**(inherited or {}), **names}
-    own = {key: interpolate(value, known) for key, value in sorted((task.env or {}).items())}
-    own.update(chosen or {})
-    own.update(devices or {})
-    variables.update(own)
-    names.update(own)
+    facts = _node_names(node, region)
+    known = {**facts, **(more_names or {})}
+    variables.update(_meta_variables(_merged_meta(alloc, group, task), known | variables))
+    known = {**(inherited or {}), **known, **variables}
+    variables.update(_resolved(task.env or {}, known))
+    template_names = {**(inherited or {}), **facts, **variables, **(devices or {})}
+    variables.update(chosen or {})
+    variables.update(devices or {})
+    names = known | variables
     found = TaskEnvironment(
-        variables=variables, names=names, host_names=names, inherited=dict(inherited or {})
+        variables=variables,
+        names=names,
+        host_names=names,
+        inherited=dict(inherited or {}),
+        template_names=template_names,
     )
     if seen == paths:
         return found
@@ -178,8 +182,27 @@ def alloc_index(name: str) -> str:
 
 
 def names_of(alloc: Allocation, node: Node, region: str) -> dict[str, str]:
-    """What `${...}` may refer to in the definition of a group: the node, and who the allocation is."""
-    return {**_node_names(node, region), **_identity(alloc, node, region)}
+    """What `${...}` may refer to in the definition of a group: the node, the allocation, its ports and its meta."""
+    names = {**_node_names(node, region), **_identity(alloc, node, region)}
+    for mapping in ports_of(alloc, ""):
+        names.update(_port(mapping, mapping.to))
+    return names | _meta_variables(_merged_meta(alloc, group_of(alloc), None), names)
+
+
+def _resolved(
+    entries: Mapping[str, str], known: Mapping[str, str], prefix: str = ""
+) -> dict[str, str]:
+    """Interpolate the values of a block. They may refer to each other, as `prefix` and key, where `known` has no such name.
+
+    A reference is followed through one entry only, which keeps the size of the result bounded.
+    """
+    siblings = {f"{prefix}{key}": interpolate(value, known) for key, value in entries.items()}
+    names = {**siblings, **known}
+    return {
+        # An entry cannot define itself.
+        key: interpolate(value, known if f"{prefix}{key}" in references(value) else names)
+        for key, value in sorted(entries.items())
+    }
 
 
 def _identity(alloc: Allocation, node: Node, region: str) -> dict[str, str]:
@@ -249,27 +272,48 @@ def _port(mapping: PortMapping, to: int) -> dict[str, str]:
         f"NOMAD_PORT_{label}": inside,
         f"NOMAD_ADDR_{label}": f"{joined}:{host}",
         f"NOMAD_ALLOC_PORT_{label}": inside,
+        # Nomad sets this one with the label as it is written.
+        f"NOMAD_ALLOC_PORT_{mapping.label}": inside,
         f"NOMAD_HOST_IP_{label}": address,
         f"NOMAD_HOST_PORT_{label}": host,
         f"NOMAD_HOST_ADDR_{label}": f"{joined}:{host}",
     }
 
 
-def _merged_meta(alloc: Allocation, group: TaskGroup, task: Task) -> dict[str, str]:
+def _task_networks(alloc: Allocation, task: str) -> dict[str, str]:
+    """Variables for ports in the `resources` of tasks. Those of other tasks have the task's name before the label."""
+    variables = {}
+    given = alloc.allocated_resources
+    for name, resources in ((given.tasks if given is not None else None) or {}).items():
+        for network in resources.networks or []:
+            ip = network.ip
+            for port in [*(network.reserved_ports or []), *(network.dynamic_ports or [])]:
+                if name == task:
+                    variables[f"NOMAD_IPv{6 if ':' in ip else 4}_{variable_part(port.label)}"] = ip
+                    continue
+                label = variable_part(f"{name}_{port.label}")
+                variables[f"NOMAD_IP_{label}"] = ip
+                variables[f"NOMAD_PORT_{label}"] = str(port.value)
+                variables[f"NOMAD_ADDR_{label}"] = f"{f'[{ip}]' if ':' in ip else ip}:{port.value}"
+    return variables
+
+
+def _merged_meta(alloc: Allocation, group: TaskGroup, task: Task | None) -> dict[str, str]:
     job = alloc.job
     job_meta = (job.meta if job is not None else None) or {}
     # What a dispatch may leave out is there all the same.
     optional: dict[str, str] = {}
     if job is not None and job.dispatched and job.parameterized_job is not None:
         optional = dict.fromkeys(job.parameterized_job.meta_optional or [], "")
-    return {**optional, **job_meta, **(group.meta or {}), **(task.meta or {})}
+    return {**optional, **job_meta, **(group.meta or {}), **((task.meta if task else None) or {})}
 
 
-def _meta_variables(meta: Mapping[str, str]) -> dict[str, str]:
+def _meta_variables(meta: Mapping[str, str], known: Mapping[str, str]) -> dict[str, str]:
     """Each key as it is and in capitals. Dots stay, as in Nomad; the form without them is for shells, which have no such names."""
     exact: dict[str, str] = {}
     plain: dict[str, str] = {}
-    for key, value in meta.items():
+    entries = {interpolate(key, known): value for key, value in meta.items()}
+    for key, value in _resolved(entries, known, "NOMAD_META_").items():
         for found, unfit in ((exact, _UNFIT_IN_META), (plain, _UNFIT)):
             name = unfit.sub("_", key)
             found[f"NOMAD_META_{name}"] = value

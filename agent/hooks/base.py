@@ -3,6 +3,7 @@
 | Step | When it is called | What it is for |
 |---|---|---|
 | `prepare` | before each start of the task; once in each agent process for an allocation | files, mounts, networks; returns what the task gets |
+| `restore` | instead of `prepare`, when a new agent process takes over a started task | returns the variables that the task got |
 | `run` | while the task or the allocation runs; cancelled at its end | renewing, watching, checking |
 | `before_stop` | before a kill or restart, and before `shutdown_delay`; not when the task ends by itself | taking the task out of service |
 | `stop` | after the end, and after a `prepare` that failed | undoing what `prepare` did; may be called twice |
@@ -147,9 +148,13 @@ class HookedTask(Protocol):
         """The network that the allocation has of its own; None for the host's."""
         ...
 
+    @property
+    def prepared(self) -> Prepared:
+        """What the allocation's hooks and the task's earlier hooks have prepared."""
+        ...
+
     async def environment(self) -> TaskEnvironment:
-        """Its environment with what earlier hooks have prepared. After a restart of the agent that part is missing until
-        the next start."""
+        """Its environment, with `prepared`."""
         ...
 
     async def read(self, method: Method[Read, Answer], request: Read) -> Answer:
@@ -173,8 +178,8 @@ class HookedTask(Protocol):
         """Run a command in the running task. Raises NomadError."""
         ...
 
-    def signal(self, signal: str) -> None:
-        """Have the running task sent a signal, with an event."""
+    def signal(self, signal: str, reason: str = "") -> None:
+        """Send the running task a signal. reason: for its event."""
         ...
 
 
@@ -227,6 +232,10 @@ class Hook(Generic[Subject]):
 
     async def prepare(self, subject: Subject, state: HookState) -> Prepared:  # noqa: ARG002
         """Make ready what the task needs. Raises SetupError; `stop` follows then."""
+        return Prepared()
+
+    async def restore(self, subject: Subject, state: HookState) -> Prepared:  # noqa: ARG002
+        """Return the variables of a start that an earlier agent process prepared. Must not wait for servers, or fail."""
         return Prepared()
 
     async def run(self, subject: Subject, state: HookState) -> None:

@@ -1,21 +1,34 @@
-"""End allocations that use more disk than their group asked for, whatever their driver.
+"""Warn about allocations that use more disk than their group asked for, and evict them if the operator wants that.
 
-Counted is what lies in the allocation's directory: `alloc`, logs included, and each task's files. A group that states no size
-of its own has the default one, which few jobs were written for: it is only told.
+The allocation's directory is counted: `alloc`, logs included, and each task's files. The client option
+`ephemeral_disk.enforce` chooses what follows the warning:
+
+| Value | An allocation over its size fails |
+|---|---|
+| `true`, or not set | at once, unless its group has the default size, which few jobs were written for |
+| `pressure` | when the node's disk is nearly full and no other allocation exceeds its size by more |
+| `false` | never |
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState
+from nomadpy.agent.pressure import used_percent
 from nomadpy.agent.task_dir import TaskDirectories
 from nomadpy.agent.task_env import group_of
 from nomadpy.clock import Clock
 from nomadpy.jobspec.defaults import EPHEMERAL_DISK
+from nomadpy.models.stats import HostStats
 
 LOOK_EVERY_S = 5.0
 COUNT_EVERY_S = 60.0
+EVICT_EVERY_S = 120.0
+"""Between two evictions, so that garbage collection can free the first one's files."""
+FULL_PERCENT = 99.0
+"""From when the disk is under pressure on a node whose `pressure.disk` is off."""
 _COUNTING_SHARE = 0.05
 _MIB = 1024 * 1024
 
@@ -53,29 +66,66 @@ class DiskLimitHook(AllocHook):
     name = "disk-limit"
 
     def __init__(
-        self, directories: TaskDirectories, clock: Clock, *, enforced: bool = True
+        self,
+        directories: TaskDirectories,
+        clock: Clock,
+        *,
+        enforced: bool = True,
+        evict_percent: float = 0.0,
+        host_stats: Callable[[], Awaitable[HostStats]] | None = None,
     ) -> None:
-        """enforced: whether allocations are ended; else all are only told."""
+        """enforced: whether exceeding a stated size fails an allocation at once.
+
+        evict_percent: how full the disk must be for the worst offender to fail; 0 for never. host_stats: measures that.
+        """
         self._directories = directories
         self._clock = clock
         self._enforced = enforced
+        self._evict_percent = evict_percent
+        self._host_stats = host_stats
+        self._excess: dict[str, int] = {}
+        self._evicted_s = float("-inf")
 
     async def run(self, subject: HookedAlloc, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
-        use = DiskUse(self._directories, self._clock, subject.alloc.id)
+        alloc_id = subject.alloc.id
+        use = DiskUse(self._directories, self._clock, alloc_id)
         told_mb = 0
-        while True:
-            disk = group_of(subject.alloc).ephemeral_disk
-            limit_mb = disk.size_mb if disk is not None else 0
-            used = await use.over(limit_mb * _MIB) if limit_mb > 0 else 0
-            if used and limit_mb != told_mb:
-                told_mb = limit_mb
-                said = (
+        try:
+            while True:
+                disk = group_of(subject.alloc).ephemeral_disk
+                limit_mb = disk.size_mb if disk is not None else 0
+                used = await use.over(limit_mb * _MIB) if limit_mb > 0 else 0
+                self._excess[alloc_id] = used and used - limit_mb * _MIB
+                message = (
                     f"The allocation's files take {-(-used // _MIB)} MiB of disk, its group has {limit_mb} MiB:"
                     " raise `size` of `ephemeral_disk`, or write less"
                 )
-                if self._enforced and limit_mb != EPHEMERAL_DISK["SizeMB"]:
-                    subject.fail(said)
+                if used and self._enforced and limit_mb != EPHEMERAL_DISK["SizeMB"]:
+                    subject.fail(message)
                     return
-                subject.say(said)
-            await asyncio.sleep(LOOK_EVERY_S)
+                if used and limit_mb != told_mb:
+                    # Not evicted in the same round: the other allocations may not have been measured yet.
+                    told_mb = limit_mb
+                    subject.say(message)
+                elif used and await self._must_evict(alloc_id):
+                    subject.fail(
+                        f"Evicted because the node's disk is at least {self._evict_percent:g}% full. {message}"
+                    )
+                    return
+                await asyncio.sleep(LOOK_EVERY_S)
+        finally:
+            self._excess.pop(alloc_id, None)
+
+    async def _must_evict(self, alloc_id: str) -> bool:
+        if not self._evict_percent or self._host_stats is None:
+            return False
+        if used_percent(await self._host_stats()).get("disk", 0.0) < self._evict_percent:
+            return False
+        now_s = self._clock.monotonic()
+        if now_s - self._evicted_s < EVICT_EVERY_S or self._excess[alloc_id] < max(
+            self._excess.values()
+        ):
+            return False
+        self._evicted_s = now_s
+        return True

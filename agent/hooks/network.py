@@ -40,7 +40,7 @@ from nomadpy.agent.network.alloc_networks import (
 from nomadpy.agent.network.plugins import PluginError
 from nomadpy.agent.network.settings import NetworkSettings
 from nomadpy.agent.proxy.residents import Residents, guarded_ports, redirects, upstream_variables
-from nomadpy.jobspec.interpolate import interpolate
+from nomadpy.jobspec.interpolate import interpolate, interpolate_value
 from nomadpy.jobspec.patterns import valid_hostname
 from nomadpy.models.allocation import Allocation, AllocNetworkStatus
 from nomadpy.models.host_ports import INGRESS, agent_ports
@@ -80,7 +80,7 @@ class NetworkHook(AllocHook):
 
     async def prepare(self, subject: HookedAlloc, state: HookState) -> Prepared:
         """See Hook. A network that is there already is checked, and mended where it was damaged."""
-        wanted = wanted_network(subject.alloc)
+        wanted = self._interpolated(subject.alloc)
         if wanted is None or (wanted.mode in HOST_MODES and wanted.dns is None):
             return Prepared()
         try:
@@ -107,7 +107,7 @@ class NetworkHook(AllocHook):
         while True:
             await asyncio.sleep(LOOK_S)
             record = decode(state.saved)
-            wanted = wanted_network(subject.alloc)
+            wanted = self._interpolated(subject.alloc)
             if record is None or not record.bridge or wanted is None:
                 return
             try:
@@ -145,6 +145,19 @@ class NetworkHook(AllocHook):
         return 0
 
     # -- making it --------------------------------------------------------------------------------
+
+    def _interpolated(self, alloc: Allocation) -> NetworkResource | None:
+        """The group's network, with `${...}` resolved in its `dns` block and its CNI arguments."""
+        wanted = wanted_network(alloc)
+        if wanted is None:
+            return None
+        known = task_env.names_of(alloc, self._node(), self._region)
+        blocks = {
+            name: msgspec.convert(interpolate_value(msgspec.to_builtins(block), known), type(block))
+            for name, block in (("dns", wanted.dns), ("cni", wanted.cni))
+            if block is not None
+        }
+        return msgspec.structs.replace(wanted, **blocks)
 
     async def _present(self, state: HookState) -> Record | None:
         """The network that an earlier agent process made, when it is still there; what is left of another one is removed."""

@@ -6,7 +6,7 @@ tasks, so what all tasks share, such as a network, is there for each of them.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from nomadpy.agent.artifact.fetch import Fetcher
@@ -23,6 +23,7 @@ from nomadpy.agent.hooks.secrets import SecretsHook
 from nomadpy.agent.hooks.services import AllocServicesHook, NodeServices, TaskServicesHook
 from nomadpy.agent.hooks.templates import AllocTemplatesHook, TemplatesHook
 from nomadpy.agent.hooks.unsupported import UnsupportedBlocks
+from nomadpy.agent.hooks.values import ValuesHook
 from nomadpy.agent.hooks.volumes import VolumesHook
 from nomadpy.agent.migrate import BringsDisk
 from nomadpy.agent.services.certificates import Credentials
@@ -30,6 +31,7 @@ from nomadpy.agent.task_dir import TaskDirectories
 from nomadpy.agent.template.task_templates import TemplateParts
 from nomadpy.clock import Clock
 from nomadpy.models.node import Node
+from nomadpy.models.stats import HostStats
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -56,12 +58,20 @@ def standard_hooks(
     clock: Clock,
     artifacts: Fetcher,
     disk_enforced: bool = True,
+    disk_evict_percent: float = 0.0,
+    host_stats: Callable[[], Awaitable[HostStats]] | None = None,
 ) -> HookOrder:
-    """What every agent does. disk_enforced: see DiskLimitHook."""
+    """What every agent does. disk_enforced, disk_evict_percent, host_stats: see DiskLimitHook."""
     return HookOrder(
         allocs=(
             DiskHook(directories, migration),
-            DiskLimitHook(directories, clock, enforced=disk_enforced),
+            DiskLimitHook(
+                directories,
+                clock,
+                enforced=disk_enforced,
+                evict_percent=disk_evict_percent,
+                host_stats=host_stats,
+            ),
             AllocTemplatesHook(templates),
             AllocServicesHook(services),
             MaxRunHook(clock),
@@ -75,6 +85,7 @@ def standard_hooks(
             VolumesHook(node),
             ArtifactHook(artifacts),
             TemplatesHook(templates),
+            ValuesHook(directories, templates.entropy),
             TaskServicesHook(services),
         ),
     )

@@ -21,6 +21,6 @@ class PayloadHook(TaskHook):
         payload = alloc.job.payload if alloc.job is not None else None
         if wanted is not None and wanted.file and payload:
             await self._directories.write(
-                alloc.id, task.name, f"local/{wanted.file}", payload, mode=0o644, user=task.user
+                alloc.id, task.name, f"local/{wanted.file}", payload, mode=0o755, user=task.user
             )
         return Prepared()

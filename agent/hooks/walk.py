@@ -66,6 +66,12 @@ class HookWalk(Generic[Subject]):
             raise
         self._decided.set()
 
+    async def restore(self) -> None:
+        """Rebuild `prepared` for a task that an earlier agent process started."""
+        self.prepared = combined(
+            [await hook.restore(self._subject, state) for hook, state in self._hooks]
+        )
+
     def give_up(self, reason: str) -> None:
         """There will be no other `prepare`: tell those who wait for it."""
         self._failure = reason

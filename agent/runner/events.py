@@ -155,9 +155,9 @@ def restart_signaled(now_ns: int, reason: str) -> TaskEvent:
     )
 
 
-def signaling(now_ns: int, signal: str) -> TaskEvent:
+def signaling(now_ns: int, signal: str, reason: str = "") -> TaskEvent:
     """Someone sends the task a signal."""
-    return _event("Signaling", now_ns, "Task being sent a signal", {"signal": signal})
+    return _event("Signaling", now_ns, reason or "Task being sent a signal", {"signal": signal})
 
 
 def sibling_failed(now_ns: int, sibling: str) -> TaskEvent:

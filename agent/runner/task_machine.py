@@ -68,7 +68,8 @@ class TaskRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     attempt: counts starts. launching: the driver was told to start it and has not answered; after a crash the
     task may or may not run, so the driver is asked for it by its id. network: as the driver reported it at the start.
-    remains: the task has ended, and the driver may still keep it.
+    remains: the task has ended, and the driver may still keep it. restart_at_ns: wall time at which its restart delay
+    ends; 0 outside of one.
     """
 
     state: TaskState
@@ -78,6 +79,7 @@ class TaskRecord(msgspec.Struct, frozen=True, kw_only=True):
     network: DriverNetwork | None = None
     history: RestartHistory = RestartHistory()
     remains: bool = False
+    restart_at_ns: int = 0
 
 
 class Phase(enum.Enum):
@@ -153,10 +155,10 @@ class TaskMachine:
                 return self._on_restart(event, now_ns)
             case Exited(result=result):
                 return self._on_exit(result, now_ns)
-            case Signal(signal=signal):
+            case Signal(signal=signal, reason=reason):
                 if self.phase not in LIVE:
                     return []
-                self._add(events.signaling(now_ns, signal))
+                self._add(events.signaling(now_ns, signal, reason))
                 return [SendSignal(signal=signal)]
             case ReadyToStop():
                 return self._on_ready_to_stop(now_ns)
@@ -171,7 +173,7 @@ class TaskMachine:
     def _on_progress(self, event: Event, now_ns: int) -> list[Instruction]:
         match self.phase, event:
             case Phase.WAITING, Allowed():
-                return self._prepare()
+                return self._resume_delay(now_ns) or self._prepare()
             case Phase.PREPARING, Prepared():
                 self.phase = Phase.LAUNCHING
                 self._set(launching=True, attempt=self.record.attempt + 1)
@@ -212,7 +214,20 @@ class TaskMachine:
             case _:
                 return []
 
+    def _resume_delay(self, now_ns: int) -> list[Instruction]:
+        """Wait out the rest of a restart delay that an earlier agent process began."""
+        policy = self.spec.restart_policy
+        # The wall clock may have been set back meanwhile.
+        longest_ns = max(policy.interval, int(policy.delay * (1 + restarts.JITTER)))
+        left_ns = min(self.record.restart_at_ns - now_ns, longest_ns)
+        if left_ns <= 0:
+            return []
+        self.phase = Phase.BACKOFF
+        return [StartTimer(delay_ns=left_ns)]
+
     def _prepare(self) -> list[Instruction]:
+        if self.record.restart_at_ns:
+            self._set(restart_at_ns=0)
         self.phase = Phase.PREPARING
         return [Prepare()]
 
@@ -268,6 +283,7 @@ class TaskMachine:
         self._set(history=verdict.history)
         if verdict.action == restarts.RESTART:
             self._note_restart(now_ns, verdict.delay_ns, verdict.reason)
+            self._set(restart_at_ns=now_ns + verdict.delay_ns)
             self.phase = Phase.BACKOFF
             return [*self._forget(), StartTimer(delay_ns=verdict.delay_ns)]
         if verdict.action == restarts.FAIL:
@@ -286,7 +302,7 @@ class TaskMachine:
     def _wait_for_turn(self) -> list[Instruction]:
         # The whole group starts over in its order, which looks at who has started.
         self.phase = Phase.WAITING
-        self._set(state=msgspec.structs.replace(self.state, started_at=ZERO_TIME))
+        self._set(state=msgspec.structs.replace(self.state, started_at=ZERO_TIME), restart_at_ns=0)
         return []
 
     def _note_restart(self, now_ns: int, delay_ns: int, reason: str) -> None:

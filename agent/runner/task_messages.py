@@ -90,9 +90,10 @@ class Restart(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Signal(msgspec.Struct, frozen=True, kw_only=True):
-    """Send the running task a signal by name."""
+    """Send the running task a signal by name. reason: for its event."""
 
     signal: str
+    reason: str = ""
 
 
 class ReadyToStop(msgspec.Struct, frozen=True):

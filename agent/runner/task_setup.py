@@ -89,9 +89,14 @@ class TaskSetup:
         """See HookedTask."""
         return self._shared.prepared.network
 
+    @property
+    def prepared(self) -> Prepared:
+        """See HookedTask."""
+        return combined((self._shared.prepared, self.hooks.prepared))
+
     async def environment(self) -> TaskEnvironment:
         """See HookedTask."""
-        driver, prepared = self.driver(), self._prepared()
+        driver, prepared = self.driver(), self.prepared
         inherited: dict[str, str] = {}
         if isinstance(driver, HandsOnVariables):
             inherited = await asyncio.to_thread(driver.inherited, self.task.user)
@@ -134,9 +139,9 @@ class TaskSetup:
         task_id = f"{self.alloc.id}/{self.task.name}"
         return self.driver().exec(task_id, command, tty=False, inputs=inputs)
 
-    def signal(self, signal: str) -> None:
+    def signal(self, signal: str, reason: str = "") -> None:
         """See HookedTask."""
-        self._post(messages.Signal(signal=signal))
+        self._post(messages.Signal(signal=signal, reason=reason))
 
     # -- what drivers see, see Preparing ----------------------------------------------------------
 
@@ -195,6 +200,7 @@ class TaskSetup:
 
     async def present_config(self, attempt: int) -> TaskConfig:
         """The config of a start that an earlier agent process made, as far as it can be known."""
+        await self.hooks.restore()
         return self._config(await self.environment(), attempt)
 
     def _with_user(self, task: Task) -> Task:
@@ -206,12 +212,9 @@ class TaskSetup:
         assigned = driver.assigned_user(paths) if isinstance(driver, AssignsUsers) else ""
         return msgspec.structs.replace(task, user=assigned or driver.default_user)
 
-    def _prepared(self) -> Prepared:
-        return combined((self._shared.prepared, self.hooks.prepared))
-
     def _config(self, environment: TaskEnvironment, attempt: int) -> TaskConfig:
         alloc, task, node = self.alloc, self.task, self._context.node()
-        prepared = self._prepared()
+        prepared = self.prepared
         config = environment.resolve_all(task.config or {})
         assert isinstance(config, dict)
         driver = self.driver()

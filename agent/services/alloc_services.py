@@ -1,7 +1,8 @@
 """The services of one allocation: which are registered now, and which checks run.
 
-A service of a task is there while the task runs; one of the group as soon as all main tasks have started. Both end when the
-allocation begins to stop, so that traffic leaves before the tasks do.
+A task's service is registered while the task runs. A group's service is registered once all main tasks have started, or
+earlier where a prestart task may be waiting for it. Both end when the allocation begins to stop, so that traffic leaves
+before the tasks do.
 """
 
 from __future__ import annotations
@@ -78,6 +79,9 @@ class AllocServices:
     def task_begins(self, name: str) -> None:
         """A task has started; `task_runs` follows."""
         self._stopping.discard(name)
+        for check in self._checks.values():
+            if name in self._covered(check.spec.task):
+                check.start_over(self._clock.monotonic())
 
     def task_runs(self, task: HookedTask, environment: TaskEnvironment) -> bool:
         """A task runs with this definition. Returns False when it is about to stop."""
@@ -176,10 +180,37 @@ class AllocServices:
             return self._tasks.get(owner)
         tasks = task_env.group_of(subject.alloc).tasks or ()
         main = [task.name for task in tasks if task.lifecycle is None]
-        if not subject.resumed and not self._seen.keys() >= set(main):
+        if not self._seen.keys() >= set(main) and not self._is_early(subject, service):
             return None
         names = (service.task_name, *main, *self._seen)
         return next((self._seen[name] for name in names if name in self._seen), None)
+
+    def _is_early(self, subject: HookedAlloc, service: Service) -> bool:
+        """Whether a group's service is registered although not all main tasks were seen to start."""
+        if subject.resumed:
+            return True
+        tasks = task_env.group_of(subject.alloc).tasks or ()
+        prestart = {
+            task.name: task.lifecycle.sidecar
+            for task in tasks
+            if task.lifecycle is not None and task.lifecycle.hook == "prestart"
+        }
+        if service.task_name:
+            return service.task_name in self._seen
+        # A sidecar may be what serves it, and the main tasks do not start while another prestart task waits for it.
+        return not all(prestart.values()) and any(prestart.get(name) for name in self._seen)
+
+    def _covered(self, name: str) -> list[str]:
+        """The tasks that a check is about: the one it names, unless that ends by itself; else the main tasks."""
+        tasks = task_env.group_of(self._alloc).tasks or ()
+        if any(
+            one.name == name and (one.lifecycle is None or one.lifecycle.sidecar) for one in tasks
+        ):
+            return [name]
+        return [one.name for one in tasks if one.lifecycle is None or one.name == name]
+
+    def _has_target(self, name: str) -> bool:
+        return any(one in self._tasks for one in self._covered(name))
 
     def _place(self, task: HookedTask) -> Place:
         own = task.alloc_network
@@ -204,6 +235,7 @@ class AllocServices:
                 script=functools.partial(self._script, spec.task),
                 changed=self._changed,
                 restart=functools.partial(self._restart, spec.task),
+                has_target=functools.partial(self._has_target, spec.task),
             )
             for identity, (spec, place, _) in wanted.items()
             if identity not in self._checks

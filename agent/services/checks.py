@@ -13,6 +13,8 @@ import heapq
 import itertools
 from collections.abc import Callable, Iterable, Sequence
 
+import msgspec
+
 from nomadpy import logs
 from nomadpy.agent.services.addresses import Network, Place, may_connect
 from nomadpy.agent.services.check_rules import (
@@ -49,7 +51,8 @@ _SECOND = 1_000_000_000
 class Check:
     """One check while it is wanted. script: how to run a command in its task, None while the task does not run.
 
-    changed: called when the status has changed. restart: restarts what the check is about.
+    changed: called when the status has changed. restart: restarts what the check is about. has_target: whether
+    that is running; failures count toward a restart only then.
     """
 
     def __init__(
@@ -62,6 +65,7 @@ class Check:
         script: Callable[[], RunScript | None],
         changed: Callable[[], None],
         restart: Callable[[str], None],
+        has_target: Callable[[], bool] = lambda: True,
     ) -> None:
         self.spec = spec
         self.place = place
@@ -70,6 +74,7 @@ class Check:
         self.script = script
         self.changed = changed
         self.restart = restart
+        self.has_target = has_target
         self.wanted = True
         self.failure_lasts = False
         self.has_passed = False
@@ -80,6 +85,12 @@ class Check:
     def healthy(self) -> bool:
         """Whether a deployment may go on."""
         return is_healthy(self.spec, self.record)
+
+    def start_over(self, now_s: float) -> None:
+        """Its task has started: the grace period begins again, and earlier failures no longer count toward a restart."""
+        self.began_s = now_s
+        self.has_passed = False
+        self.record = msgspec.structs.replace(self.record, bad=0)
 
     def described(self) -> str:
         """Its name and the newest result, for people: what was asked, and what came."""
@@ -219,6 +230,8 @@ class Checks:
         age_s = self._clock.monotonic() - check.began_s
         check.record = after(check.spec, before, outcome, now_s=self._now_s(), age_s=age_s)
         check.has_passed |= outcome.status == "success"
+        if not check.has_target():
+            check.record = msgspec.structs.replace(check.record, bad=0)
         if must_restart(check.spec, check.record):
             check.has_passed = False
             check.began_s = self._clock.monotonic()

@@ -7,6 +7,7 @@ the address that it was allowed to, and nowhere else.
 from __future__ import annotations
 
 import asyncio
+import errno
 import functools
 import socket
 import ssl
@@ -57,6 +58,10 @@ class Probes:
         except TimeoutError:
             return _failure(f"no answer within {spec.timeout_s:g}s")
         except _PROTOCOL_FAULTS as error:
+            if getattr(error, "errno", None) == errno.ECONNREFUSED:
+                # Nomad's wording, which people search for.
+                output = f"dial tcp {_authority(spec)}: connect: connection refused"
+                return Outcome(status="failure", output=output)
             return _failure(str(error) or type(error).__name__)
 
     async def close(self) -> None:

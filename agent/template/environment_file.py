@@ -14,7 +14,7 @@ from __future__ import annotations
 import json
 import re
 
-_KEY = re.compile(r"(?:export\s+)?([A-Za-z_][A-Za-z0-9_.-]*)\s*=\s*")
+_KEY = re.compile(r"(?:export\s+)?([A-Za-z_][A-Za-z0-9_./-]*)\s*=\s*")
 _PART = re.compile(r"""("(?:[^"\\]|\\.)*")|'([^']*)'|([^"'#]+)""")
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.agent.template.inputs import Input
+from nomadpy.jobspec.template.inputs import Input
 
 
 class Memory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.agent.template.inputs import Input
+from nomadpy.jobspec.template.inputs import Input
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -14,12 +14,12 @@ from nomadpy.agent.folders import pinned_file
 from nomadpy.agent.hooks.base import HookedTask
 from nomadpy.agent.private_paths import PrivatePaths, is_within
 from nomadpy.agent.task_dir import TaskDirectories
-from nomadpy.agent.template.inputs import Input, Kind
-from nomadpy.agent.template.limits import MAX_FILE
 from nomadpy.agent.template.places import place
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.agent.template.watches import Read, Reading
 from nomadpy.errors import InvalidRequestError, NotFoundError
+from nomadpy.jobspec.template.inputs import Input, Kind
+from nomadpy.jobspec.template.limits import MAX_FILE
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer, QueryOptions
 from nomadpy.rpc.method import Method

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Protocol
 
 from nomadpy.agent.hooks.base import SetupError
-from nomadpy.agent.template import limits
 from nomadpy.agent.template.messages import Rendered, RenderRequest
+from nomadpy.jobspec.template import limits
 from nomadpy.workers.pool import WorkerEndedError, WorkerPool, WorkerStartError
 
 MAX_PROCESSES = 4

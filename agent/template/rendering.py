@@ -5,33 +5,33 @@ Imported only by the renderer's process and by tests: the template language take
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
 import gotpl
 from gotpl.errors import TemplateExecutionError, TemplateSyntaxError
 
-from nomadpy.agent.template import limits
-from nomadpy.agent.template.functions.library import functions
-from nomadpy.agent.template.functions.lookups import Lookups
-from nomadpy.agent.template.functions.scratch import METHODS, in_parentheses
-from nomadpy.agent.template.functions.text import to_bytes
-from nomadpy.agent.template.inputs import TemplateFaultError
+from nomadpy.agent.template import failures
 from nomadpy.agent.template.messages import Rendered, RenderRequest
+from nomadpy.jobspec.template import limits
+from nomadpy.jobspec.template.functions.library import functions
+from nomadpy.jobspec.template.functions.lookups import Lookups
+from nomadpy.jobspec.template.functions.scratch import METHODS, in_parentheses
+from nomadpy.jobspec.template.functions.text import to_bytes
+from nomadpy.jobspec.template.inputs import TemplateFaultError
 
-_HIDDEN = "the reason is not shown, since it may hold what the template has read"
-_HARMLESS = re.compile(
-    r"(wrong number of args|argument \d+ to \w+: expected|missing key or attribute|template '|exceeded maximum"
-    r"|range cannot iterate over \w+$|incompatible types for comparison"
-    r"|(attribute|method|property) '\w+' is not allowed|non-callable|[\w-]+( character)? budget exceeded)"
-)
+_PUBLIC_NAMES = ("node.", "attr.", "meta.")
 
 
-class _Nothing(dict[str, Any]):
-    """The data that templates begin with."""
+class _Nothing(str):
+    """The data that templates begin with: false, and without fields."""
 
-    def __go_format_value__(self, *_: Any, **_more: Any) -> str:
+    __slots__ = ()
+
+    def __str__(self) -> str:
         return "<no value>"
+
+    def __gotemplate_lookup__(self, name: str) -> Any:
+        raise KeyError(name)
 
 
 def render(request: RenderRequest) -> Rendered:
@@ -42,15 +42,16 @@ def render(request: RenderRequest) -> Rendered:
         request.namespace,
         strict=request.source.strict,
     )
-    output, error = "", ""
+    output, error, call = "", "", failures.FailedCall()
     try:
-        output = _template(request, lookups).render(_Nothing())
-    except TemplateSyntaxError as fault:
-        # Before it has read anything.
-        error = str(fault).removeprefix("template:")
-        lookups.missing.clear()
-    except (TemplateExecutionError, TemplateFaultError, RecursionError) as fault:
-        error = _explained(fault, lookups)
+        output = _template(request, lookups, call).render(_Nothing())
+    except TemplateSyntaxError as cause:
+        error = failures.syntax_error(cause)
+    except (TemplateExecutionError, TemplateFaultError, RecursionError) as cause:
+        has_secrets = any(one.kind in ("variable", "file") for one in lookups.used) or any(
+            not name.startswith(_PUBLIC_NAMES) for name in lookups.names
+        )
+        error = failures.execution_error(cause, call, request.source.text, has_secrets=has_secrets)
     if lookups.missing:
         # It may only have failed for want of them.
         error = ""
@@ -63,9 +64,13 @@ def render(request: RenderRequest) -> Rendered:
     )
 
 
-def _template(request: RenderRequest, lookups: Lookups) -> gotpl.Template:
-    known = functions(lookups, request.now_ns, request.seed, request.denied)
+def _template(
+    request: RenderRequest, lookups: Lookups, call: failures.FailedCall
+) -> gotpl.Template:
     source = request.source
+    known = call.watch(
+        functions(lookups, request.now_ns, request.seed, request.denied), source.text
+    )
     budget = gotpl.ExecutionBudget(
         max_output_chars=limits.MAX_OUTPUT,
         max_iterations=limits.MAX_ITERATIONS,
@@ -89,22 +94,3 @@ def _template(request: RenderRequest, lookups: Lookups) -> gotpl.Template:
         missing_key="error" if source.strict else "zero",
         sandbox=policy,
     )
-
-
-def _explained(fault: Exception, lookups: Lookups) -> str:
-    """Why and where, without anything that was read."""
-    line, column = getattr(fault, "line", None), getattr(fault, "column", None)
-    where = f"{line}:{column}: " if line else ""
-    cause: BaseException | None = fault
-    while cause is not None:
-        if isinstance(cause, MemoryError):
-            raise cause
-        if isinstance(cause, TemplateFaultError):
-            return f"{where}{cause}"
-        cause = cause.__cause__
-    if isinstance(fault, RecursionError):
-        return f"{where}it is nested too deeply"
-    message = getattr(fault, "message", "")
-    if _HARMLESS.match(message) or not (lookups.used or lookups.names):
-        return f"{where}{message}"
-    return f"{where}{_HIDDEN}"

@@ -13,11 +13,11 @@ from nomadpy import logs
 from nomadpy.agent.drivers.base import ExecInput
 from nomadpy.agent.hooks.base import HookedTask, HookState, SetupError
 from nomadpy.agent.task_dir import DirectoryError, TaskDirectories
-from nomadpy.agent.template import limits, memory
+from nomadpy.agent.task_env import group_of
+from nomadpy.agent.template import memory
 from nomadpy.agent.template.changes import Reaction, reaction
 from nomadpy.agent.template.definitions import Definition, definitions
 from nomadpy.agent.template.environment_file import EnvironmentFileError, parse
-from nomadpy.agent.template.inputs import Input
 from nomadpy.agent.template.memory import Memory
 from nomadpy.agent.template.messages import Rendered, RenderRequest
 from nomadpy.agent.template.reads import TaskReads
@@ -27,6 +27,8 @@ from nomadpy.agent.template.watches import Followed, Watches
 from nomadpy.clock import Clock
 from nomadpy.entropy import Entropy
 from nomadpy.errors import NomadError
+from nomadpy.jobspec.template import limits
+from nomadpy.jobspec.template.inputs import Input
 from nomadpy.models.task_blocks import ChangeScript
 from nomadpy.models.template_inputs import KIND, MODE, VERSION
 
@@ -53,10 +55,14 @@ class TemplateParts:
     seen: dict[tuple[str, str], dict[Input, Any]] = field(default_factory=dict)
     """Inputs by allocation and task, so that a task can start again while servers are away."""
 
+    written: dict[tuple[str, str], Memory] = field(default_factory=dict)
+    """By allocation and task, with digests of the files as last written, so that a restart can leave them alone."""
+
     def forget(self, alloc_id: str) -> None:
         """The allocation has ended."""
-        for key in [key for key in self.seen if key[0] == alloc_id]:
-            del self.seen[key]
+        for kept in (self.seen, self.written):
+            for key in [key for key in kept if key[0] == alloc_id]:
+                del kept[key]
 
 
 class TaskTemplates:
@@ -71,6 +77,7 @@ class TaskTemplates:
         self._key = (subject.alloc.id, subject.task.name)
         self._followed = Followed(parts.watches, self._reads.of, parts.seen.get(self._key, {}))
         self._told = ""
+        self._environment: dict[str, str] = {}
 
     def close(self) -> None:
         """Need no inputs any more."""
@@ -87,11 +94,14 @@ class TaskTemplates:
         parts, subject = self._parts, self._subject
         environment = await subject.environment()
         defined = await definitions(subject, environment, self._reads, parts.settings)
-        kept = Memory(
-            seed=parts.entropy.token_bytes(16),
-            started_ns=parts.clock.now_ns(),
-            environment=environment.variables,
-        )
+        self._environment = environment.template_names
+        policy = subject.task.restart_policy or group_of(subject.alloc).restart_policy
+        if self._key not in parts.written or (policy is not None and policy.render_templates):
+            parts.written[self._key] = Memory(
+                seed=parts.entropy.token_bytes(16), started_ns=parts.clock.now_ns()
+            )
+        before = parts.written[self._key]
+        kept = Memory(seed=before.seed, started_ns=before.started_ns)
         rendered = await self._complete(defined, kept)
         variables: dict[str, str] = {}
         for one, result in zip(defined, rendered, strict=True):
@@ -102,7 +112,7 @@ class TaskTemplates:
         await self._save(
             msgspec.structs.replace(
                 kept,
-                environment={k: v for k, v in environment.variables.items() if k in names},
+                environment={k: v for k, v in self._environment.items() if k in names},
                 inputs=sorted(known),
                 read=kept.digest_of(known),
                 outputs={
@@ -116,17 +126,21 @@ class TaskTemplates:
     async def _complete(self, defined: Sequence[Definition], kept: Memory) -> list[Rendered]:
         """Render until nothing is missing. Each file is written when it can be: another template may read it."""
         written: dict[str, bytes] = {}
+        earlier = self._parts.written[self._key].outputs
         clock = self._parts.clock
         tell_at = clock.monotonic() + TELL_S
         while True:
             upcoming = self._followed.changes.upcoming
             rendered = await self._render(defined, kept)
-            for one, result in zip(defined, rendered, strict=True):
+            for number, (one, result) in enumerate(zip(defined, rendered, strict=True)):
                 if result.error:
                     raise SetupError(f"template {one.name!r} cannot be rendered: {result.error}")
                 _check_deployed(one, result)
-                if not result.missing and written.get(one.name) != result.output:
-                    await self._write(one, result.output)
+                if result.missing and self._all_read([result]) and one.name in earlier:
+                    rendered[number] = await self._from_file(one, result)
+                elif not result.missing and written.get(one.name) != result.output:
+                    if not await self._is_current(one, result.output):
+                        await self._write(one, result.output)
                     written[one.name] = result.output
             missing = sorted({needed for result in rendered for needed in result.missing})
             if not missing:
@@ -140,6 +154,30 @@ class TaskTemplates:
             except TimeoutError:
                 self._tell(f"Templates wait for {self._named(missing)}")
 
+    async def _is_current(self, one: Definition, output: bytes) -> bool:
+        """Whether an earlier start has written this output. The task may have edited the file since, as it may on Nomad."""
+        before = self._parts.written[self._key]
+        # An artifact may have been unpacked over the file.
+        if self._subject.task.artifacts or before.outputs.get(one.name) != before.digest(output):
+            return False
+        return await self._content(one) is not None
+
+    async def _from_file(self, one: Definition, result: Rendered) -> Rendered:
+        """A task whose input was deleted restarts with the file that it has; `result` if there is none."""
+        content = await self._content(one)
+        if content is None or (one.env and len(content) >= limits.MAX_FILE):
+            return result
+        self._complain([(one, result)])
+        return msgspec.structs.replace(result, output=content, missing=[])
+
+    async def _content(self, one: Definition) -> bytes | None:
+        try:
+            return await self._parts.directories.read(
+                self._subject.alloc.id, one.target.folder, one.target.name
+            )
+        except (OSError, DirectoryError):
+            return None
+
     # -- while the task runs ----------------------------------------------------------------------
 
     async def keep(self) -> None:
@@ -147,7 +185,9 @@ class TaskTemplates:
         kept = memory.decode(self._state.saved)
         if kept is None:
             return
+        self._parts.written.setdefault(self._key, kept)
         environment = await self._subject.environment()
+        self._environment = environment.template_names
         defined = await definitions(self._subject, environment, self._reads, self._parts.settings)
         defined = [one for one in defined if not one.once]
         kept = await self._greet(defined, kept)
@@ -247,11 +287,16 @@ class TaskTemplates:
 
     async def _react(self, reacts: Reaction) -> None:
         for signal in reacts.signals:
-            self._subject.signal(signal)
+            self._subject.signal(signal, "Template re-rendered")
         for script in reacts.scripts:
             fault = await self._run_script(script)
             if fault:
                 self._subject.say(f"Template change script {script.command} {fault}")
+            else:
+                self._subject.say(
+                    f"Template successfully ran script {script.command} with arguments:"
+                    f" [{' '.join(script.args or ())}]. Exit code: 0"
+                )
             if fault and script.fail_on_error:
                 self._subject.restart(f"Template change script {fault}", failed=True)
 
@@ -280,7 +325,7 @@ class TaskTemplates:
                 RenderRequest(
                     source=one.source,
                     known=known,
-                    environment=kept.environment,
+                    environment=self._environment | kept.environment,
                     namespace=self._subject.alloc.namespace,
                     denied=list(self._parts.settings.denied),
                     now_ns=kept.started_ns,
@@ -314,6 +359,9 @@ class TaskTemplates:
             )
         except DirectoryError as cause:
             raise SetupError(f"template {one.name!r}: {cause.message}", recoverable=True) from cause
+        before = self._parts.written[self._key]
+        outputs = {**before.outputs, one.name: before.digest(output)}
+        self._parts.written[self._key] = msgspec.structs.replace(before, outputs=outputs)
 
     async def _written(self, one: Definition, output: bytes) -> bool:
         """Write a changed file; the task is told when that fails, and keeps the old one."""

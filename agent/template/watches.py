@@ -15,10 +15,10 @@ import msgspec
 from nomadpy import logs
 from nomadpy.agent.pulse import Pulse
 from nomadpy.agent.server_list import Backoff
-from nomadpy.agent.template.inputs import Input
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.entropy import Entropy
 from nomadpy.errors import InvalidRequestError, NomadError, NotFoundError, PermissionDeniedError
+from nomadpy.jobspec.template.inputs import Input
 
 log = logs.get(__name__)
 

@@ -6,9 +6,9 @@ limit of memory, and the agent ends it when it takes too long.
 
 from __future__ import annotations
 
-from nomadpy.agent.template import limits
 from nomadpy.agent.template.messages import Rendered, RenderRequest
 from nomadpy.agent.template.rendering import render
+from nomadpy.jobspec.template import limits
 from nomadpy.workers.serving import serve
 
 TOO_MUCH_MEMORY = f"it needs more than {limits.MAX_MEMORY >> 20} MiB of memory"

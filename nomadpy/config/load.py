@@ -44,6 +44,7 @@ DEV: dict[str, Any] = {
         "gc_disk_usage_threshold": 99.0,
         "gc_inode_usage_threshold": 99.0,
         "pressure": {"disk": 0.0, "memory": 0.0},
+        "options": {"ephemeral_disk.enforce": "pressure"},
     },
     "telemetry": {
         "prometheus_metrics": True,

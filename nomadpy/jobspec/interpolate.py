@@ -2,6 +2,7 @@
 
 Environment keys are the text between the braces: `node.unique.id`, `attr.kernel.name`, `meta.rack`, `NOMAD_TASK_DIR`.
 `env["X"]` and `env.X` stand for the variable X, and `attr["x.y"]` for `attr.x.y`. `$${` is the text `${`, for a shell for example.
+A port label or meta key may be written with its dashes, which the variable has as underscores: `NOMAD_PORT_http-api`.
 """
 
 from __future__ import annotations
@@ -53,6 +54,8 @@ def lookup(reference: str, env: Mapping[str, str]) -> str | None:
         return env[name]
     if name.startswith("env."):
         return env.get(name[4:])
+    if name.startswith("NOMAD_") and (found := env.get(name.replace("-", "_"))) is not None:
+        return found
     return env.get("env." + name)
 
 

@@ -124,7 +124,9 @@ def sign_identity(
     name = identity.name or DEFAULT_IDENTITY
     audience = identity.audience or [DEFAULT_AUDIENCE]
     now = now_ns // _NANOSECONDS
-    subject = (region, alloc.namespace, alloc.job_id, alloc.task_group, task, name)
+    # Roles in Vault or AWS are bound to the parent of dispatched and periodic jobs, whose own IDs change with each run.
+    job_id = (alloc.job.parent_id if alloc.job is not None else "") or alloc.job_id
+    subject = (region, alloc.namespace, job_id, alloc.task_group, task, name)
     claims: dict[str, Any] = {
         **(extra or {}),
         "aud": audience[0] if len(audience) == 1 else audience,
@@ -132,7 +134,7 @@ def sign_identity(
         "jti": token_id,
         "nbf": now,
         "nomad_allocation_id": alloc.id,
-        "nomad_job_id": alloc.job_id,
+        "nomad_job_id": job_id,
         "nomad_namespace": alloc.namespace,
         "sub": ":".join(subject),
     }

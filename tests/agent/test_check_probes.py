@@ -116,7 +116,7 @@ async def test_tcp_checks_connect_and_failures_say_why(web: int) -> None:
         for kind in ("tcp", "http", "grpc"):
             refused = await probe(spec(port, type=kind))
             assert (refused.status, refused.code) == ("failure", 0)
-            assert "Connect call failed" in refused.output
+            assert "connection refused" in refused.output
         silent.listen()
         late = await probe(spec(port, timeout=SECOND // 5))
         assert late.output == "nomad: no answer within 0.2s"

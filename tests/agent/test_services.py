@@ -17,6 +17,7 @@ from nomadpy.models.allocation import Allocation, AllocDeploymentStatus
 from nomadpy.models.job import UpdateStrategy
 from nomadpy.models.resources import AllocatedSharedResources, PortMapping
 from nomadpy.models.service import CheckRestart, Service, ServiceCheck, ServiceRegistration
+from nomadpy.models.task_blocks import RestartPolicy
 from nomadpy.simulator.real_agents.scripted_tasks import Script
 
 
@@ -376,3 +377,37 @@ async def test_thousands_of_checks_do_not_run_at_the_same_moment(answers: Answer
     ]
     assert len(answers.times) > 5000
     assert max(counts) < 200
+
+
+async def test_the_grace_of_a_groups_check_begins_again_with_the_task(answers: Answers) -> None:
+    world = World()
+    rule = CheckRestart(limit=1, grace=60 * SECOND)
+    alloc = placed(
+        task(attempts=5), group={"services": [service(checks=[check(check_restart=rule)])]}
+    )
+    async with world.running():
+        world.servers.want(alloc)
+        await asyncio.sleep(100)
+        answers.found["alive"] = "failure"
+        await world.servers.until(lambda: len(world.driver.started) == 2)
+        await asyncio.sleep(55)
+        assert len(world.driver.started) == 2
+        await world.servers.until(lambda: len(world.driver.started) == 3)
+
+
+async def test_group_checks_count_no_failures_while_the_task_waits_to_restart(
+    answers: Answers,
+) -> None:
+    world = World()
+    rule = CheckRestart(limit=1, grace=30 * SECOND)
+    policy = RestartPolicy(attempts=5, interval=3600 * SECOND, delay=100 * SECOND, mode="fail")
+    slow = msgspec.structs.replace(task(), restart_policy=policy)
+    alloc = placed(slow, group={"services": [service(checks=[check(check_restart=rule)])]})
+    answers.found["alive"] = "failure"
+    async with world.running():
+        world.servers.want(alloc)
+        await asyncio.sleep(60)
+        while len(world.driver.started) < 2:
+            await asyncio.sleep(1)
+        await asyncio.sleep(25)
+        assert kinds(world.servers.reported[alloc.id])[-1] == "Started"

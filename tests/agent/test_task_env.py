@@ -192,7 +192,7 @@ def test_paths_are_those_that_the_task_sees_except_for_what_is_about_the_host() 
     assert it.resolve_on_host(["${NOMAD_ALLOC_DIR}:x"]) == ["/a/alloc:x"]
 
 
-def test_variables_of_the_host_are_known_to_env_and_left_to_a_shell_elsewhere() -> None:
+def test_variables_of_the_host_resolve_without_being_set_twice() -> None:
     alloc = allocation(task(env={"PATH": "/opt/bin:${PATH}", "NO": "${NOPE}"}))
     assert alloc.job is not None
     assert alloc.job.task_groups is not None
@@ -201,7 +201,7 @@ def test_variables_of_the_host_are_known_to_env_and_left_to_a_shell_elsewhere() 
     it = build(alloc, one, NODE, PATHS, region="eu", extra={}, inherited=inherited)
     assert it.variables["PATH"] == "/opt/bin:/bin"
     assert "HOME" not in it.variables
-    assert it.resolve("cd /; echo ${HOME}") == "cd /; echo ${HOME}"
+    assert it.resolve("cd /; echo ${HOME}") == "cd /; echo /home/x"
     assert it.unknown(one.env) == ["NOPE"]
     script = "${HOME} ${x%.txt} ${file} $${word} ${file} ${attr.none} ${node.pool}"
     assert it.unknown({"args": ["-c", script]}) == ["file", "attr.none"]
@@ -226,3 +226,15 @@ def test_a_job_without_the_allocations_group_is_an_error() -> None:
     alloc = allocation(task_group="other")
     with pytest.raises(LookupError, match="no group 'other'"):
         environment(alloc)
+
+
+def test_entries_refer_to_each_other_but_not_to_themselves() -> None:
+    env = {"A": "${B}!", "B": "${NOMAD_META_full}", "SELF": "x${SELF}"}
+    meta = {"full": "${NOMAD_META_name}.example", "name": "${node.datacenter}"}
+    found = environment(allocation(task(env=env, meta=meta))).variables
+    assert (found["A"], found["SELF"]) == ("dc7.example!", "x${SELF}")
+
+
+def test_expressions_are_reported_as_unknown_and_shell_syntax_is_not() -> None:
+    text = "${NOMAD_MEMORY_LIMIT / 2} ${upper(NOMAD_DC)} ${x:-a b} ${#x} ${x/a/b}"
+    assert environment(allocation()).unknown(text) == ["NOMAD_MEMORY_LIMIT / 2", "upper(NOMAD_DC)"]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from nomadpy.agent.template.functions.text import regex_replace_all
 from nomadpy.hcl.functions.text import _regex_replace
+from nomadpy.jobspec.template.functions.text import regex_replace_all
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -99,3 +101,21 @@ async def test_files_are_counted_each_minute_or_when_the_disk_has_filled() -> No
         group.create_task(watch(subject, disk, 20))
     assert "550 MiB" in subject.failed
     assert disk.counted == 2
+
+
+@pytest.mark.parametrize(("percent", "evicted"), [(94, [False, False]), (95, [False, True])])
+async def test_only_a_full_disk_evicts_and_the_worst_offender_goes_first(percent, evicted) -> None:
+    async def host_stats() -> Any:
+        disk_stats = SimpleNamespace(used=percent, available=100 - percent)
+        return SimpleNamespace(alloc_dir_stats=disk_stats, memory=None)
+
+    disk, subjects = Disk(), [Subject(500), Subject(100)]
+    subjects[1].alloc = allocation(number=2, group={"ephemeral_disk": EphemeralDisk(size_mb=100)})
+    disk.used = 600 * MIB
+    hook = DiskLimitHook(disk, LoopClock(), enforced=False, evict_percent=95, host_stats=host_stats)
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(60), asyncio.TaskGroup() as group:
+            for subject in subjects:
+                group.create_task(hook.run(subject, HookState(b"", nothing)))
+    assert [len(subject.said) for subject in subjects] == [1, 1]
+    assert [subject.failed.startswith("Evicted") for subject in subjects] == evicted

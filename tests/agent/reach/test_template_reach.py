@@ -11,10 +11,10 @@ from template_world import PATH, TemplateWorld, said, template, templated
 
 from nomadpy.agent.private_paths import PrivatePaths
 from nomadpy.agent.task_dir import HostDirectories
-from nomadpy.agent.template.functions.library import functions
-from nomadpy.agent.template.functions.lookups import Lookups
 from nomadpy.agent.template.messages import RenderRequest, Source
 from nomadpy.agent.template.rendering import render
+from nomadpy.jobspec.template.functions.library import functions
+from nomadpy.jobspec.template.functions.lookups import Lookups
 from nomadpy.models.task_blocks import ChangeScript, Template, WaitConfig
 
 SECRET = "the-agents-secret"

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from nomadpy.agent.template.functions import refused
-from nomadpy.agent.template.inputs import Input
 from nomadpy.agent.template.messages import Rendered, RenderRequest, Source
 from nomadpy.agent.template.rendering import render
+from nomadpy.jobspec.template.functions import refused
+from nomadpy.jobspec.template.inputs import Input
 
 SECOND = 1_000_000_000
 RECORDED = [
@@ -23,7 +23,7 @@ RECORDED = [
 ]
 DIFFERENCES = {
     '{{ "a: 1\\nb: [x, y]" | parseYAML | toJSON }}': (
-        '{"a":1,"b":["x","y"]}',
+        '{"a":1,"b":["x",true]}',
         "there the types of its YAML library do not fit its JSON library",
     ),
     '{{ "a" | printf "%s-%05d" "x" }}': (
@@ -193,5 +193,24 @@ def test_templates_without_an_end_meet_a_limit(text: str, limit: str) -> None:
 )
 def test_errors_tell_where_and_never_what_was_read(text: str) -> None:
     error = rendered(text).error
-    assert error.startswith("1:")
+    assert error.startswith("line 1, column ")
+    assert "unter2" not in error
+
+
+@pytest.mark.parametrize(
+    ("action", "reason"),
+    [
+        (".pass | parseInt", "parseInt: invalid syntax in [redacted]"),
+        (".pass | base64Encode | parseInt", "parseInt: invalid syntax in [redacted]"),
+        ('parseInt "many"', "parseInt: invalid syntax in 'many'"),
+        ('sprig_fail (printf "rejected %s" .pass)', "sprig_fail: [redacted]"),
+        ('sprig_fail "set a user first"', "sprig_fail: set a user first"),
+        ("eq .pass 1", "eq: incompatible types for comparison: string and int"),
+        ('range nomadService "db" }}{{ .Nope }}{{ end', "there is no field 'Nope'; available: ID"),
+    ],
+)
+def test_errors_name_the_line_the_function_and_the_reason(action: str, reason: str) -> None:
+    error = rendered(f'{{{{ with nomadVar "app" }}}}\n{{{{ {action} }}}}{{{{ end }}}}').error
+    assert error.startswith("line 2, column ")
+    assert reason in error
     assert "unter2" not in error

@@ -362,8 +362,9 @@ async def test_a_template_that_cannot_be_rendered_fails_the_task_without_telling
         await world.servers.until(lambda: world.servers.status(alloc.id) == "failed")
     assert "Setup Failure" in kinds(world.servers.reported[alloc.id])
     told = repr(world.servers.reported[alloc.id])
-    assert "template 'local/out' cannot be rendered: 1:5: parseInt: invalid syntax" in "".join(
-        said(world, alloc)
+    assert (
+        "template 'local/out' cannot be rendered: line 1, column 5: parseInt: invalid syntax in [redacted]"
+        in "".join(said(world, alloc))
     )
     assert "unter2" not in told
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from nomadpy.agent.template.inputs import TemplateFaultError
+from nomadpy.jobspec.template.inputs import TemplateFaultError
 
 METHODS = ("Key", "Get", "Set", "SetX", "MapSet", "MapSetX", "MapValues")
 
@@ -42,7 +42,7 @@ class Scratch:
         return ""
 
     def MapValues(self, key: str) -> list[Any]:  # noqa: N802
-        return [value for _, value in sorted(self._map(key).items())]
+        return [value for _, value in sorted(self._map(key).items())] if self.Key(key) else []
 
     def _map(self, key: str) -> dict[str, Any]:
         found = self._values.setdefault(key, {})

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import json
-import math
 import re
 from collections.abc import Callable, Mapping
-from typing import Any
+from decimal import Decimal
+from typing import Any, NoReturn
 
-import yaml
-
-from nomadpy.agent.template.inputs import TemplateFaultError
+from nomadpy.jobspec.template.functions import yaml_text
+from nomadpy.jobspec.template.functions.values import is_nil
+from nomadpy.jobspec.template.inputs import TemplateFaultError
 
 MAX_DEPTH = 200
 
 _BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")
+# The first alternative skips strings.
+_SMALL_NUMBER = re.compile(r'"(?:[^"\\]|\\.)*"|([0-9.]+)e-0([0-9])')
 _HTML = str.maketrans(
     {"<": "\\u003c", ">": "\\u003e", "&": "\\u0026", "\u2028": "\\u2028", "\u2029": "\\u2029"}
 )
@@ -29,27 +31,17 @@ def parse_json(text: str) -> Any:
     if not text:
         return {}
     try:
-        return json.loads(text, parse_int=float)
+        return json.loads(text, parse_int=float, parse_constant=_reject_constant)
     except (ValueError, RecursionError) as cause:
         raise TemplateFaultError(f"parseJSON: {_place(cause)}") from cause
 
 
+def _reject_constant(name: str) -> NoReturn:
+    raise ValueError(f"JSON has no {name}")
+
+
 def parse_yaml(text: str) -> Any:
-    if not text:
-        return {}
-    try:
-        return yaml.load(text, Loader=_Loader)  # noqa: S506 - a safe loader
-    except (yaml.YAMLError, ValueError, RecursionError) as cause:
-        raise TemplateFaultError("parseYAML: this is not YAML") from cause
-
-
-class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
-    """A safe loader that takes no aliases: a few of them can stand for gigabytes."""
-
-    def compose_node(self, parent: Any, index: Any) -> Any:
-        if self.check_event(yaml.AliasEvent):
-            raise TemplateFaultError("parseYAML: aliases are not read")
-        return super().compose_node(parent, index)
+    return yaml_text.load(text) if text else {}
 
 
 def _place(cause: Exception) -> str:
@@ -78,10 +70,7 @@ def to_unescaped_json_pretty(value: Any) -> str:
 
 
 def to_yaml(value: Any) -> str:
-    text: str = yaml.safe_dump(
-        plain(value), default_flow_style=False, allow_unicode=True, width=math.inf, sort_keys=True
-    )
-    return text.removesuffix("...\n").rstrip("\n")
+    return yaml_text.dump(plain(value))
 
 
 def to_toml(value: Any) -> str:
@@ -103,7 +92,9 @@ def plain(value: Any, depth: int = 0) -> Any:
         return str(value)
     if isinstance(value, float) and value.is_integer() and abs(value) < 1e21:
         return int(value)
-    if value is None or isinstance(value, bool | int | float):
+    if is_nil(value):
+        return None
+    if isinstance(value, bool | int | float):
         return value
     return str(value)
 
@@ -111,7 +102,7 @@ def plain(value: Any, depth: int = 0) -> Any:
 def _json(value: Any, indent: int | None = None) -> str:
     separators = (",", ": ") if indent else (",", ":")
     try:
-        return json.dumps(
+        text = json.dumps(
             plain(value),
             indent=indent,
             separators=separators,
@@ -121,6 +112,14 @@ def _json(value: Any, indent: int | None = None) -> str:
         )
     except ValueError as cause:
         raise TemplateFaultError("toJSON: a number is not finite") from cause
+    return _SMALL_NUMBER.sub(_in_go_notation, text) if "e-0" in text else text
+
+
+def _in_go_notation(found: re.Match[str]) -> str:
+    """Go switches to an exponent later than Python, and does not pad it."""
+    if found[1] is None:
+        return found[0]
+    return f"{Decimal(found[0]):f}" if int(found[2]) <= 6 else f"{found[1]}e-{found[2]}"
 
 
 def _toml_table(table: dict[str, Any], path: tuple[str, ...], margin: str) -> list[str]:
@@ -135,7 +134,8 @@ def _toml_table(table: dict[str, Any], path: tuple[str, ...], margin: str) -> li
         name, inner = ".".join(below), margin + "  "
         for one in value if isinstance(value, list) else [value]:
             header = f"[[{name}]]" if isinstance(value, list) else f"[{name}]"
-            lines += ["", f"{margin}{header}", *_toml_table(one, below, inner)]
+            gap = [""] if isinstance(value, list) or not path else []
+            lines += [*gap, f"{margin}{header}", *_toml_table(one, below, inner)]
     return lines
 
 
@@ -196,7 +196,7 @@ def merge_map(first: Any, second: Any) -> dict[str, Any]:
 
 
 def merge_map_with_override(first: Any, second: Any) -> dict[str, Any]:
-    """The first map, with what the second has."""
+    """The first map, with every value of the second, zero values included."""
     name = "mergeMapWithOverride"
     return _merged(_map(name, first), _map(name, second), overrides=True)
 
@@ -224,7 +224,7 @@ def _merged(
         mine = found.get(key)
         if isinstance(mine, Mapping) and isinstance(value, Mapping):
             found[key] = _merged(mine, value, overrides=overrides)
-        elif not mine or (overrides and value):
+        elif overrides or (not mine and value is not None):
             found[key] = value
     return found
 

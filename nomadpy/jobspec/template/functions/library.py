@@ -7,24 +7,26 @@ changed does not change either.
 from __future__ import annotations
 
 import base64
+import fnmatch
 import hashlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
 import bcrypt
 from gotime.go import Time
-from gotpl import ContextFunction, GoSeq, RenderContext
+from gotpl import ContextFunction, RenderContext
 from gotpl.funcs.sprig import hermetic_text_func_map
+from gotpl.parse.semantic import BUILTIN_FUNCTIONS
 
-from nomadpy.agent.template.functions import data, numbers, refused, text
-from nomadpy.agent.template.functions.lookups import Lookups
-from nomadpy.agent.template.functions.scratch import Scratch
-from nomadpy.agent.template.inputs import TemplateFaultError
+from nomadpy.jobspec.template import limits
+from nomadpy.jobspec.template.functions import builtins, data, numbers, refused, text
+from nomadpy.jobspec.template.functions.lookups import Lookups
+from nomadpy.jobspec.template.functions.scratch import Scratch
+from nomadpy.jobspec.template.inputs import TemplateFaultError
 
 _BCRYPT = b"./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
 _BASE64 = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
-_MOST_LOOPS = 10_000_000
 
 
 class Randomness:
@@ -48,7 +50,7 @@ class Randomness:
 def functions(
     lookups: Lookups, now_ns: int, seed: bytes, denied: Iterable[str]
 ) -> Mapping[str, Callable[..., Any]]:
-    """All of them by name. denied: those that the operator forbids."""
+    """All of them by name. denied: the operator's `function_denylist`."""
     now = datetime.fromtimestamp(now_ns / 1_000_000_000, tz=UTC)
     chance, scratch = Randomness(seed), Scratch()
 
@@ -75,6 +77,7 @@ def functions(
         **{f"sprig_{name}": function for name, function in sprig.items()},
         "sprig_bcrypt": hashed,
         "sprig_htpasswd": htpasswd,
+        **builtins.FUNCTIONS,
         **text.FUNCTIONS,
         **numbers.FUNCTIONS,
         **data.FUNCTIONS,
@@ -87,19 +90,26 @@ def functions(
         ),
         **{name: _refusal(name, reason) for name, reason in refused.REASONS.items()},
     }
-    forbidden = "the operator has forbidden it on this node (function_denylist)"
-    for name in denied:
-        if name in found and name not in refused.REASONS:
-            found[name] = _refusal(name, forbidden)
+    patterns = tuple(denied)
+    for name in found:
+        if name not in refused.REASONS and is_denied(name, patterns):
+            found[name] = _refusal(name, "it is disabled by this node's function_denylist")
     return found
 
 
-def loop(first: int, *end: int) -> GoSeq[int]:
-    """Integers from 0 up to `first`, or from `first` up to `end`, which they do not reach."""
-    if len(end) > 1:
-        raise TemplateFaultError("loop: wants one or two integers")
-    begin, beyond = (first, end[0]) if end else (0, first)
-    return GoSeq(range(begin, min(beyond, begin + _MOST_LOOPS)))
+def is_denied(name: str, patterns: Iterable[str]) -> bool:
+    """Whether a `function_denylist` covers a function. Its entries may be globs; Go's built-in functions are exempt."""
+    return name not in BUILTIN_FUNCTIONS and any(fnmatch.fnmatchcase(name, one) for one in patterns)
+
+
+def loop(first: Any, *end: Any) -> Sequence[int]:
+    """Integers from 0 up to `first`, or from `first` up to `end`, exclusive. A bound may be a string."""
+    bounds = [numbers.parse_int(one) if isinstance(one, str) else one for one in (first, *end)]
+    if len(bounds) > 2 or any(type(one) is not int for one in bounds):
+        raise TemplateFaultError("loop: expected one or two integers")
+    found = range(*bounds)
+    # A longer one can only be left with `break`, so it is never built.
+    return found if found[limits.MAX_ITERATIONS :] else list(found)
 
 
 def _execute_template(context: RenderContext, name: str, *values: Any) -> str:

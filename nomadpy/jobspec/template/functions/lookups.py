@@ -7,12 +7,20 @@ when everything is there. So rendering itself reads nothing.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from datetime import UTC, datetime
-from typing import Any
+from typing import Any, Literal
 
-from nomadpy.agent.template import inputs
-from nomadpy.agent.template.inputs import Input, TemplateFaultError
+from nomadpy.jobspec.template import inputs
+from nomadpy.jobspec.template.functions.text import split_to_map
+from nomadpy.jobspec.template.functions.values import Fields, Moment, StringMap
+from nomadpy.jobspec.template.inputs import Input, TemplateFaultError
 
+VARIABLE_FUNCTIONS: dict[str, Literal["variable", "variables"]] = {
+    "nomadVar": "variable",
+    "nomadVarExists": "variable",
+    "nomadVarList": "variables",
+    "nomadVarListSafe": "variables",
+}
+"""The functions that read one variable, or a list of them by prefix."""
 _META = ("Namespace", "Path", "CreateIndex", "ModifyIndex")
 
 
@@ -27,7 +35,7 @@ class Metadata(str):
         made = super().__new__(cls, raw.get("Path", ""))
         made._fields = {
             **{name: raw.get(name) for name in _META},
-            **{name: _time(raw.get(name, 0)) for name in ("CreateTime", "ModifyTime")},
+            **{name: Moment(raw.get(name, 0)) for name in ("CreateTime", "ModifyTime")},
         }
         return made
 
@@ -51,19 +59,20 @@ class Item(str):
     def __gotemplate_lookup__(self, name: str) -> Any:
         if name == "Key":
             return self._key
-        if name == "Value":
+        if name in ("Value", "String"):
             return str(self)
         return self._items.of_variable(name)
 
 
-class Items(dict[str, Item]):
+class Items(StringMap):
     """The items of a variable by their keys, with what consul-template offers besides."""
 
     def __init__(self, raw: Mapping[str, Any], *, strict: bool = False) -> None:
         """raw: the variable as on the wire; empty for none. strict: a key that is not there is an error, else empty."""
         super().__init__({k: Item(k, v, self) for k, v in (raw.get("Items") or {}).items()})
         self._raw = raw
-        self._strict = strict
+        self.strict = strict
+        self.zero = Item("", "", self)
 
     def of_variable(self, name: str) -> Any:
         """Metadata, or Parent. Raises KeyError for other names."""
@@ -86,7 +95,7 @@ class Items(dict[str, Item]):
                 return {key: str(self[key]) for key in sorted(self)}
             case "Metadata" | "Parent":
                 return self.of_variable(name)
-        return self[name] if self._strict else self.get(name, "")
+        return super().__gotemplate_lookup__(name)
 
 
 class Lookups:
@@ -105,6 +114,7 @@ class Lookups:
         self._known = known
         self._environment = environment
         self._namespace = namespace
+        self._region = environment.get("node.region", "")
         self._strict = strict
         self.used: dict[Input, None] = {}
         self.missing: dict[Input, None] = {}
@@ -125,9 +135,16 @@ class Lookups:
             "env": self.env,
             "mustEnv": self.must_env,
             "envOrDefault": self.env_or_default,
+            "splitToMap": self.split_to_map,
             "byTag": by_tag,
             "byPort": by_port,
         }
+
+    def split_to_map(self, pairs: str, keys: str, text: str) -> StringMap:
+        """Here because the map's missing keys depend on `strict`."""
+        found = StringMap(split_to_map(pairs, keys, text))
+        found.strict = self._strict
+        return found
 
     # -- the environment --------------------------------------------------------------------------
 
@@ -137,7 +154,7 @@ class Lookups:
 
     def must_env(self, name: str) -> str:
         if not self.env(name):
-            raise TemplateFaultError(f"required environment variable {name} is empty")
+            raise TemplateFaultError(f"required environment variable {name!r} is empty")
         return self.env(name)
 
     def env_or_default(self, name: str, default: str) -> str:
@@ -149,7 +166,7 @@ class Lookups:
     def variable(self, path: str) -> Items:
         if not path:
             return Items({})
-        wanted = inputs.variable(path, "variable", self._namespace)
+        wanted = inputs.variable(path, "variable", self._namespace, self._region)
         found = self._get(wanted)
         if found is None:
             self.missing[wanted] = None
@@ -158,7 +175,9 @@ class Lookups:
     def variable_exists(self, path: str) -> bool:
         if not path:
             return False
-        return self._get(inputs.variable(path, "variable", self._namespace)) is not None
+        return (
+            self._get(inputs.variable(path, "variable", self._namespace, self._region)) is not None
+        )
 
     def variables(self, *prefix: str) -> list[Metadata]:
         return self._list_variables(prefix)[1]
@@ -173,7 +192,7 @@ class Lookups:
     def _list_variables(self, prefix: Sequence[str]) -> tuple[Input, list[Metadata]]:
         if len(prefix) > 1:
             raise TemplateFaultError("nomadVarList: wants one prefix, or nothing for all variables")
-        wanted = inputs.variable("".join(prefix), "variables", self._namespace)
+        wanted = inputs.variable("".join(prefix), "variables", self._namespace, self._region)
         return wanted, [Metadata(row) for row in self._get(wanted) or ()]
 
     def file(self, path: str) -> str:
@@ -210,13 +229,13 @@ class Lookups:
         return [
             row
             for row in rows
-            if (not tag or tag in row["Tags"]) and place in ("", row["Datacenter"])
+            if (not tag or tag in row["Tags"]) and place in ("", self._region, row["Datacenter"])
         ]
 
     def services(self, *words: str) -> list[dict[str, Any]]:
         found = self._get(inputs.services("".join(words), self._namespace)) or ()
         rows = [row for one in found for row in one.get("Services") or ()]
-        return [{"Name": row["ServiceName"], "Tags": sorted(row["Tags"] or ())} for row in rows]
+        return [Fields(Name=row["ServiceName"], Tags=sorted(row["Tags"] or ())) for row in rows]
 
     def _get(self, wanted: Input) -> Any:
         self.used[wanted] = None
@@ -254,7 +273,7 @@ def _rows(name: str, rows: Any) -> list[dict[str, Any]]:
 def _instance(raw: Mapping[str, Any]) -> dict[str, Any]:
     """A registration with the names that consul-template gives its fields."""
     status = {"": "passing", "failure": "critical"}.get(raw.get("Status", ""), "pending")
-    return {
+    fields = {
         "ID": raw["ID"],
         "Name": raw["ServiceName"],
         "Node": raw["NodeID"],
@@ -268,8 +287,4 @@ def _instance(raw: Mapping[str, Any]) -> dict[str, Any]:
         "AllocID": raw["AllocID"],
         "Status": status,
     }
-
-
-def _time(nanoseconds: int) -> str:
-    found = datetime.fromtimestamp(nanoseconds // 1_000_000_000, tz=UTC)
-    return found.strftime("%Y-%m-%d %H:%M:%S +0000 UTC")
+    return Fields(fields)

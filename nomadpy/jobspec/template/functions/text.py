@@ -15,9 +15,9 @@ from collections.abc import Callable
 from typing import Any
 
 from nomadpy import regexp
-from nomadpy.agent.template.inputs import TemplateFaultError
+from nomadpy.jobspec.template.inputs import TemplateFaultError
 
-_WORD_START = re.compile(r"(?<![\w'])\w")
+_WORD = re.compile(r"([^\W\d_])([\w']*)")
 MAX_INDENT = 1000
 
 
@@ -32,15 +32,19 @@ def to_text(data: bytes) -> str:
 
 
 def to_lower(text: str) -> str:
-    return text.lower()
+    """One character at a time, as in Go."""
+    return text.lower() if text.isascii() else "".join(one.lower()[0] for one in text)
 
 
 def to_upper(text: str) -> str:
-    return text.upper()
+    """One character at a time, as in Go: `ß` has no single capital and stays."""
+    if text.isascii():
+        return text.upper()
+    return "".join(upper if len(upper := one.upper()) == 1 else one for one in text)
 
 
 def to_title(text: str) -> str:
-    return _WORD_START.sub(lambda found: found[0].upper(), text)
+    return _WORD.sub(lambda found: found[1].title() + found[2], text)
 
 
 def trim(cutset: str, text: str) -> str:
@@ -67,13 +71,12 @@ def split(separator: str, text: str) -> list[str]:
 
 
 def split_to_map(pairs: str, keys: str, text: str) -> dict[str, str]:
-    """`a:1,b:2` with "," and ":" as a map."""
+    """`a:1,b:2` with "," and ":" as a map. Parts without the key separator are skipped."""
     found: dict[str, str] = {}
     for part in split(pairs, text):
         key, separator, value = part.partition(keys) if keys else (part, "", "")
-        if not separator:
-            raise TemplateFaultError(f"splitToMap: a part has no {keys!r}")
-        found[key] = value
+        if separator:
+            found[key] = value
     return found
 
 
@@ -157,7 +160,6 @@ FUNCTIONS: dict[str, Callable[..., Any]] = {
     "trimSuffix": trim_suffix,
     "trimSpace": trim_space,
     "split": split,
-    "splitToMap": split_to_map,
     "join": join,
     "replaceAll": replace_all,
     "indent": indent,

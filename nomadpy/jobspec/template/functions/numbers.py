@@ -2,32 +2,39 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Callable
 from typing import Any
 
-from nomadpy.agent.template.inputs import TemplateFaultError
+from nomadpy.jobspec.template.inputs import TemplateFaultError
 
 Number = int | float
 
 _TRUE = ("1", "t", "T", "TRUE", "true", "True")
 _FALSE = ("0", "f", "F", "FALSE", "false", "False")
-_INTEGER = re.compile(r"[+-]?\d+")
+_HEXADECIMAL = re.compile(r"[+-]?0x[0-9a-f.]+p[+-]?[0-9]+", re.IGNORECASE)
+_INTEGER = re.compile(r"[+-]?[0-9]+")
 
 
 def parse_bool(text: str) -> bool:
     if text in ("", *_FALSE):
         return False
     if text not in _TRUE:
-        raise TemplateFaultError("parseBool: wants true or false")
+        raise TemplateFaultError(f"parseBool: expected true or false, not {text!r}")
     return True
 
 
 def parse_float(text: str) -> float:
+    if not text:
+        return 0.0
     try:
-        return float(text) if text else 0.0
-    except ValueError as cause:
-        raise TemplateFaultError("parseFloat: invalid syntax") from cause
+        value = float.fromhex(text) if _HEXADECIMAL.fullmatch(text) else float(text)
+    except (ValueError, OverflowError) as cause:
+        raise TemplateFaultError(f"parseFloat: invalid syntax in {text!r}") from cause
+    if math.isinf(value) and "inf" not in text.lower():
+        raise TemplateFaultError(f"parseFloat: {text!r} is out of range")
+    return value
 
 
 def parse_int(text: str) -> int:
@@ -85,7 +92,9 @@ def _computed(
 ) -> Number:
     for value in (first, second):
         if isinstance(value, bool) or not isinstance(value, int | float):
-            raise TemplateFaultError(f"{name}: wants numbers")
+            raise TemplateFaultError(
+                f"{name}: expected numbers; convert a string with parseInt or parseFloat"
+            )
     result = work(first, second)
     if isinstance(result, int):
         return (result + (1 << 63)) % (1 << 64) - (1 << 63)
@@ -97,7 +106,7 @@ def _integer(name: str, text: str, least: int, most: int) -> int:
         return 0
     # Python would take time for a million digits.
     if not _INTEGER.fullmatch(text) or len(text) > 30:
-        raise TemplateFaultError(f"{name}: invalid syntax")
+        raise TemplateFaultError(f"{name}: invalid syntax in {text!r}")
     value = int(text)
     if not least <= value <= most:
         raise TemplateFaultError(f"{name}: value out of range")

@@ -1,0 +1,182 @@
+"""Check a template's text without rendering it: syntax, functions, and the variables it reads. Pure.
+
+Importing this module loads the template language, which takes a quarter of a second: import it only for jobs with templates.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import difflib
+import functools
+import re
+from collections.abc import Iterable, Iterator
+from typing import Literal
+
+import msgspec
+from gotpl.errors import TemplateSyntaxError
+from gotpl.parse import nodes
+from gotpl.parse.parser import parse_template
+from gotpl.parse.semantic import BUILTIN_FUNCTIONS
+
+from nomadpy.jobspec.template import inputs, limits
+from nomadpy.jobspec.template.functions import refused
+from nomadpy.jobspec.template.functions.library import functions, is_denied
+from nomadpy.jobspec.template.functions.lookups import VARIABLE_FUNCTIONS, Lookups
+from nomadpy.jobspec.template.functions.scratch import in_parentheses
+
+_WORD = re.compile(r"[^\W\d]\w*")
+
+
+class Problem(msgspec.Struct, frozen=True, kw_only=True):
+    """Something that fails the template when it is reached.
+
+    line: within the template, from 1. function: "" for a syntax error. feature: what an `unsupported` function needs,
+    such as "Consul" or "Vault".
+    """
+
+    kind: Literal["syntax", "unknown", "unsupported", "denied", "argument"]
+    line: int
+    message: str
+    function: str = ""
+    feature: str = ""
+
+
+class VariableRead(msgspec.Struct, frozen=True, kw_only=True):
+    """A variable that the template names with a string literal.
+
+    namespace: "" for the job's. is_prefix: `path` is the prefix of a list.
+    """
+
+    line: int
+    function: str
+    path: str
+    namespace: str = ""
+    is_prefix: bool = False
+
+
+class TemplateCheck(msgspec.Struct, frozen=True, kw_only=True):
+    """Both lists are ordered by line. After a syntax error, nothing else is known."""
+
+    problems: list[Problem] = []
+    variables: list[VariableRead] = []
+
+
+def check_template(
+    text: str, *, left: str = "", right: str = "", denied: Iterable[str] = ()
+) -> TemplateCheck:
+    """left, right: the delimiters, "" for the default. denied: a node's `function_denylist`."""
+    if len(text) > limits.MAX_SOURCE:
+        return _syntax_error(1, f"the template is longer than {limits.MAX_SOURCE} characters")
+    left, right = left or "{{", right or "}}"
+    source = in_parentheses(text, left, right)
+    try:
+        # Every word counts as a function here, so that all unknown ones are reported and not just the first.
+        tree = parse_template(
+            source,
+            left_delimiter=left,
+            right_delimiter=right,
+            functions=set(_WORD.findall(source)) - {"break", "continue"},
+        )
+    except TemplateSyntaxError as error:
+        return _syntax_error(error.line, str(error).split(": ", 1)[-1])
+    except (RecursionError, UnicodeError):
+        return _syntax_error(1, "the template is nested too deeply, or is not valid UTF-8")
+    calls = sorted(_calls(tree), key=lambda call: call[0].start)
+    encoded, patterns = source.encode(), tuple(denied)
+    problems: dict[str, Problem] = {}
+    found: list[Problem] = []
+    variables: list[VariableRead] = []
+    line, position = 1, 0
+    for name_node, argument in calls:
+        line += encoded.count(b"\n", position, name_node.start)
+        position, name = name_node.start, name_node.name
+        if name in problems:
+            found.append(msgspec.structs.replace(problems[name], line=line))
+        elif problem := _problem(name, line, patterns, suggest=len(problems) < 20):
+            problems[name] = problem
+            found.append(problem)
+        elif name in VARIABLE_FUNCTIONS and argument is not None:
+            try:
+                variables.append(_variable(name, argument, line))
+            except inputs.TemplateFaultError as error:
+                found.append(
+                    Problem(kind="argument", line=line, function=name, message=f"{name}: {error}")
+                )
+    return TemplateCheck(problems=list(dict.fromkeys(found)), variables=variables)
+
+
+@functools.cache
+def supported_functions() -> frozenset[str]:
+    """The names of all functions that a template can call."""
+    known = functions(Lookups({}, {}, ""), 0, b"", ())
+    # The sandbox removes `call`.
+    return (BUILTIN_FUNCTIONS | known.keys()) - refused.REASONS.keys() - {"call"}
+
+
+def _syntax_error(line: int, message: str) -> TemplateCheck:
+    return TemplateCheck(problems=[Problem(kind="syntax", line=line, message=message)])
+
+
+def _problem(name: str, line: int, denied: tuple[str, ...], *, suggest: bool) -> Problem | None:
+    """suggest: whether to search for a similar name, which is slow."""
+    if name in refused.REASONS:
+        message = f"function {name!r} is not supported: {refused.REASONS[name]}"
+        return Problem(
+            kind="unsupported",
+            line=line,
+            function=name,
+            feature=refused.FEATURES[name],
+            message=message,
+        )
+    if name not in supported_functions():
+        message = f"unknown function {name!r}"
+        if f"sprig_{name}" in supported_functions():
+            message += f"; did you mean 'sprig_{name}'?"
+        elif suggest and (
+            close := difflib.get_close_matches(name[:64], sorted(supported_functions()), 1, 0.75)
+        ):
+            message += f"; did you mean {close[0]!r}?"
+        return Problem(kind="unknown", line=line, function=name, message=message)
+    if is_denied(name, denied):
+        message = f"function {name!r} is disabled by the node's function_denylist"
+        return Problem(kind="denied", line=line, function=name, message=message)
+    return None
+
+
+def _variable(function: str, argument: str, line: int) -> VariableRead:
+    kind = VARIABLE_FUNCTIONS[function]
+    wanted = inputs.variable(argument, kind, "", region=None)
+    return VariableRead(
+        line=line,
+        function=function,
+        path=wanted.name,
+        namespace=wanted.namespace,
+        is_prefix=kind == "variables",
+    )
+
+
+def _calls(tree: nodes.ParsedTemplate) -> Iterator[tuple[nodes.IdentifierNode, str | None]]:
+    """Every use of a function, with its argument if that is a single string literal, given directly or piped in."""
+    pending: list[object] = [tree]
+    while pending:
+        node = pending.pop()
+        if isinstance(node, nodes.PipeNode):
+            piped: tuple[nodes.TermNode, ...] = ()
+            for command in node.commands:
+                first, *rest = command.arguments
+                if isinstance(first, nodes.IdentifierNode):
+                    match (*rest, *piped):
+                        case (nodes.StringNode(value=literal),):
+                            yield first, literal
+                        case _:
+                            yield first, None
+                    pending += rest
+                else:
+                    pending += command.arguments
+                piped = (first,)
+        elif isinstance(node, nodes.IdentifierNode):
+            yield node, None
+        elif isinstance(node, tuple):
+            pending += node
+        elif dataclasses.is_dataclass(node):
+            pending += [getattr(node, field.name) for field in dataclasses.fields(node)]

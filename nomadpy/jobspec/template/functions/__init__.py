@@ -1,0 +1,1 @@
+"""Functions of templates, one module a subject; library.py puts them together."""

@@ -1,0 +1,69 @@
+"""Values that behave like Go's typed maps, structs and times."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from gotime.go import Time
+from gotpl.errors import TemplateExecutionError
+from gotpl.runtime.values import INVALID, UNTYPED_NIL
+
+_SECOND = 1_000_000_000
+
+
+def is_nil(value: Any) -> bool:
+    """Whether this is one of the template library's forms of a missing value."""
+    return value is None or value is INVALID or value is UNTYPED_NIL
+
+
+class StringMap(dict[str, Any]):
+    """A map whose missing keys have a zero value. strict: `.key` is an error for those; `index` never is."""
+
+    zero: Any = ""
+    strict = False
+
+    def __gotemplate_lookup__(self, name: str) -> Any:
+        return self[name] if self.strict else self.get(name, self.zero)
+
+
+class Fields(dict[str, Any]):
+    """A struct: asking for a field that it does not have is an error."""
+
+    def __gotemplate_lookup__(self, name: str) -> Any:
+        if name not in self:
+            raise TemplateExecutionError(
+                f"there is no field {name!r}; available: {', '.join(self)}"
+            )
+        return self[name]
+
+
+class Moment(str):
+    """A time in UTC, with the common methods of Go's `time.Time`."""
+
+    __slots__ = ("_time",)
+    _time: Time
+
+    def __new__(cls, nanoseconds: int) -> Moment:
+        """nanoseconds: since 1970."""
+        time = Time.from_unix(*divmod(nanoseconds, _SECOND)).utc()
+        moment = super().__new__(cls, time.format("2006-01-02 15:04:05.999999999 -0700 MST"))
+        moment._time = time
+        return moment
+
+    def __gotemplate_lookup__(self, name: str) -> Any:
+        time = self._time
+        members = Fields(
+            Time=self,
+            UTC=self,
+            String=str(self),
+            Format=time.format,
+            Year=time.year,
+            Day=time.day,
+            Hour=time.hour,
+            Minute=time.minute,
+            Second=time.second,
+            Unix=time.unix_seconds,
+            UnixMilli=time.unix_milliseconds,
+            UnixNano=time.unix_nanoseconds,
+        )
+        return members.__gotemplate_lookup__(name)

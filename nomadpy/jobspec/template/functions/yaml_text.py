@@ -1,0 +1,113 @@
+"""Read and write YAML with the types, quoting and key order of Go's yaml.v2, which Nomad's templates use."""
+
+from __future__ import annotations
+
+import math
+import re
+from typing import Any, ClassVar
+
+import yaml
+
+from nomadpy.jobspec.template.inputs import TemplateFaultError
+
+_WORDS: dict[str, Any] = {
+    **dict.fromkeys("y Y yes Yes YES on On ON true True TRUE".split(), True),
+    **dict.fromkeys("n N no No NO off Off OFF false False FALSE".split(), False),
+    **dict.fromkeys(("", "~", "null", "Null", "NULL"), None),
+    **dict.fromkeys((".nan", ".NaN", ".NAN"), math.nan),
+    **{
+        f"{sign}.{word}": float(f"{sign}inf")
+        for sign in ("", "+", "-")
+        for word in ("inf", "Inf", "INF")
+    },
+}
+_INTEGER = re.compile(r"([-+]?)(0[xX][0-9a-fA-F]+|0[oO]?[0-7]+|0[bB][01]+|0|[1-9][0-9]{0,19})")
+_FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
+# Strings to yaml.v2, but quoted on output because other readers take them for numbers and dates.
+_AMBIGUOUS = re.compile(
+    r"[-+]?[0-9][0-9_]*(:[0-5]?[0-9])+(\.[0-9_]*)?|[0-9]{4}-[0-9]{1,2}-[0-9]{1,2}([Tt ][0-9][0-9:.Z+-]*)?"
+)
+_STRING = "tag:yaml.org,2002:str"
+_PLAIN = "!plain"
+
+
+def scalar(text: str) -> Any:
+    """The value of an unquoted scalar."""
+    if text in _WORDS:
+        return _WORDS[text]
+    if text[0] not in "+-.0123456789":
+        return text
+    bare = text.replace("_", "")
+    if found := _INTEGER.fullmatch(bare):
+        octal = found[2][0] == "0" and found[2].isdigit()
+        value = int(bare, 8 if octal else 0)
+        if -(1 << 63) <= value < 1 << 64:
+            return value
+    if _FLOAT.fullmatch(bare) and math.isfinite(float(bare)):
+        return float(bare)
+    return text
+
+
+class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
+    yaml_implicit_resolvers: ClassVar[dict[Any, Any]] = {
+        "<": [("tag:yaml.org,2002:merge", re.compile("<<$"))],
+        None: [(_PLAIN, re.compile(""))],
+    }
+
+
+_Loader.add_constructor(_PLAIN, lambda _, node: scalar(node.value))
+
+
+def load(text: str) -> Any:
+    """The first document. Raises TemplateFaultError, also for an alias: a few of them can expand to gigabytes."""
+    try:
+        # The C loader has no hook for aliases, so they are looked for in a pass of their own.
+        for event in yaml.parse(text, Loader=_Loader):
+            if isinstance(event, yaml.AliasEvent):
+                raise TemplateFaultError(
+                    "parseYAML: aliases are not supported; repeat the value instead"
+                )
+            if isinstance(event, yaml.DocumentEndEvent):
+                break
+        return next(yaml.load_all(text, Loader=_Loader), None)
+    except (yaml.YAMLError, ValueError, RecursionError) as cause:
+        mark = getattr(cause, "problem_mark", None)
+        place = f" at line {mark.line + 1}, column {mark.column + 1}" if mark else ""
+        raise TemplateFaultError(f"parseYAML: invalid YAML{place}") from cause
+
+
+class _Dumper(yaml.SafeDumper):
+    """Writes each scalar in the style that its node names."""
+
+    yaml_implicit_resolvers: ClassVar[dict[Any, Any]] = {}  # type: ignore[misc]
+
+
+def dump(value: Any) -> str:
+    """value: made of Python's own types."""
+    text: str = yaml.serialize(_node(value), Dumper=_Dumper, allow_unicode=True)
+    return text.removesuffix("...\n").rstrip("\n")
+
+
+def _node(value: Any) -> yaml.Node:
+    if isinstance(value, dict):
+        pairs = [(_node(key), _node(value[key])) for key in sorted(value, key=_natural)]
+        return yaml.MappingNode("tag:yaml.org,2002:map", pairs, flow_style=False)
+    if isinstance(value, list):
+        return yaml.SequenceNode("tag:yaml.org,2002:seq", list(map(_node, value)), flow_style=False)
+    if isinstance(value, str):
+        quoted = not isinstance(scalar(value), str) or _AMBIGUOUS.fullmatch(value) or value == "<<"
+        return yaml.ScalarNode(
+            _STRING, value, style="|" if "\n" in value else '"' if quoted else None
+        )
+    text = "null" if value is None else repr(value).lower()
+    return yaml.ScalarNode(_STRING, {"inf": ".inf", "-inf": "-.inf", "nan": ".nan"}.get(text, text))
+
+
+def _natural(key: str) -> list[tuple[int, int, str]]:
+    """Punctuation, then numbers by value, then letters."""
+    return [
+        (1, len(number.lstrip("0")), number.lstrip("0"))
+        if number
+        else (2 * other.isalpha(), 0, other)
+        for number, other in re.findall(r"([0-9]+)|(.)", key, re.DOTALL)
+    ]

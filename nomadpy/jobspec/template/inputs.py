@@ -1,0 +1,86 @@
+"""Name what a template reads: variables, services and files.
+
+The texts are consul-template's: `path@namespace` for variables, `tag.name?ns=namespace` for services.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Literal
+
+import msgspec
+
+Kind = Literal["variable", "variables", "service", "services", "file"]
+
+_NAMESPACE = r"[a-zA-Z0-9-]{1,128}"
+_VARIABLE = re.compile(rf"([^@]*)(?:@({_NAMESPACE}|\*)(?:\.([\w-]+))?)?")
+_SERVICE = re.compile(rf"(?:([\w=:.-]+)\.)?([\w-]+)(?:\?ns=({_NAMESPACE}))?(?:@([\w.-]+))?")
+_SERVICES = re.compile(rf"(?:\?ns=({_NAMESPACE}))?(?:@([\w.-]+))?")
+
+_SHOWN = {
+    "variable": "nomadVar",
+    "variables": "nomadVarList",
+    "service": "nomadService",
+    "services": "nomadServices",
+    "file": "file",
+}
+
+
+class TemplateFaultError(Exception):
+    """A template cannot be rendered as it is. Text from a function's arguments is in quotes, so that it can be redacted."""
+
+
+class Input(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, order=True):
+    """One thing that templates read. name: a path, a prefix or a service. choose: `number|key`, of a service."""
+
+    kind: Kind
+    name: str = ""
+    namespace: str = ""
+    choose: str = ""
+
+    def __str__(self) -> str:
+        """As users know it; for events."""
+        place = f"{self.name}@{self.namespace}" if self.namespace else self.name
+        return f"{_SHOWN[self.kind]} {place}"
+
+
+def variable(
+    text: str, kind: Literal["variable", "variables"], namespace: str, region: str | None = ""
+) -> Input:
+    """Read `path@namespace.region`; a list may name all namespaces with `*`. Raises TemplateFaultError.
+
+    namespace: the job's. region: the node's, which is the only one allowed; None allows any.
+    """
+    found = _VARIABLE.fullmatch(text)
+    if found is None or (found[2] == "*" and kind == "variable"):
+        raise TemplateFaultError(
+            f"{text!r} is not the path of a variable: write path or path@namespace"
+        )
+    if region is not None and found[3] not in (None, region):
+        raise TemplateFaultError(
+            f"region {found[3]!r}: templates can only read from their own region"
+        )
+    return Input(kind=kind, name=found[1].strip("/"), namespace=found[2] or namespace)
+
+
+def service(text: str, namespace: str, choose: str = "") -> tuple[Input, str, str]:
+    """Read `tag.name?ns=namespace@place`: the service, a tag or "", a datacenter or region or "". Raises TemplateFaultError."""
+    found = _SERVICE.fullmatch(text)
+    if found is None:
+        raise TemplateFaultError(
+            f"{text!r} is not a service: write name, tag.name or name?ns=namespace"
+        )
+    tag, name, other, place = found.groups(default="")
+    return (
+        Input(kind="service", name=name, namespace=other or namespace, choose=choose),
+        tag,
+        place,
+    )
+
+
+def services(text: str, namespace: str) -> Input:
+    """Read `?ns=namespace`, or nothing. Raises TemplateFaultError."""
+    found = _SERVICES.fullmatch(text)
+    if found is None:
+        raise TemplateFaultError(f"{text!r} names no namespace: write ?ns=namespace, or nothing")
+    return Input(kind="services", namespace=found[1] or namespace)

@@ -1,0 +1,40 @@
+"""Checking a template's text without rendering it."""
+
+from __future__ import annotations
+
+from nomadpy.jobspec.template.check import check_template
+
+
+def test_every_unknown_unsupported_and_denied_function_is_reported_with_its_line():
+    text = (
+        'é{{ key "a" | toUper }}\n'
+        '{{ define "x" }}{{ with secret "b" }}{{ default 1 (sprig_b64enc .) }}{{ end }}{{ end }}\n'
+        '{{ range loop 2 }}{{ break }}{{ end }}{{ scratch.Set "key" 1 }}{{/* tree */}} ls'
+    )
+    problems = check_template(text, denied=["sprig_b64*"]).problems
+    assert [(one.line, one.kind, one.function, one.feature) for one in problems] == [
+        (1, "unsupported", "key", "Consul"),
+        (1, "unknown", "toUper", ""),
+        (2, "unsupported", "secret", "Vault"),
+        (2, "unknown", "default", ""),
+        (2, "denied", "sprig_b64enc", ""),
+    ]
+    assert "did you mean 'toUpper'" in problems[1].message
+    assert "did you mean 'sprig_default'" in problems[3].message
+
+
+def test_a_syntax_error_has_its_line():
+    (problem,) = check_template("{{ a }}\n[[ $x ]]", left="[[", right="]]").problems
+    assert (problem.kind, problem.line, problem.message) == ("syntax", 2, "undefined variable '$x'")
+
+
+def test_only_literal_variable_paths_are_listed():
+    found = check_template(
+        '{{ with nomadVar "a/b@prod" }}{{ nomadVar .next }}{{ end }}\n'
+        '{{ "c" | nomadVarList }}{{ "d" | toUpper | nomadVar }}{{ nomadVar "e@*" }}'
+    )
+    assert [(one.line, one.path, one.namespace, one.is_prefix) for one in found.variables] == [
+        (1, "a/b", "prod", False),
+        (2, "c", "", True),
+    ]
+    assert [(one.kind, one.line) for one in found.problems] == [("argument", 2)]
