@@ -18,6 +18,7 @@ import subprocess
 import tarfile
 import tempfile
 import time
+import urllib.parse
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -209,8 +210,8 @@ def _make_bridge() -> str:
     return name
 
 
-def import_image(path: str, name: str = IMAGE) -> None:
-    """Make the test image from the host's static busybox, by `docker import`'s call."""
+def import_image(path: str, name: str = IMAGE, *, command: list[str] | None = None) -> None:
+    """Make the test image from the host's static busybox, by `docker import`'s call. command: its CMD."""
     busybox = shutil.which("busybox")
     if busybox is None:
         raise DockerUnavailableError("busybox-static is not installed")
@@ -235,10 +236,11 @@ def import_image(path: str, name: str = IMAGE) -> None:
             entry.type, entry.linkname = tarfile.SYMTYPE, "busybox"
             archive.addfile(entry)
     repository, _, tag = name.partition(":")
+    changes = f"&changes={urllib.parse.quote(f'CMD {json.dumps(command)}')}" if command else ""
     connection = UnixHTTP(path, timeout=60.0)
     connection.request(
         "POST",
-        f"/images/create?fromSrc=-&repo={repository}&tag={tag}",
+        f"/images/create?fromSrc=-&repo={repository}&tag={tag}{changes}",
         body=buffer.getvalue(),
         headers={"Content-Type": "application/x-tar"},
     )

@@ -1,0 +1,76 @@
+"""`./run compare`: run the probes on Nomad and nomadpy, update the recordings, and report the differences."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+from compare import differences
+from compare.programs import NOMADPY, VERSION, NomadUnavailableError, find_nomad
+from compare.registry import Probe, select
+from compare.sandbox import CRASHED, observe
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="./run compare", description=__doc__)
+    parser.add_argument("probes", nargs="*", help="run only probes whose names start like this")
+    only = parser.add_mutually_exclusive_group()
+    only.add_argument("--recorded", action="store_true", help="use the recordings instead of Nomad")
+    only.add_argument("--record", action="store_true", help="only update the recordings")
+    parser.add_argument("--all", action="store_true", help="show deliberate differences too")
+    options = parser.parse_args()
+    probes = select(options.probes)
+    if not probes:
+        parser.error(f"no probe matches; there are: {', '.join(one.name for one in select())}")
+    try:
+        if not options.recorded and not record(probes):
+            return 1
+        return 0 if options.record or compare(probes, show_all=options.all) else 1
+    except (NomadUnavailableError, PermissionError, FileNotFoundError) as error:
+        print(f"Error: {error}", file=sys.stderr)
+        return 2
+
+
+def record(probes: list[Probe]) -> bool:
+    """Update the recordings; returns whether every probe ran to its end."""
+    nomad = find_nomad()
+    print(f"Running {len(probes)} probes on Nomad {VERSION}", file=sys.stderr)
+    complete = True
+    for name, observations in observe([nomad], probes).items():
+        if CRASHED in observations:
+            print(f"{name} crashed on Nomad and was not recorded:\n{observations[CRASHED]}")
+            complete = False
+        else:
+            differences.record(name, observations)
+    return complete
+
+
+def compare(probes: list[Probe], *, show_all: bool) -> bool:
+    """Print the differences; returns whether they are exactly those that the manual lists."""
+    print(f"Running {len(probes)} probes on nomadpy", file=sys.stderr)
+    observed = observe(NOMADPY, probes)
+    crashed = {name: seen[CRASHED] for name, seen in observed.items() if CRASHED in seen}
+    found = {
+        name: differences.between(name, differences.recording(name), seen)
+        for name, seen in observed.items()
+        if name not in crashed
+    }
+    every = [one for some in found.values() for one in some]
+    patterns = differences.listed()
+    unlisted = differences.unlisted(every, patterns)
+    stale = differences.stale(found, patterns, [one.name for one in select()])
+    for difference in every if show_all else unlisted:
+        print(difference)
+    for name, reason in crashed.items():
+        print(f"{name} crashed on nomadpy:\n{reason}")
+    for pattern in stale:
+        print(f"{pattern} is listed in {differences.MANUAL.name} but no longer differs")
+    print(
+        f"{sum(map(len, observed.values()))} observations: {len(every) - len(unlisted)} deliberate differences, "
+        f"{len(unlisted)} unlisted, {len(stale)} stale entries, {len(crashed)} crashed probes"
+    )
+    return not (unlisted or stale or crashed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,88 @@
+"""Compare observations with Nomad's recordings and with the manual's table of deliberate differences."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from compare.registry import Observations
+
+RECORDINGS = Path(__file__).parent / "recordings"
+MANUAL = Path(__file__).parents[2] / "docs" / "differences.md"
+ABSENT = "<absent>"
+
+
+@dataclass(frozen=True)
+class Difference:
+    """key: `PROBE/OBSERVATION`."""
+
+    key: str
+    nomad: Any
+    nomadpy: Any
+
+    def __str__(self) -> str:
+        return f"{self.key}\n    Nomad:   {self.nomad!r}\n    nomadpy: {self.nomadpy!r}"
+
+
+def recording(probe: str) -> Observations:
+    path = RECORDINGS / f"{probe}.json"
+    if not path.exists():
+        raise FileNotFoundError(f"{probe} has no recording: run ./run compare {probe}")
+    return json.loads(path.read_text(encoding="utf-8"))
+
+
+def record(probe: str, observations: Observations) -> None:
+    text = json.dumps(observations, indent=1, sort_keys=True, ensure_ascii=False)
+    (RECORDINGS / f"{probe}.json").write_text(f"{text}\n", encoding="utf-8")
+
+
+def between(probe: str, nomad: Observations, nomadpy: Observations) -> list[Difference]:
+    pairs = {key: (nomad.get(key, ABSENT), nomadpy.get(key, ABSENT)) for key in nomad | nomadpy}
+    return [
+        Difference(f"{probe}/{key}", theirs, ours)
+        for key, (theirs, ours) in sorted(pairs.items())
+        # As JSON, because Python considers 1 and True equal.
+        if json.dumps(theirs, sort_keys=True) != json.dumps(ours, sort_keys=True)
+    ]
+
+
+def listed(manual: str | None = None) -> list[str]:
+    """Return the key patterns in the last column of the manual's table. Raises ValueError for a row without one."""
+    text = MANUAL.read_text(encoding="utf-8") if manual is None else manual
+    patterns = []
+    for row in [line for line in text.splitlines() if line.startswith("|")][2:]:
+        found = re.findall(r"`([^`]+)`", row.rstrip("| ").rpartition("|")[2])
+        if not found:
+            raise ValueError(f"this row of {MANUAL.name} names no observation: {row}")
+        patterns += found
+    return patterns
+
+
+def matches(pattern: str, key: str) -> bool:
+    """`*` stands for any text; every other character is literal."""
+    return re.fullmatch(".*".join(map(re.escape, pattern.split("*"))), key, re.DOTALL) is not None
+
+
+def unlisted(differences: list[Difference], patterns: list[str]) -> list[Difference]:
+    return [one for one in differences if not any(matches(p, one.key) for p in patterns)]
+
+
+def stale(
+    differences: Mapping[str, list[Difference]], patterns: list[str], all_probes: list[str]
+) -> list[str]:
+    """Return the patterns that match no difference. differences: by probe, for those that ran.
+
+    A pattern that could match a probe that did not run is given the benefit of the doubt.
+    """
+    keys = [one.key for found in differences.values() for one in found]
+    skipped = [name for name in all_probes if name not in differences]
+    return [
+        pattern
+        for pattern in patterns
+        if not any(matches(pattern, key) for key in keys)
+        and not any(matches(pattern.partition("/")[0], name) for name in skipped)
+    ]

@@ -1,0 +1,174 @@
+"""Task events and restart behavior."""
+
+from __future__ import annotations
+
+from compare.agent import until
+from compare.jobs import SECOND, daemon, group, run, task, template
+from compare.registry import probe
+
+QUICK = {"Attempts": 1, "Mode": "fail", "Delay": SECOND, "Interval": 600 * SECOND}
+SIGNALS = 'for s in INT TERM HUP USR1; do trap "echo $s; [ $s = HUP ] || exit 0" $s; done; echo "end of output"; while :; do sleep 0.1; done'
+AFTER_OTHER = "until [ -e $NOMAD_ALLOC_DIR/data/up ]; do sleep 0.2; done; sleep 1"
+UP = "touch $NOMAD_ALLOC_DIR/data/up"
+
+
+def outcome(alloc, *names):
+    found = {"status": alloc.until_ended()}
+    for name in names or ("t",):
+        state = alloc.state(name)
+        found[name] = {
+            "events": alloc.events(name),
+            "failed": state["Failed"],
+            "restarts": state["Restarts"],
+        }
+    return found
+
+
+@probe(
+    each={
+        "success": ("true", "batch", QUICK),
+        "failure": ("exit 3", "batch", QUICK),
+        "no_restarts": ("exit 3", "batch", {"Attempts": 0, "Mode": "fail"}),
+        "signal": ("kill -KILL $$", "batch", {"Attempts": 0, "Mode": "fail"}),
+        "service_exits": ("true", "service", QUICK),
+    }
+)
+def ends(agent, script, kind, policy):
+    job_id = f"ends-{kind}-{script.split()[0]}-{policy['Attempts']}"
+    whole = group(task(script), RestartPolicy=policy)
+    return outcome(
+        run(
+            agent,
+            job_id,
+            whole,
+            kind=kind,
+            Update={"MaxParallel": 0} if kind == "service" else None,
+        )
+    )
+
+
+@probe
+def missing_command(agent):
+    one = task(Config={"command": "/no/such/program"})
+    alloc = run(agent, "missing-command", group(one, RestartPolicy=QUICK))
+    return {
+        "status": alloc.until_ended(),
+        "events": [one.partition(":")[0] for one in alloc.events()],
+    }
+
+
+@probe
+def sibling_fails(agent):
+    whole = group(task(f"{AFTER_OTHER}; exit 1"), daemon(UP, name="other"))
+    return outcome(run(agent, "sibling", whole), "t", "other")
+
+
+@probe
+def leader_ends(agent):
+    whole = group(task(AFTER_OTHER, Leader=True), daemon(UP, name="other"))
+    return outcome(run(agent, "leader", whole), "t", "other")
+
+
+@probe
+def order(agent):
+    def note(name, hook=None, more=""):
+        script = f"echo {name} >>$NOMAD_ALLOC_DIR/data/order; {more}"
+        return task(script, name, Lifecycle=hook and {"Hook": hook})
+
+    sidecar = daemon(name="sidecar", Lifecycle={"Hook": "prestart", "Sidecar": True})
+    whole = group(
+        note("after", "poststop"), note("t", more="sleep 1"), note("before", "prestart"), sidecar
+    )
+    alloc = run(agent, "order", whole)
+    return outcome(alloc, "before", "t", "sidecar", "after") | {
+        "order": alloc.file("alloc/data/order")
+    }
+
+
+@probe(
+    each={
+        "raw_exec": ("raw_exec", {}),
+        "exec": ("exec", {}),
+        "docker": ("docker", {}),
+        "custom": (
+            "raw_exec",
+            {"KillSignal": "SIGUSR1", "ShutdownDelay": SECOND, "KillTimeout": 20 * SECOND},
+        ),
+        "ignored": ("raw_exec", {"KillSignal": "SIGHUP", "KillTimeout": SECOND}),
+    }
+)
+def stop(agent, driver, fields):
+    job_id = f"stop-{driver}-{fields.get('KillSignal', 'default')}"
+    alloc = run(agent, job_id, group(task(SIGNALS, driver=driver, **fields)))
+    alloc.output()
+    agent.call(f"/v1/job/{job_id}", method="DELETE")
+    return outcome(alloc) | {"received": until(alloc.output, "the signal's name")}
+
+
+@probe
+def requested(agent):
+    """A signal and a restart through the API."""
+    alloc = run(agent, "requested", group(task(SIGNALS)))
+    alloc.output()
+    alloc.until_running()
+    alloc.post("signal", Signal="SIGHUP", Task="t")
+    until(alloc.output, "the signal")
+    alloc.post("restart", TaskName="t")
+    alloc.until_running(restarts=1)
+    return {"received": alloc.output(starts=2), "events": alloc.events()}
+
+
+@probe(each={mode: (mode,) for mode in ("restart", "signal", "script", "noop")})
+def template_change(agent, mode):
+    job_id = f"change-{mode}"
+    path = f"nomad/jobs/{job_id}"
+    agent.call(f"/v1/var/{path}", {"Items": {"v": "old"}})
+    script = {
+        "Command": "/bin/busybox",
+        "Args": ["sh", "-c", 'echo "$0" >$NOMAD_TASK_DIR/ran', "${NOMAD_DC}"],
+        "Timeout": 30 * SECOND,
+    }
+    fields = {"signal": {"ChangeSignal": "sighup"}, "script": {"ChangeScript": script}}
+    text = f'{{{{ with nomadVar "{path}" }}}}{{{{ .v }}}}{{{{ end }}}}'
+    one = task(SIGNALS, Templates=[template(text, ChangeMode=mode, **fields.get(mode, {}))])
+    alloc = run(agent, job_id, group(one))
+    alloc.output()
+    alloc.until_running()
+    agent.call(f"/v1/var/{path}", {"Items": {"v": "new"}})
+    until(lambda: alloc.file("t/local/out") == "new", "the new file")
+    found = {}
+    if mode == "restart":
+        alloc.until_running(restarts=1)
+    if mode == "script":
+        found["script"] = until(lambda: alloc.file("t/local/ran"), "the script")
+    if mode != "noop":
+        until(lambda: len(alloc.events()) > 3, "the event", 30)
+    if mode in ("restart", "signal"):
+        found["received"] = until(alloc.output, "the signal")
+    return found | {"events": alloc.events()}
+
+
+@probe(each={"default": (False,), "render_templates": (True,)})
+def files_after_restart(agent, render):
+    """Whether a restart overwrites a rendered file that the task has changed."""
+    one = task(
+        "cat local/out; echo ' changed' >>local/out; exit 1", Templates=[template("rendered\n")]
+    )
+    whole = group(one, RestartPolicy=QUICK | {"RenderTemplates": render})
+    alloc = run(agent, f"files-after-restart-{render}", whole)
+    alloc.until_ended()
+    return {"file": alloc.file("t/local/out")}
+
+
+@probe
+def restart_without_variable(agent):
+    path = "nomad/jobs/variable-gone"
+    agent.call(f"/v1/var/{path}", {"Items": {"v": "kept"}})
+    text = f'V={{{{ with nomadVar "{path}" }}}}{{{{ .v }}}}{{{{ end }}}}\n'
+    one = daemon("cat local/out; echo $V", Templates=[template(text, Envvars=True)])
+    alloc = run(agent, "variable-gone", group(one, RestartPolicy=QUICK))
+    alloc.output()
+    alloc.until_running()
+    agent.call(f"/v1/var/{path}", method="DELETE")
+    alloc.post("signal", Signal="SIGKILL")
+    return {"output": alloc.output(starts=2)}

@@ -1,0 +1,142 @@
+"""Registered services and their checks."""
+
+from __future__ import annotations
+
+from compare.agent import until
+from compare.jobs import SECOND, check, daemon, group, pairs, ports, run, service, task, template
+from compare.probes.environment import REFERENCES, run_in_scope
+from compare.registry import probe
+
+SERVE = "mkdir -p $NOMAD_TASK_DIR/www; echo ok >$NOMAD_TASK_DIR/www/dc1; httpd -p $NOMAD_PORT_web -h $NOMAD_TASK_DIR/www"
+
+
+def registered(alloc, count):
+    rows = until(lambda: len(found := alloc.services()) >= count and found, f"{count} services")
+    return {row.pop("ServiceName"): row for row in rows}
+
+
+@probe
+def scope_of_tags(agent):
+    tags = [f"{name}={text}" for name, text in REFERENCES.items()]
+    one = daemon(Services=[service("in-task", Tags=tags)])
+    of_group = [service("in-group", Tags=tags), service("names-task", Tags=tags, TaskName="t")]
+    alloc = run_in_scope(agent, "scope-tags", one, Services=of_group)
+    return {name: pairs("\n".join(row["Tags"])) for name, row in registered(alloc, 3).items()}
+
+
+@probe
+def names_and_addresses(agent):
+    of_group = [
+        service("", PortLabel="web"),
+        service("${JOB}-${TASKGROUP}-${NOMAD_ALLOC_INDEX}-${meta.rack}", PortLabel="web"),
+        service("own-address", PortLabel="web", Address="${meta.rack}.example"),
+        service("own-address-number", PortLabel="443", Address="192.0.2.9"),
+        service("no-port"),
+        service("repeated-tags", Tags=["b", "a", "b", ""]),
+    ]
+    of_task = [
+        service("", PortLabel="web"),
+        service("${BASE}-${TASK}-x", PortLabel="web", Tags=["${JOB}"]),
+    ]
+    whole = group(daemon(Services=of_task), Services=of_group, Networks=ports("web"))
+    return registered(run(agent, "addresses", whole), len(of_group) + len(of_task))
+
+
+@probe
+def address_modes(agent):
+    modes = [
+        service(f"mode-{mode}", PortLabel="web", AddressMode=mode)
+        for mode in ("auto", "host", "alloc")
+    ]
+    modes.append(service("mode-alloc-number", PortLabel="81", AddressMode="alloc"))
+    network = {"Mode": "bridge", "DynamicPorts": [{"Label": "web", "To": 8080}]}
+    alloc = run(agent, "modes", group(daemon(), Services=modes, Networks=[network]))
+    # The allocation's address is reported with its first status.
+    alloc.until_running()
+    return registered(alloc, 4)
+
+
+@probe
+def checks(agent):
+    of_task = [
+        check(),
+        check("http", Name="path-${meta.rack}", Path="/${node.datacenter}"),
+        check("http", Name="env", Path="/${PAGE}", Method="GET", Header={"X-Dc": ["${NOMAD_DC}"]}),
+        check("http", Name="not-found", Path="/missing"),
+        check("http", Name="readiness", Path="/dc1?a=b", OnUpdate="ignore"),
+        check(Name="closed", PortLabel="closed"),
+    ]
+    one = daemon(
+        SERVE, Env={"PAGE": "dc1"}, Services=[service("checked", PortLabel="web", Checks=of_task)]
+    )
+    of_group = [service("checked-group", PortLabel="web", Checks=[check(Name="group")])]
+    alloc = run(agent, "checks", group(one, Services=of_group, Networks=ports("web", "closed")))
+    alloc.output()
+
+    def settled():
+        rows = {row.pop("Check"): row for row in alloc.checks()}
+        waiting = [
+            name
+            for name, row in rows.items()
+            if row["Status"] != "success" and not row["StatusCode"]
+        ]
+        return (
+            len(rows) == 7
+            and waiting == ["closed"]
+            and rows["closed"]["Status"] == "failure"
+            and rows
+        )
+
+    rows = until(settled, "the checks to settle")
+    # The error page is BusyBox's, and changes with its version.
+    rows["not-found"]["Output"] = "404 Not Found" in rows["not-found"]["Output"]
+    return rows
+
+
+@probe
+def before_main_tasks(agent):
+    """A prestart task can wait for the group's services, whether or not they name a task."""
+    text = '{{ range nomadService "early" }}a{{ end }}{{ range nomadService "early-sidecar" }}b{{ end }}'
+    wait = task(
+        'until [ "$(cat local/out)" = ab ]; do sleep 0.2; done',
+        "wait",
+        Lifecycle={"Hook": "prestart"},
+        Templates=[template(text, ChangeMode="noop")],
+    )
+    sidecar = daemon(name="db", Lifecycle={"Hook": "prestart", "Sidecar": True})
+    early = [
+        service("early", PortLabel="db"),
+        service("early-sidecar", PortLabel="db", TaskName="db"),
+    ]
+    alloc = run(
+        agent, "early", group(sidecar, wait, daemon(), Services=early, Networks=ports("db"))
+    )
+    alloc.until_running()
+    return registered(alloc, 2)
+
+
+@probe
+def check_restart(agent):
+    failing = check(Name="dead", CheckRestart={"Limit": 1, "Grace": SECOND})
+    one = daemon(Services=[service("restarted", PortLabel="web", Checks=[failing])])
+    alloc = run(
+        agent,
+        "check-restart",
+        group(one, Networks=ports("web")),
+        kind="service",
+        Update={"MaxParallel": 0},
+    )
+    return {"status": alloc.until_ended(), "events": alloc.events()}
+
+
+@probe
+def while_prestart_runs(agent):
+    whole = group(
+        daemon(name="before", Lifecycle={"Hook": "prestart"}),
+        daemon(),
+        Services=[service("too-early")],
+    )
+    alloc = run(agent, "too-early", whole)
+    alloc.output("before")
+    alloc.until_running("before")
+    return {"services": [row["ServiceName"] for row in alloc.services()]}

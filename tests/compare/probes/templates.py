@@ -1,0 +1,106 @@
+"""Template functions, with missing keys, zero values and strings where numbers are expected: template_cases.txt."""
+
+from __future__ import annotations
+
+import itertools
+from pathlib import Path
+
+from compare.agent import until
+from compare.jobs import (
+    allocations,
+    daemon,
+    group,
+    register,
+    run,
+    sections,
+    service,
+    task,
+    template,
+)
+from compare.registry import probe
+
+FAILS = "<the task fails>"
+SEPARATOR = "\n-- next case --\n"
+PRELUDE = (
+    '{{ define "part" }}[{{ . }}]{{ end }}{{ $s := nomadService "listed" }}'
+    '{{ $j := parseJSON `{"null":null,"zero":0,"big":12345678,"list":[1,"x"],"map":{"k":"v"}}` }}'
+    '{{ with $v := nomadVar "nomad/jobs" }}'
+)
+ITEMS = {"a": "one", "n": "3", "empty": "", "json": '{"k":[1]}'}
+_jobs = itertools.count()
+
+
+def cases():
+    """Return the cases by section."""
+    text = (Path(__file__).parents[1] / "template_cases.txt").read_text(encoding="utf-8")
+    return {name: lines.splitlines() for name, lines in sections(text).items()}
+
+
+def render(agent, batches, **fields):
+    """Render each batch of cases as one template. A batch that fails is split until the failing cases stand alone."""
+    job_id, groups = f"render-{next(_jobs)}", []
+    for number, batch in enumerate(batches):
+        templates = [template(PRELUDE + SEPARATOR.join(batch) + "{{ end }}", **fields)]
+        groups.append(
+            group(task(Templates=templates, Env={"N": "3", "EMPTY": ""}), name=str(number))
+        )
+    register(agent, job_id, *groups)
+    allocs, found, again = allocations(agent, job_id, len(groups)), {}, []
+    for number, batch in enumerate(batches):
+        alloc = allocs[str(number)]
+        if alloc.until_ended() == "complete":
+            found |= zip(batch, alloc.file("t/local/out").split(SEPARATOR), strict=True)
+        elif len(batch) == 1:
+            found[batch[0]] = FAILS
+        else:
+            size = -(-len(batch) // 4)
+            again += [batch[start : start + size] for start in range(0, len(batch), size)]
+    return found | (render(agent, again, **fields) if again else {})
+
+
+@probe
+def functions(agent):
+    agent.call("/v1/var/nomad/jobs", {"Items": ITEMS})
+    listed = service("listed", Tags=["b", "a"], Address="192.0.2.9", PortLabel="80")
+    run(agent, "listed", group(daemon(), Services=[listed]))
+    until(lambda: agent.call("/v1/service/listed"), "the service")
+    listed_cases = cases()
+    strict = listed_cases.pop("error_on_missing_key")
+    batches = [listed_cases["renders"], listed_cases["lenient"]]
+    batches += [
+        [one]
+        for name, some in listed_cases.items()
+        if name not in ("renders", "lenient")
+        for one in some
+    ]
+    found = render(agent, batches)
+    return {name: {one: found[one] for one in some} for name, some in listed_cases.items()} | {
+        "error_on_missing_key": render(agent, [[one] for one in strict], ErrMissingKey=True)
+    }
+
+
+@probe
+def failure_events(agent):
+    alloc = run(agent, "bad-template", group(task(Templates=[template('\n{{ parseInt "x" }}')])))
+    return {
+        "status": alloc.until_ended(),
+        "events": [one.partition(":")[0] for one in alloc.events()],
+    }
+
+
+@probe
+def delimiters_and_source(agent):
+    templates = [
+        template('{{ a }} [[ env "NOMAD_DC" -]] \r\n b\r\n', LeftDelim="[[", RightDelim="]]")
+    ]
+    write = task(
+        "echo '{{ add 1 2 }}' >$NOMAD_ALLOC_DIR/data/dc1.tpl",
+        "write",
+        Lifecycle={"Hook": "prestart"},
+    )
+    templates.append(
+        template("", "local/sourced", SourcePath="${NOMAD_ALLOC_DIR}/data/${node.datacenter}.tpl")
+    )
+    alloc = run(agent, "delimiters", group(write, task(Templates=templates)))
+    alloc.output()
+    return {name: alloc.file(f"t/local/{name}") for name in ("out", "sourced")}

@@ -1,0 +1,147 @@
+"""Run probes against one program, in namespaces that look the same on every machine.
+
+The sandbox has its own network (no route out), host name, /etc/hosts, /etc/resolv.conf, /run and Docker daemon. It is
+also a PID namespace, so nothing that a probe starts outlives it. Needs root.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import traceback
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from docker_daemon import PrivateDocker, import_image
+
+from compare.agent import NODE_IP, PAUSE_IMAGE, Agent
+from compare.registry import Observations, Probe, flattened, select
+from nomadpy.agent.drivers.supervisor.process import remove_cgroups
+from nomadpy.demo.leftovers import allocations_below, control_groups
+
+ROOT = Path(__file__).parents[2]
+CRASHED = "probe crashed"
+"""The only observation of a probe that raised an exception."""
+TIMEOUT_S = 1200
+_HOST_FILES = {
+    "/etc/hosts": "127.0.0.1 localhost\n192.0.2.7 from-the-host\n",
+    "/etc/resolv.conf": "nameserver 192.0.2.53\nsearch host.example\noptions ndots:2\n",
+}
+
+
+def observe(program: Sequence[str], probes: Sequence[Probe]) -> dict[str, Observations]:
+    """Return the observations of each probe, by its name. program: the command line of Nomad or nomadpy."""
+    if os.geteuid() != 0:
+        raise PermissionError("the comparison creates namespaces and containers: run it as root")
+    # Not pytest's directory: the paths of Unix sockets must be short.
+    folder = Path(tempfile.mkdtemp(prefix="compare-", dir="/tmp"))
+    folder.chmod(0o755)
+    request = {"program": list(program), "probes": [one.name for one in probes]}
+    (folder / "request.json").write_text(json.dumps(request))
+    namespaces = ["--net", "--uts", "--mount", "--pid", "--mount-proc", "--kill-child"]
+    try:
+        subprocess.run(
+            ["unshare", *namespaces, sys.executable, "-m", "compare.sandbox", str(folder)],
+            env=os.environ | {"PYTHONPATH": f"{ROOT}:{ROOT / 'tests'}"},
+            check=True,
+            timeout=TIMEOUT_S,
+        )
+        return json.loads((folder / "observations.json").read_text())
+    finally:
+        remove_cgroups([str(group) for group in control_groups(allocations_below(folder))])
+        shutil.rmtree(folder)
+
+
+def _prepare_host(folder: Path) -> None:
+    def run(line: str) -> None:
+        subprocess.run(line.split(), check=True)
+
+    # Nomad and Docker share network namespaces through mounts.
+    run("mount --make-rshared /")
+    run("mount -t tmpfs -o mode=755 tmpfs /run")
+    Path("/var/lib/cni").mkdir(exist_ok=True)
+    run("mount -t tmpfs tmpfs /var/lib/cni")
+    for path, text in _HOST_FILES.items():
+        # It may be a link into /run, which is now empty.
+        target = Path(path).resolve()
+        if not target.exists():
+            target.parent.mkdir(parents=True, exist_ok=True)
+            target.touch()
+        (folder / target.name).write_text(text)
+        run(f"mount --bind {folder / target.name} {target}")
+    Path("/proc/sys/kernel/hostname").write_text("probe-host")
+    run("ip link set lo up")
+    run("ip link add eth0 type veth peer name dead-end")
+    run(f"ip address add {NODE_IP}/24 dev eth0")
+    run("ip link set eth0 addrgenmode none")
+    run("ip link set eth0 up")
+    run("ip link set dead-end up")
+    os.umask(0o022)
+
+
+def _run_probe(agent: Agent, probe: Probe) -> Observations:
+    try:
+        found = flattened(probe.function(agent, *probe.arguments))
+        return json.loads(json.dumps(found)) or {CRASHED: "it observed nothing"}
+    except Exception:
+        return {CRASHED: traceback.format_exc()}
+    finally:
+        agent.probe_finished()
+
+
+def _run_together(agent: Agent, probes: Sequence[Probe]) -> dict[str, Observations]:
+    agent.start()
+    try:
+        with ThreadPoolExecutor(len(probes)) as pool:
+            running = {one.name: pool.submit(_run_probe, agent, one) for one in probes}
+        return {name: future.result() for name, future in running.items()}
+    finally:
+        agent.close()
+
+
+def _main(folder: Path) -> None:
+    request = json.loads((folder / "request.json").read_text())
+    probes = sorted(
+        (one for one in select() if one.name in request["probes"]), key=lambda one: one.config
+    )
+    _prepare_host(folder)
+    docker, observations = PrivateDocker(), {}
+    try:
+        docker.start()
+        import_image(docker.socket)
+        import_image(
+            docker.socket,
+            PAUSE_IMAGE,
+            command=["/bin/sh", "-c", "trap exit TERM; sleep 9999 & wait"],
+        )
+        for number, (config, group) in enumerate(itertools.groupby(probes, lambda one: one.config)):
+            together = list(group)
+            agent = Agent(
+                request["program"], folder / str(number), docker.endpoint, config, len(together)
+            )
+            observations |= _run_together(agent, together)
+    finally:
+        docker.remove()
+    (folder / "observations.json").write_text(json.dumps(observations))
+
+
+def _init(folder: Path) -> int:
+    """Act as PID 1, which must reap orphans: an agent waits for tasks and helpers of its predecessor to disappear."""
+    child = os.fork()
+    if child == 0:
+        _main(folder)
+        return 0
+    while True:
+        pid, status = os.wait()
+        if pid == child:
+            return os.waitstatus_to_exitcode(status)
+
+
+if __name__ == "__main__":
+    sys.exit(_init(Path(sys.argv[1])))

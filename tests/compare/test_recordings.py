@@ -1,0 +1,66 @@
+"""nomadpy against the recordings of Nomad, and the rules by which differences are judged."""
+
+from __future__ import annotations
+
+import pytest
+
+from compare import differences
+from compare.programs import NOMADPY, VARIABLE, NomadUnavailableError, find_nomad
+from compare.registry import select
+from compare.sandbox import CRASHED, observe
+
+NAMES = [one.name for one in select()]
+TABLE = "| Subject | Observations |\n|---|---|\n| one | `a.*/env/X`, `b.one/[y]` |\n"
+
+
+@pytest.fixture(scope="module")
+def observed():
+    return observe(NOMADPY, select())
+
+
+def differences_of(name, observed):
+    assert CRASHED not in observed[name], observed[name][CRASHED]
+    return differences.between(name, differences.recording(name), observed[name])
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("name", NAMES)
+def test_every_difference_from_nomad_is_in_the_manual(name, observed):
+    unlisted = differences.unlisted(differences_of(name, observed), differences.listed())
+    assert not unlisted, "\n".join(map(str, unlisted))
+
+
+@pytest.mark.real_time
+def test_every_difference_in_the_manual_still_occurs(observed):
+    found = {name: differences_of(name, observed) for name in NAMES}
+    assert differences.stale(found, differences.listed(), NAMES) == []
+
+
+def test_there_is_exactly_one_recording_for_each_probe():
+    assert sorted(path.stem for path in differences.RECORDINGS.iterdir()) == NAMES
+
+
+def test_changed_missing_and_extra_observations_are_differences_unless_listed():
+    found = differences.between(
+        "a.one", {"same": 1, "kind": 1, "gone": "", "env/X": 1}, {"same": 1, "kind": True, "new": 0}
+    )
+    unlisted = differences.unlisted(found, differences.listed(TABLE))
+    assert [one.key for one in unlisted] == ["a.one/gone", "a.one/kind", "a.one/new"]
+
+
+def test_a_listed_difference_is_stale_once_its_probes_ran_without_it():
+    patterns, probes = differences.listed(TABLE), ["a.one", "b.one"]
+    assert differences.stale({"a.one": []}, patterns, probes) == ["a.*/env/X"]
+    found = {"a.one": differences.between("a.one", {"env/X": 1}, {}), "b.one": []}
+    assert differences.stale(found, patterns, probes) == ["b.one/[y]"]
+
+
+def test_a_row_without_an_observation_is_rejected():
+    with pytest.raises(ValueError, match="names no observation"):
+        differences.listed(TABLE + "| `two` | none |\n")
+
+
+def test_a_program_that_is_not_the_pinned_nomad_is_rejected(monkeypatch):
+    monkeypatch.setenv(VARIABLE, "/bin/true")
+    with pytest.raises(NomadUnavailableError, match="/bin/true is not Nomad"):
+        find_nomad()
