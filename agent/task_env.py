@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from nomadpy.agent.drivers.base import TaskPaths, translated
+from nomadpy.jobspec.config_expressions import evaluated, is_expression
 from nomadpy.jobspec.interpolate import interpolate, interpolate_value, lookup, references
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.job import TaskGroup
@@ -23,8 +24,6 @@ _UNFIT = re.compile(r"[^A-Za-z0-9_]")
 _UNFIT_IN_META = re.compile(r"[^A-Za-z0-9_.]")
 # What a shell understands besides a name, such as ${x:-1}, is not meant for us.
 _NAME = re.compile(r"""[A-Za-z0-9_.\-]+(\[["'][^"']+["']\])?""")
-# A function call or an operator. Nomad evaluates those in `config`; here they stay as written, which must not go unnoticed.
-_EXPRESSION = re.compile(r"[a-z]+\(|[\w.-]+ +[-+*/%=!<>?&|]")
 _INDEX = re.compile(r"\[(\d+)\]$")
 
 
@@ -64,8 +63,7 @@ class TaskEnvironment(msgspec.Struct, frozen=True, kw_only=True):
         return [
             name
             for name in references(text)
-            if (_NAME.fullmatch(name) or _EXPRESSION.match(name))
-            and lookup(name, self.names) is None
+            if (_NAME.fullmatch(name) or is_expression(name)) and lookup(name, self.names) is None
         ]
 
 
@@ -114,6 +112,7 @@ def build(
     variables.update(chosen or {})
     variables.update(devices or {})
     names = known | variables
+    names |= evaluated((one for text in _strings(task.config) for one in references(text)), names)
     found = TaskEnvironment(
         variables=variables,
         names=names,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 import pytest
 from agent_world import allocation, task
 from hypothesis import given
@@ -238,3 +239,20 @@ def test_entries_refer_to_each_other_but_not_to_themselves() -> None:
 def test_expressions_are_reported_as_unknown_and_shell_syntax_is_not() -> None:
     text = "${NOMAD_MEMORY_LIMIT / 2} ${upper(NOMAD_DC)} ${x:-a b} ${#x} ${x/a/b}"
     assert environment(allocation()).unknown(text) == ["NOMAD_MEMORY_LIMIT / 2", "upper(NOMAD_DC)"]
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("-Xmx${NOMAD_MEMORY_LIMIT * 0.75}m", "-Xmx192m"),
+        ('${meta.rack == "r1" ? upper(attr.kernel.name) : "no"}', "LINUX"),
+        ("${unknown + 1}", "${unknown + 1}"),
+        ("${NOMAD_DC * 2}", "${NOMAD_DC * 2}"),
+        ("${bcrypt(NOMAD_DC)}", "${bcrypt(NOMAD_DC)}"),
+        ("${upper(}", "${upper(}"),
+        ("${NOMAD_MEMORY_LIMIT/2}", "${NOMAD_MEMORY_LIMIT/2}"),
+    ],
+)
+def test_expressions_in_config_are_evaluated_or_stay(text: str, expected: str) -> None:
+    one = msgspec.structs.replace(task(), config={"args": [text]})
+    assert environment(allocation(one, allocated_resources=resources())).resolve(text) == expected

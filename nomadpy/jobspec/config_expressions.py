@@ -1,0 +1,67 @@
+"""Evaluate the function calls and operators in a task's `config`, such as `${NOMAD_MEMORY_LIMIT / 2}`. Pure.
+
+They need the task's variables, so the client evaluates them at each start. What cannot be evaluated stays as written, because
+it may be meant for a shell.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from decimal import Decimal
+
+from nomadpy.jobspec.interpolate import lookup
+
+MAX_EXPRESSIONS = 100
+"""Different ones in one task."""
+MAX_LENGTH = 256
+_MAX_STEPS = 500
+_FUNCTIONS = "abs coalesce concat jsondecode jsonencode length lower max min reverse strlen substr upper".split()
+# Operators need spaces: without them the text is a shell's, as in ${name/old/new}.
+_EXPRESSION = re.compile(r"[a-z]+\(|\(*[\w.-]+ +[-+*/%=!<>?&|]")
+# The first two alternatives skip strings and the names of functions.
+_NAME = re.compile(r'"(?:[^"\\]|\\.)*"|\w+\(|(?<![\w.])([A-Za-z_][\w.-]*)')
+
+
+def is_expression(reference: str) -> bool:
+    """Whether the inside of a `${...}` is more than a name."""
+    return _EXPRESSION.match(reference) is not None
+
+
+def evaluated(references: Iterable[str], names: Mapping[str, str]) -> dict[str, str]:
+    """Return the values of the references that are expressions over known names, by their text."""
+    expressions = [
+        one for one in dict.fromkeys(references) if len(one) <= MAX_LENGTH and is_expression(one)
+    ]
+    values = {one: _value(one, names) for one in expressions[:MAX_EXPRESSIONS]}
+    return {text: value for text, value in values.items() if value is not None}
+
+
+def _value(expression: str, names: Mapping[str, str]) -> str | None:
+    # Few tasks have expressions, so most agents never load the evaluator.
+    from nomadpy.hcl.budget import Budget
+    from nomadpy.hcl.evaluate import Evaluator
+    from nomadpy.hcl.expression_parser import parse_expression
+    from nomadpy.hcl.faults import FaultError
+    from nomadpy.hcl.functions.library import library
+    from nomadpy.hcl.values import to_text
+
+    # Names such as `attr.driver.docker` and `attr.driver.docker.version` form no tree, so each gets a placeholder.
+    scope: dict[str, str | None] = {}
+
+    def placeholder(found: re.Match[str]) -> str:
+        if found[1] in (None, "true", "false", "null"):
+            return found[0]
+        name = f"v{len(scope)}"
+        scope[name] = lookup(found[1], names)
+        return name
+
+    text = _NAME.sub(placeholder, expression)
+    if None in scope.values():
+        return None
+    functions = {name: one for name, one in library(str, bytes).items() if name in _FUNCTIONS}
+    try:
+        value = Evaluator(text, functions, scope, Budget(_MAX_STEPS)).value(parse_expression(text))
+    except FaultError:
+        return None
+    return to_text(value) if isinstance(value, bool | Decimal | str) else None
