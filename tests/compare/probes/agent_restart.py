@@ -31,8 +31,8 @@ def services(agent):
         lambda: [row for row in alloc.checks() if row["Status"] != "pending"], "the check"
     )
     return {
-        "before": before,
-        "after": registered(alloc, 1),
+        "tags": dict(zip(("template", "secret", "env"), before["survivor"]["Tags"], strict=True)),
+        "unchanged": registered(alloc, 1) == before,
         "checks": results,
         "events": alloc.events(),
     }
