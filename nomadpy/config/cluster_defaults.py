@@ -38,7 +38,8 @@ class ClusterDefault(NamedTuple):
 
     def configured(self, config: Config) -> Any:
         """Return the configured value, or None if no file sets it."""
-        if self.path[0] != "plugin" and self.name not in config.origins:
+        is_free_form = self.path[0] == "plugin" or self.path[:2] == _OPTIONS
+        if not is_free_form and self.name not in config.origins:
             return None
         value: Any = config
         for key in self.path:
@@ -56,7 +57,13 @@ def _allows_no_host_mode(modes: Any) -> bool:
     return "host" not in json.dumps(modes)
 
 
+def _within(*allowed: str) -> Callable[[Any], bool]:
+    return lambda values: isinstance(values, list) and all(one in allowed for one in values)
+
+
 _EXEC = ("plugin", "exec", "config")
+_DOCKER = ("plugin", "docker", "config")
+_OPTIONS = ("client", "options")
 
 DEFAULTS = (
     ClusterDefault(
@@ -100,6 +107,53 @@ DEFAULTS = (
         "client",
         "the exec tasks of all namespaces run as the same user",
     ),
+    ClusterDefault(
+        # Many Nomad jobs use the host's network, and so does every exec task without a group network.
+        (*_DOCKER, "allowed_modes", "network"),
+        ["host"],
+        "client",
+        "containers can join the network of another namespace's container",
+        _within("host", "none"),
+    ),
+    ClusterDefault(
+        (*_DOCKER, "allow_log_drivers"),
+        ["json-file", "local", "journald", "none"],
+        "client",
+        "jobs can make the Docker daemon connect to any address",
+        _within("json-file", "local", "journald", "none"),
+    ),
+    ClusterDefault(
+        (*_DOCKER, "allow_security_opts"),
+        [],
+        "client",
+        "containers can turn off seccomp, AppArmor and SELinux",
+    ),
+    ClusterDefault(
+        (*_DOCKER, "allow_image_load"),
+        False,
+        "client",
+        "jobs can replace a cached image that other namespaces run",
+    ),
+    ClusterDefault(
+        (*_DOCKER, "private_images"),
+        True,
+        "client",
+        "jobs can run cached images that other namespaces pulled with their credentials",
+    ),
+    ClusterDefault(
+        (*_OPTIONS, "artifacts.deny"),
+        "127.0.0.0/8, ::1/128, 169.254.0.0/16, fe80::/10, fd00:ec2::254/128",
+        "client",
+        "artifacts can be downloaded from the host's loopback and cloud metadata services",
+        lambda ranges: "127.0.0.0/8" in ranges and "169.254.0.0/16" in ranges,
+    ),
+    ClusterDefault(
+        (*_OPTIONS, "artifacts.isolate_git"),
+        "true",
+        "client",
+        "git artifacts are cloned with the agent's SSH keys",
+    ),
+    ClusterDefault((*_OPTIONS, "ephemeral_disk.enforce"), "pressure", "client"),
 )
 
 
@@ -135,7 +189,7 @@ def render(settings: Mapping[str, Any]) -> str:
             body = tree
             for block in blocks:
                 body = body.setdefault(block, {})
-            body[name] = settings[default.name]
+            body[quoted(name) if "." in name else name] = settings[default.name]
     return "\n".join(_block(name, body, "") for name, body in tree.items())
 
 

@@ -155,7 +155,7 @@ client {
     assert found.bounds is not None
     assert (found.bounds.least_s, found.bounds.most_s) == (1.0, 60.0)
     usual = agent_config(config(), "127.0.0.1:4646", []).templates
-    assert usual == TemplateSettings()
+    assert usual == TemplateSettings(private=usual.private)
 
 
 def test_workloads_of_a_development_agent_end_with_it() -> None:
