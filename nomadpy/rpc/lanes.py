@@ -12,6 +12,12 @@ import enum
 import select
 import selectors
 import socket
+from collections.abc import Callable
+from concurrent.futures import Executor
+from typing import TypeVar, TypeVarTuple
+
+_T = TypeVar("_T")
+_Ts = TypeVarTuple("_Ts")
 
 
 class Lane(enum.Enum):
@@ -91,6 +97,19 @@ class LanesLoop(asyncio.SelectorEventLoop):
     def __init__(self, selector: LanesSelector | None = None) -> None:
         self.lanes = selector or LanesSelector()
         super().__init__(self.lanes)
+
+    def run_in_executor(
+        self, executor: Executor | None, func: Callable[[*_Ts], _T], *args: *_Ts
+    ) -> asyncio.Future[_T]:
+        return super().run_in_executor(executor, _without_stop_iteration, lambda: func(*args))
+
+
+def _without_stop_iteration(function: Callable[[], _T]) -> _T:
+    """Python 3.11 cannot store a StopIteration in a future, which then never completes: its caller would wait forever."""
+    try:
+        return function()
+    except StopIteration as cause:
+        raise RuntimeError("a function in a thread raised StopIteration") from cause
 
 
 def new_loop() -> asyncio.AbstractEventLoop:

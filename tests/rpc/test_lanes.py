@@ -82,3 +82,9 @@ async def test_a_socket_of_a_lane_reads_and_writes_more_than_its_buffers_hold():
     for one in (writer, far_writer):
         one.close()
         await one.wait_closed()
+
+
+async def test_stop_iteration_in_a_thread_reaches_the_caller_as_an_error():
+    async with asyncio.timeout(30):
+        with pytest.raises(RuntimeError, match="StopIteration"):
+            await asyncio.to_thread(next, iter(()))
