@@ -221,7 +221,7 @@ def check_rules(text: str, *, name: str = "rules") -> None:
 
     Besides what `parse_rules` refuses that is a name that would have no effect: a mistyped `capabilities = ["deny"]` leaves
     open what it was to close. name: what errors call the text.
-    Raises InvalidRequestError for a text that is too long, or empty.
+    Raises InvalidRequestError for a text that is too long, or has only comments.
     """
     reader = _read(text, name)
     if reader.faults or reader.unknown:
@@ -233,7 +233,8 @@ def _read(text: str, name: str) -> _Reader:
         raise InvalidRequestError(f"the rules are longer than {MAX_RULES} characters")
     reader = _Reader(read_either(text, name=name))
     reader.read()
-    if not (reader.found or reader.faults):
+    # Clients create policies with an empty string as their rules; those grant nothing.
+    if text and not (reader.found or reader.faults):
         raise InvalidRequestError("Invalid policy: it has no rules")
     return reader
 
@@ -447,7 +448,7 @@ _ONCE: dict[str, tuple[str, ...]] = {
     "node": _LEVELS,
     "operator": _LEVELS,
     "quota": _LEVELS,
-    "plugin": (DENY, "read", "list"),
+    "plugin": (*_LEVELS, "list"),
     "sentinel": _LEVELS,
 }
 """Blocks that stand once, and their levels."""

@@ -194,9 +194,13 @@ class _Reader:
 
 
 def _holds_labels(parts: list[Part]) -> bool:
-    """Whether everything in the blocks is a block itself."""
-    values = [entry.value for part in parts for entry in part.entries]
-    return bool(values) and all(isinstance(value, Part | ast.Items) for value in values)
+    """Whether these are labeled blocks in their JSON form, where the labels are keys one level further in."""
+    entries = [entry for part in parts for entry in part.entries]
+    return (
+        bool(entries)
+        and not any(part.is_block for part in parts)
+        and all(isinstance(entry.value, Part | ast.Items) for entry in entries)
+    )
 
 
 def _deep(under: Layer, over: Layer) -> None:

@@ -210,17 +210,11 @@ class _Parser(ExpressionParser):
         value = _number(self.word(number))
         return ast.Literal(token.start, number.end, value if number is token else -value)
 
-    def _bare_word(self, first: Token) -> ast.Node:
-        word, last = self.word(first), first
-        if word in _WORDS and self.tokens[self.at].kind != ".":
-            return ast.Literal(first.start, first.end, _WORDS[word])
-        while self.tokens[self.at].kind == ".":
-            self.next()
-            last = self.next()
-            if last.kind not in (NAME, NUMBER):
-                found = self._called(last)
-                raise self.fault(last, f"expected a name after the dot, found {found}", "")
-        return ast.Traversal(first.start, last.end, self.text[first.start : last.end], last.end)
+    def _bare_word(self, token: Token) -> ast.Node:
+        word = self.word(token)
+        if word in _WORDS:
+            return ast.Literal(token.start, token.end, _WORDS[word])
+        return ast.Traversal(token.start, token.end, word, token.end)
 
     def _list(self, opening: Token) -> ast.Node:
         self._depth += 1

@@ -1,7 +1,7 @@
 """Text to the tokens of HCL, templates and comments included.
 
 A quoted text is a `quote` token, then `text`, `${` and `%{` with the tokens of their expressions, then `unquote`.
-The lenient reading (lenient.py) has more ways to write numbers, and keeps interpolations as text: `verbatim`.
+The lenient reading (lenient.py) has more ways to write numbers, allows dots in names, and keeps interpolations as text: `verbatim`.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ class Token(NamedTuple):
 _NUMBER = r"[0-9]+(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?"
 
 
-def _tokens(blank: str, number: str) -> re.Pattern[str]:
+def _tokens(blank: str, name: str, number: str) -> re.Pattern[str]:
     return re.compile(
         rf"""(?P<blank>{blank})
         |(?P<newline>\n)
-        |(?P<name>[^\W\d][\w-]*)
+        |(?P<name>{name})
         |(?P<number>{number})
         |(?P<heredoc><<-?[^\W\d][\w-]*[ \t]*\r?\n)
         |(?P<comment>\#[^\n]*|//[^\n]*|/\*(?s:.*?)\*/)
@@ -47,8 +47,12 @@ def _tokens(blank: str, number: str) -> re.Pattern[str]:
     )
 
 
-_STRICT = _tokens(r"(?:[ \t]|\r(?=\n))+", _NUMBER)
-_LENIENT = _tokens(r"[ \t\r\ufeff]+", rf"0[xX][0-9a-fA-F]+|{_NUMBER}|\.[0-9]+(?:[eE][+-]?[0-9]+)?")
+_STRICT = _tokens(r"(?:[ \t]|\r(?=\n))+", r"[^\W\d][\w-]*", _NUMBER)
+_LENIENT = _tokens(
+    r"[ \t\r\ufeff]+",
+    r"[^\W\d][\w.-]*",
+    rf"0[xX][0-9a-fA-F]+|{_NUMBER}|\.[0-9]+(?:[eE][+-]?[0-9]+)?",
+)
 _INSIDE = re.compile(r'"(?:[^"\\\n]|\\.)*"|[{}]|[^"{}]+')
 """What a `${` may hold: text in quotes, a brace, or anything else."""
 _QUOTED = re.compile(r'(?:[^"\\\n$%]|\\[^\n]|\$\$\{|%%\{|[$%](?!\{))+')

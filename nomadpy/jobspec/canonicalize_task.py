@@ -58,7 +58,9 @@ def task(raw: Block, job: Block, group: Block) -> Block:
             filled(defaults.VOLUME_MOUNT, mount) for mount in one["VolumeMounts"]
         ]
     if "CSIPluginConfig" in one:
-        one["CSIPluginConfig"] = filled(defaults.CSI_PLUGIN, one["CSIPluginConfig"])
+        # Go clients send "" and 0 for what is not set.
+        given = {key: value for key, value in one["CSIPluginConfig"].items() if value}
+        one["CSIPluginConfig"] = filled(defaults.CSI_PLUGIN, given)
     if "Services" in one:
         one["Services"] = services(one["Services"], job, group, one)
     _identities(one)
@@ -129,9 +131,7 @@ def _service(raw: Block, job: Block, group: Block, one: Block | None) -> Block:
     service["Name"] = _INTERPOLATED.sub(lambda found: parts.get(found[1], found[0]), str(name))
     service["AddressMode"] = service.get("AddressMode") or "auto"
     service["OnUpdate"] = service.get("OnUpdate") or "require_healthy"
-    # There is no Consul to register with, and Connect exists only there.
-    own = "consul" if service.get("Connect") else "nomad"
-    service["Provider"] = service.get("Provider") or own
+    service["Provider"] = service.get("Provider") or defaults.service_provider(service)
     service["Cluster"] = service.get("Cluster") or "default"
     service["Namespace"] = job["Namespace"] if service["Provider"] == "nomad" else ""
     # What the service says of restarts is stored with each check only.
@@ -194,6 +194,8 @@ def _artifact(raw: Block) -> Block:
 
 def _template(raw: Block) -> Block:
     template = filled(defaults.TEMPLATE, raw)
+    if template["ChangeMode"] == "signal" and raw.get("ChangeSignal") is None:
+        template["ChangeSignal"] = "SIGHUP"
     template["ChangeSignal"] = str(template["ChangeSignal"]).upper()
     script = template.get("ChangeScript")
     if script is not None:
@@ -208,8 +210,7 @@ def _template(raw: Block) -> Block:
 def _vault(raw: Block) -> Block:
     vault: dict[str, Any] = filled(defaults.VAULT, without_empty(raw))
     vault["ChangeMode"] = vault["ChangeMode"] or "restart"
-    default_signal = "SIGHUP" if vault["ChangeMode"] != "signal" else ""
-    vault["ChangeSignal"] = str(vault.get("ChangeSignal") or default_signal).upper()
+    vault["ChangeSignal"] = str(vault.get("ChangeSignal", "SIGHUP")).upper()
     return vault
 
 

@@ -128,3 +128,8 @@ def restart_policy(job_type: str) -> Block:
 def reschedule_policy(job_type: str) -> Block:
     """What fills the gaps of a reschedule block; all zero for types that do not reschedule."""
     return _RESCHEDULE.get(job_type, _NO_RESCHEDULE)
+
+
+def service_provider(service: Block) -> str:
+    """The provider of a service that names none. There is no Consul to register with, but `connect` requires that provider."""
+    return "consul" if service.get("Connect") else "nomad"

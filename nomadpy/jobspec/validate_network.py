@@ -13,7 +13,7 @@ MAX_PORT = 65535
 
 
 def network_faults(group: TaskGroup) -> list[str]:
-    """Return what is wrong with the ports of the group, and those of its tasks, which share their names."""
+    """Return what is wrong with the ports of the group and of its tasks. Tasks may use the same labels as each other."""
     faults: list[str] = []
     labels: dict[str, str] = {}
     # Per host network, static port to who asked for it.
@@ -31,9 +31,10 @@ def network_faults(group: TaskGroup) -> list[str]:
                 )
         faults += _mode_faults(network)
     for task in group.tasks or []:
+        visible = dict(labels)
         for network in (task.resources.networks if task.resources else None) or []:
             for port in _ports(network):
-                faults += _label_fault(port, labels, f"task {go_quote(task.name)}")
+                faults += _label_fault(port, visible, f"task {go_quote(task.name)}")
                 faults += _static_faults(port, taken, f"{task.name}:{port.label}")
     return faults
 

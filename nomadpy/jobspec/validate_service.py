@@ -152,7 +152,7 @@ def _check_faults(check: ServiceCheck, service: Service, labels: set[str]) -> li
         faults.append("relative http path is required, not a URL")
     if check.type == "script" and not check.command:
         faults.append("script type must have a valid script path")
-    if check.protocol and check.protocol not in ("http", "https"):
+    if check.type == "http" and check.protocol not in ("", "http", "https"):
         faults.append(f"check protocol must be http or https; not {go_quote(check.protocol)}")
     if check.initial_status not in ("", "passing", "warning", "critical"):
         faults.append(

@@ -62,8 +62,6 @@ def _length(value: Any) -> Decimal:
 
 def _element(value: Any, index: Decimal) -> Any:
     items, at = _listed(value), whole(index, "index")
-    if at < 0:
-        raise FunctionError("cannot use element function with a negative index")
     if not items:
         raise FunctionError("cannot use element function with an empty list")
     return items[at % len(items)]

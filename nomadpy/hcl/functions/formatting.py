@@ -30,7 +30,6 @@ from nomadpy.hcl.values import (
 
 _VERB = re.compile(r"%([-+ #0]*)(\*|\d+)?(?:\.(\d+)?)?(?:\[(\d+)\])?(.?)", re.DOTALL)
 _MAX_WIDTH = 1000
-_BASES = {"b": "b", "o": "o", "x": "x", "X": "X"}
 
 
 def _format(pattern: str, *values: Any, limit: int) -> str:
@@ -93,10 +92,12 @@ def _verb(verb: str, value: Any, flags: str, digits: int | None, found: re.Match
     if verb == "t":
         return to_text(value)
     sign = "+" if "+" in flags else " " if " " in flags else ""
-    if verb == "d":
-        return format(whole(value.to_integral_value("ROUND_DOWN")), f"{sign}d")
-    if verb in _BASES:
-        return format(whole(value.to_integral_value("ROUND_DOWN")), f"{sign}{_BASES[verb]}")
+    if verb in "dboxX":
+        if value != value.to_integral_value():
+            raise FunctionError(
+                f'unsupported value for "{found.group()}" at {found.start()}: an integer is required'
+            )
+        return format(whole(value), f"{sign}{verb}")
     if verb in "eEfFgG":
         return sign_of(value, sign) + _real(verb, value, digits)
     raise FunctionError(f'unsupported format verb "{verb}" at {found.start()}')

@@ -184,7 +184,7 @@ def _service(service: _Block, name: str) -> None:
         ("Name", name),
         ("AddressMode", "auto"),
         ("OnUpdate", "require_healthy"),
-        ("Provider", "consul"),
+        ("Provider", defaults.service_provider(service)),
         ("Cluster", "default"),
     ):
         service[field] = service[field] or value

@@ -41,6 +41,7 @@ def parse_job(
     strict: refuse values for variables that the file does not define.
     Raises HclFaultsError with every mistake that was found.
     """
+    source, files = _cleaned(source), [_cleaned(file) for file in files]
     found: list[tuple[NamedText, Fault]] = []
     try:
         if len(source.text) > MAX_LENGTH:
@@ -73,6 +74,11 @@ def parse_job(
     if found:
         raise HclFaultsError(found)
     return job
+
+
+def _cleaned(file: NamedText) -> NamedText:
+    """The text without a byte-order mark, which arrives here when a client sends a file's contents unchanged."""
+    return NamedText(file.name, file.text[1:]) if file.text.startswith("\ufeff") else file
 
 
 def _body(text: str, syntax: list[Fault]) -> tuple[ast.Body, bool]:

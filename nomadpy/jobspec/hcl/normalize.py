@@ -62,7 +62,7 @@ def _template(found: _Block, _block: ast.Block) -> None:
 
 
 def _change_script(found: _Block, _block: ast.Block) -> None:
-    _fill(found, Args=[], Timeout=5 * SECOND)
+    _fill(found, Command="", Args=[], Timeout=5 * SECOND, FailOnError=False)
 
 
 def _vault(found: _Block, _block: ast.Block) -> None:

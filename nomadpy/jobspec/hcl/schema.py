@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from nomadpy.jobspec.hcl import schema_jobs, schema_services, schema_tasks
 
+BLOCKS = schema_jobs.BLOCKS | schema_tasks.BLOCKS | schema_services.BLOCKS
 _ZEROS: dict[str, Any] = {"string": "", "bool": False}
 
 
@@ -41,7 +42,7 @@ class Schema(NamedTuple):
 @cache
 def schema(name: str) -> Schema:
     """The schema of a block."""
-    lines = next(m.BLOCKS[name] for m in _MODULES if name in m.BLOCKS).strip().splitlines()
+    lines = BLOCKS[name].strip().splitlines()
     attributes: dict[str, Field] = {}
     blocks: dict[str, Field] = {}
     label = None
@@ -64,7 +65,6 @@ def schema(name: str) -> Schema:
     return Schema(attributes, blocks, label, empty)
 
 
-_MODULES = (schema_jobs, schema_tasks, schema_services)
 _ATTRIBUTE_MAPS = {("CNIConfig", "args")}
 """Maps that are written as an attribute."""
 

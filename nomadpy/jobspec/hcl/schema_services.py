@@ -123,6 +123,7 @@ BLOCKS = {
     "ConsulTerminatingConfigEntry": """
         service Services list ConsulLinkedService
     """,
+    "ConsulMeshConfigEntry": "",
     "ConsulProxy": """
         local_service_address LocalServiceAddress string
         local_service_port LocalServicePort int

@@ -154,15 +154,15 @@ BLOCKS = {
         devices Devices list string
     """,
     "ChangeScript": """
-        command Command string? required
+        command Command string?
         args Args list string
         timeout Timeout duration?
-        fail_on_error FailOnError bool? required
+        fail_on_error FailOnError bool?
         run_on_first_render RunOnFirstRender bool?
     """,
     "WaitConfig": """
-        min Min duration? required
-        max Max duration? required
+        min Min duration?
+        max Max duration?
     """,
     "TaskScheduleCron": """
         start Start string
