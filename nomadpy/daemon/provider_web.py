@@ -1,20 +1,24 @@
 """Calls of servers to identity providers and sources of metrics: limited in time and size, with the configured authorities, without surprises.
 
-A GET follows a few redirects, which stay with the scheme; a request with a secret follows none. Proxies of the environment are not
-used.
+A GET follows a few redirects, which stay with the scheme; a request with a secret follows none. Requests to identity providers use
+the proxy of HTTPS_PROXY or HTTP_PROXY, unless NO_PROXY lists the host or it is a loopback address.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
+import ipaddress
 import ssl
+import urllib.request
 from urllib.parse import urljoin, urlsplit
 
 import aiohttp
 
 from nomadpy.errors import ProviderError
 from nomadpy.pki.pem import plain_pem, verifying_context
+from nomadpy.server.login.method_rules import is_web_url
 from nomadpy.server.login.providers import IDENTITY_PROVIDER, WebReply, host_of
 
 ANSWER_S = 10.0
@@ -40,9 +44,14 @@ async def provider_web(
             timeout = aiohttp.ClientTimeout(total=ANSWER_S)
             async with aiohttp.ClientSession(timeout=timeout) as session:
                 redirects = 0 if form or headers else MAX_REDIRECTS
-                return await _ask(session, url, context, form, headers, redirects, host)
+                return await _ask(session, url, context, form, headers, redirects, peer)
     except TimeoutError as cause:
         raise ProviderError(f"{host} did not answer within {ANSWER_S:g} seconds") from cause
+    except aiohttp.ClientHttpProxyError as cause:
+        # Not the cause's text: it has the proxy's URL, which may hold a password.
+        raise ProviderError(
+            f"{host} cannot be reached: the proxy of HTTPS_PROXY returned status {cause.status}"
+        ) from None
     except (aiohttp.ClientError, OSError, ValueError) as cause:
         raise ProviderError(f"{host} cannot be reached: {cause}") from cause
 
@@ -54,8 +63,9 @@ async def _ask(
     form: dict[str, str] | None,
     headers: dict[str, str] | None,
     redirects: int,
-    host: str,
+    peer: str,
 ) -> WebReply:
+    host = peer + host_of(url)
     while True:
         async with session.request(
             "GET" if form is None else "POST",
@@ -64,6 +74,7 @@ async def _ask(
             headers={"Accept": "application/json", **(headers or {})},
             ssl=context if context is not None else True,
             allow_redirects=False,
+            proxy=proxy_for(url) if peer == IDENTITY_PROVIDER else None,
         ) as response:
             if response.status in _REDIRECTS and redirects:
                 to = urljoin(url, response.headers.get("Location", ""))
@@ -77,6 +88,35 @@ async def _ask(
                 if len(body) > MAX_BYTES:
                     raise ProviderError(f"the answer of {host} is longer than {MAX_BYTES} bytes")
             return WebReply(response.status, bytes(body))
+
+
+def proxy_for(url: str) -> str | None:
+    """Return the proxy that the environment names for a URL, or None. Raises ValueError for one that cannot be used."""
+    parts, proxies = urlsplit(url), urllib.request.getproxies_environment()
+    proxy = proxies.get(parts.scheme)
+    if not proxy or _is_direct(parts.hostname or "", proxies.get("no", "")):
+        return None
+    if urllib.request.proxy_bypass(host_of(url)):
+        return None
+    proxy = proxy if "://" in proxy else f"http://{proxy}"
+    if not is_web_url(proxy):
+        raise ValueError(f"{parts.scheme.upper()}_PROXY must be an http:// or https:// URL")
+    return proxy
+
+
+def _is_direct(host: str, no_proxy: str) -> bool:
+    """Apply the rules that Go has and urllib lacks: loopback hosts, `*.domain` and CIDR ranges."""
+    entries = [entry.strip().lower() for entry in no_proxy.split(",")]
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        domains = tuple(entry[1:] for entry in entries if entry.startswith("*"))
+        return host == "localhost" or host.endswith(domains)
+    for entry in entries:
+        with contextlib.suppress(ValueError):
+            if address in ipaddress.ip_network(entry, strict=False):
+                return True
+    return address.is_loopback
 
 
 def _is_tls(url: str) -> bool:

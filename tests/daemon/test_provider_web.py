@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import base64
+import os
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -13,7 +15,7 @@ from aiohttp import web
 
 from nomadpy.clock import SystemClock
 from nomadpy.daemon import provider_web as module
-from nomadpy.daemon.provider_web import MAX_BYTES, provider_web
+from nomadpy.daemon.provider_web import MAX_BYTES, provider_web, proxy_for
 from nomadpy.errors import ProviderError
 from nomadpy.pki.ca import write_ca, write_certificate
 
@@ -97,3 +99,76 @@ async def test_only_the_configured_authority_is_trusted(tmp_path: Path) -> None:
                 await provider_web(f"{url}/echo", ca_pem=pem)
         with pytest.raises(ProviderError, match="no certificate in PEM"):
             await provider_web(f"{url}/echo", ca_pem="nonsense")
+
+
+@pytest.fixture
+def environment(monkeypatch):
+    """Set proxy variables in an environment that has none."""
+    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+    return monkeypatch.setenv
+
+
+@pytest.mark.parametrize(
+    ("url", "no_proxy", "proxied"),
+    [
+        ("https://login.corp.test/keys", "", True),
+        ("http://login.corp.test/keys", "", False),
+        ("https://login.corp.test/keys", "other.test, corp.test", False),
+        ("https://login.corp.test/keys", ".corp.test", False),
+        ("https://login.corp.test/keys", "*.corp.test", False),
+        ("https://login.corp.test/keys", "orp.test", True),
+        ("https://login.corp.test:8443/keys", "login.corp.test:8443", False),
+        ("https://login.corp.test:8443/keys", "login.corp.test:443", True),
+        ("https://login.corp.test/keys", "*", False),
+        ("https://192.0.2.7/keys", "corp.test,192.0.2.0/24", False),
+        ("https://192.0.2.7/keys", "192.0.2.128/25", True),
+        ("https://localhost/keys", "", False),
+        ("https://[::1]:8443/keys", "", False),
+    ],
+)
+async def test_no_proxy_is_read_as_go_reads_it(environment, url, no_proxy, proxied):
+    environment("HTTPS_PROXY", "127.0.0.1:3128")
+    environment("NO_PROXY", no_proxy)
+    assert proxy_for(url) == ("http://127.0.0.1:3128" if proxied else None)
+
+
+async def test_a_provider_is_reached_through_the_proxy_whose_password_stays_secret(
+    environment, tmp_path
+):
+    now_ns = SystemClock().now_ns()
+    ca, key = write_ca(tmp_path, now_ns=now_ns)
+    write_certificate(tmp_path, ca, key, "server", now_ns=now_ns)
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(*(tmp_path / f"global-server-nomad{end}.pem" for end in ("", "-key")))
+    ca_pem = (tmp_path / "nomad-agent-ca.pem").read_text()
+    tunnels = []
+
+    async def copy(source, target):
+        while data := await source.read(65536):
+            target.write(data)
+        target.close()
+
+    async def tunnel(reader, writer):
+        head = await reader.readuntil(b"\r\n\r\n")
+        if base64.b64encode(b"ann:right") not in head:
+            writer.write(b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n")
+            writer.close()
+            return
+        tunnels.append(head.split()[:2])
+        far_reader, far_writer = await asyncio.open_connection("localhost", url.rpartition(":")[2])
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
+        await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer))
+
+    async with serving(tls) as url, await asyncio.start_server(tunnel, "127.0.0.1", 0) as proxy:
+        address = f"127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
+        # The name in the certificate. Only the proxy knows where it is.
+        echo = "https://server.global.nomad/echo"
+        environment("HTTPS_PROXY", f"http://ann:right@{address}")
+        assert (await provider_web(echo, ca_pem=ca_pem)).body == b'["GET", "", null]'
+        assert tunnels == [[b"CONNECT", b"server.global.nomad:443"]]
+        for scheme, reason in (("http", "returned status 407"), ("socks5", "must be an http://")):
+            environment("HTTPS_PROXY", f"{scheme}://ann:hunter2@{address}")
+            with pytest.raises(ProviderError, match=reason) as caught:
+                await provider_web(echo, ca_pem=ca_pem)
+            assert "hunter2" not in caught.value.message

@@ -153,7 +153,7 @@ async def test_who_matches_no_rule_gets_nothing() -> None:
         with pytest.raises(InvalidRequestError, match="no role or policy bindings matched"):
             await c.log_in()
         await c.rule(bind_name="${value.owner}")
-        with pytest.raises(InvalidRequestError, match=r"uses \$\{value.owner\}"):
+        with pytest.raises(InvalidRequestError, match="no role or policy bindings matched"):
             await c.log_in()
         with pytest.raises(InvalidRequestError, match=r'bind target is invalid: "\.\./x"'):
             await c.log_in(repository={"owner": "../x"})

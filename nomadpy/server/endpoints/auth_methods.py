@@ -29,6 +29,7 @@ from nomadpy.server.login.method_rules import (
     merged_method,
     method_faults,
     rule_faults,
+    with_defaults,
 )
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
@@ -89,6 +90,7 @@ class AuthMethods:
         faults = method_faults(method, least, most)
         if faults:
             raise InvalidRequestError(f"auth method 0 invalid: {format_errors(faults)}")
+        method = with_defaults(method)
         shown = sanitized(method)
         written_by_user = [
             getattr(shown, name)

@@ -35,17 +35,21 @@ class Bindings(msgspec.Struct, frozen=True):
 
 
 def bind(snapshot: Snapshot, method: AuthMethod, claims: Claims) -> Bindings:
-    """Apply all rules of an auth method. A policy or role that does not exist gives nothing.
+    """Apply all rules of an auth method. A rule grants nothing if its policy or role does not exist, or if its
+    bind name uses a mapped claim that this user lacks.
 
     Raises InvalidRequestError when a rule that matches makes a name that no policy or role can have.
     """
     policies: list[str] = []
     roles: list[str] = []
+    absent = _absent_values(method, claims)
     for rule in snapshot.acl_binding_rules_by_method(method.name):
         if not matches(rule.selector, claims):
             continue
         if rule.bind_type == "management":
             return Bindings(management=True)
+        if any(match[1] in absent for match in _VARIABLE.finditer(rule.bind_name)):
+            continue
         name = bind_name(rule, claims)
         if rule.bind_type == "policy" and snapshot.acl_policy(name) is not None:
             policies.append(name)
@@ -97,10 +101,17 @@ def bind_name(rule: BindingRule, claims: Claims) -> str:
 
 
 def token_name(method: AuthMethod, claims: Claims) -> str:
-    """The name of the token that a login gets."""
-    values = {f"value.{name}": text for name, text in claims.value.items()}
+    """The name of the token that a login gets; a mapped claim that the user lacks is empty."""
+    values = dict.fromkeys(_absent_values(method, claims), "")
+    values |= {f"value.{name}": text for name, text in claims.value.items()}
     values |= {"auth_method_type": method.type, "auth_method_name": method.name}
     return interpolate(method.token_name_format or DEFAULT_NAME_FORMAT, values)[:MAX_NAME]
+
+
+def _absent_values(method: AuthMethod, claims: Claims) -> list[str]:
+    """Return the variables of ClaimMappings for which this login has no claim."""
+    mappings = (method.config.claim_mappings if method.config else None) or {}
+    return [f"value.{name}" for name in mappings.values() if name not in claims.value]
 
 
 def interpolate(text: str, values: Mapping[str, str]) -> str:

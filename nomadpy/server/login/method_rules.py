@@ -17,7 +17,7 @@ from nomadpy.models.auth_method import (
     BindingRule,
     ClientAssertion,
 )
-from nomadpy.server.login.binding import selector_fault
+from nomadpy.server.login.binding import DEFAULT_NAME_FORMAT, selector_fault
 from nomadpy.server.login.keys import is_private_pem, read_pem
 
 ALGORITHMS = "RS256 RS384 RS512 ES256 ES384 ES512 PS256 PS384 PS512 EdDSA".split()
@@ -102,6 +102,21 @@ def merged_method(method: AuthMethod, before: AuthMethod | None) -> AuthMethod:
         max_token_ttl=method.max_token_ttl or before.max_token_ttl,
         config=config or before.config,
     )
+
+
+def with_defaults(method: AuthMethod) -> AuthMethod:
+    """Fill in the token name format, and the audience and algorithm of a client assertion."""
+    config = method.config
+    if config is not None and (assertion := config.oidc_client_assertion) is not None:
+        algorithm = "HS256" if assertion.key_source == "client_secret" else "RS256"
+        assertion = msgspec.structs.replace(
+            assertion,
+            audience=assertion.audience or [config.oidc_discovery_url],
+            key_algorithm=assertion.key_algorithm or algorithm,
+        )
+        config = msgspec.structs.replace(config, oidc_client_assertion=assertion)
+    name_format = method.token_name_format or DEFAULT_NAME_FORMAT
+    return msgspec.structs.replace(method, token_name_format=name_format, config=config)
 
 
 def _with_secrets(config: AuthMethodConfig, before: AuthMethodConfig) -> AuthMethodConfig:

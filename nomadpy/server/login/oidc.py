@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import re
 from typing import Any
 from urllib.parse import urlencode, urlsplit
 
@@ -34,6 +35,7 @@ from nomadpy.server.login.providers import (
 from nomadpy.server.worker import RunBlocking
 
 MAX_USED = 100_000
+_SIGNED_JWT = re.compile(rb"[\w-]+\.[\w-]+\.[\w-]*")
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 
 
@@ -99,6 +101,12 @@ class OidcLogins:
         provider = await self._providers.discovery(config)
         if request.iss and request.iss.rstrip("/") != provider.issuer.rstrip("/"):
             raise LoginDeniedError("the answer came from another identity provider")
+        # RFC 9207, section 2.4: otherwise a mix-up attack only has to drop the parameter.
+        if not request.iss and provider.authorization_response_iss_parameter_supported:
+            raise LoginDeniedError(
+                f"missing iss parameter: {host_of(provider.issuer)} sends it with every login; "
+                "pass it from the callback URL as Iss"
+            )
         tokens = await self._exchange(config, provider, request, state)
         claims = await self._id_token(config, provider, str(tokens.get("id_token", "")), state)
         access = tokens.get("access_token")
@@ -206,7 +214,10 @@ class OidcLogins:
             ca_pem=discovery_ca(config),
             headers={"Authorization": f"Bearer {access}"},
         )
-        found = _object(reply)
+        if reply.status == 200 and _SIGNED_JWT.fullmatch(body := reply.body.strip()):
+            found = await self._signed_user_info(config, provider, body.decode())
+        else:
+            found = _object(reply)
         if reply.status != 200 or not found:
             raise ProviderError(
                 f"failed to retrieve the user info claims: {host_of(provider.userinfo_endpoint)} answered with status "
@@ -214,6 +225,18 @@ class OidcLogins:
             )
         if found.get("sub") != claims.get("sub"):
             raise LoginDeniedError("the user info is of another user than the ID token")
+        return found
+
+    async def _signed_user_info(
+        self, config: AuthMethodConfig, provider: Discovery, token: str
+    ) -> Raw:
+        """Verify a UserInfo response that is a JWT (OpenID Connect Core 1.0, section 5.3.2)."""
+        found = await self._providers.claims(config, token)
+        if found.get("iss") != provider.issuer or config.oidc_client_id not in audiences_of(found):
+            raise LoginDeniedError(
+                "invalid issuer (iss) or audience (aud) claim: the signed user info is from another provider "
+                "or for another client"
+            )
         return found
 
 

@@ -77,6 +77,7 @@ class Discovery(msgspec.Struct, frozen=True):
     userinfo_endpoint: str = ""
     code_challenge_methods_supported: list[str] | None = None
     token_endpoint_auth_methods_supported: list[str] | None = None
+    authorization_response_iss_parameter_supported: bool | None = None
 
 
 class _Kept(msgspec.Struct):
