@@ -37,7 +37,7 @@ class WorkloadRights:
 
     def __init__(self, workload: Workload, policies: Rights) -> None:
         """policies: what those bound to the task grant."""
-        self._namespace = workload.namespace
+        self.namespace = workload.namespace
         self._policies = policies
         # What all jobs share, then the job's own path, its group's and its task's.
         job = f"{OF_JOBS}/{workload.job_id}"
@@ -54,9 +54,9 @@ class WorkloadRights:
 
     def allows_variable(self, namespace: str, path: str, operation: str) -> bool:
         """See Rights."""
-        own = namespace == self._namespace and path in self._paths and operation in _OPERATIONS
+        own = namespace == self.namespace and path in self._paths and operation in _OPERATIONS
         return own or self._policies.allows_variable(namespace, path, operation)
 
     def lists_variables(self, namespace: str) -> bool:
         """See Rights."""
-        return namespace == self._namespace or self._policies.lists_variables(namespace)
+        return namespace == self.namespace or self._policies.lists_variables(namespace)

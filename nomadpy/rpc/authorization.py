@@ -20,6 +20,7 @@ import msgspec
 
 from nomadpy.acl.missing import refusal, variable_refusal
 from nomadpy.acl.rights import NOTHING, Rights
+from nomadpy.acl.workload import WorkloadRights
 from nomadpy.models import calls
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.deployment import Deployment
@@ -424,6 +425,9 @@ def of_topics(
     """Each topic's own capability in the request's namespace. Of all namespaces, the caller gets the events that it may see."""
     namespace = namespace_of(request)
     for topic in request.topics:
+        if topic == "Service" and isinstance(rights, WorkloadRights):
+            # The handler decides, because it depends on acl.restrict_service_lookups.
+            continue
         needed = EVENT_NEEDS.get(topic, "management")
         block = needed.partition(":")[0]
         if block not in ("namespace", "variables"):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from event_readers import reading
 from test_access_control import ROOT, controlled, put
 from test_port_claims import apply
 from test_proxies import table
@@ -52,6 +53,70 @@ async def test_a_task_reads_its_own_namespace_and_those_that_its_policies_grant(
         for method in methods:
             assert await seen(method, "team") == ["team"]
             assert await seen(method, "*") == ["default", "team"]
+
+
+@pytest.mark.parametrize(
+    ("restricted", "granted", "namespace", "expected"),
+    [
+        (False, False, "default", ["default"]),
+        (False, False, "team", ["team"]),
+        (True, False, "default", ["default"]),
+        (True, False, "*", ["default"]),
+        (True, False, "team", None),
+        (True, True, "team", ["team"]),
+        (True, True, "*", ["default", "team"]),
+    ],
+)
+async def test_a_task_gets_the_events_of_the_services_that_it_can_list(
+    restricted, granted, namespace, expected
+):
+    async with controlled(restrict_service_lookups=restricted) as (world, access):
+        node = await world.node()
+        await apply(world, "team", ROOT)
+        await put(world, ROOT, "web")
+        await put(world, ROOT, "db", "team")
+        token = await identity_of(world, node, "web")
+        if granted:
+            await bind(access, "team", 'namespace "team" { policy = "read" }', job_id="web")
+        services = {
+            alloc.id: [ServiceRegistration(id=alloc.id, service_name="s", address="10.0.0.1")]
+            for alloc in node.wanted()
+        }
+        report = calls.ServiceReport(
+            node_id=node.id, secret_id=node.node.secret_id, services=services
+        )
+        await world.call(service_registrations.REPORT, report)
+
+        async def seen(*topics):
+            async with reading(
+                world.leader, *topics, token=token, namespace=namespace, index=1
+            ) as reader:
+                return sorted(event["Namespace"] for event in (await reader.frame())["Events"])
+
+        if expected is None:
+            with pytest.raises(PermissionDeniedError):
+                await seen("Service")
+        else:
+            assert await seen("Service") == expected
+        if namespace == "*" and not granted:
+            assert await seen("Service", "Job") == expected
+        elif not granted:
+            with pytest.raises(PermissionDeniedError):
+                await seen("Service", "Job")
+
+
+async def test_a_tasks_service_events_end_when_its_policy_is_withdrawn():
+    async with controlled(restrict_service_lookups=True) as (world, access):
+        node = await world.node()
+        await apply(world, "team", ROOT)
+        await put(world, ROOT, "web")
+        token = await identity_of(world, node, "web")
+        await bind(access, "team", 'namespace "team" { policy = "read" }', job_id="web")
+        async with reading(world.leader, "Service", token=token, namespace="team") as reader:
+            assert await reader.line() == {}
+            await bind(access, "team", 'namespace "team" { policy = "deny" }', job_id="web")
+            with pytest.raises(PermissionDeniedError):
+                await reader.line()
 
 
 async def test_nodes_hear_of_changed_grants():

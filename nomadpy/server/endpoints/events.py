@@ -12,6 +12,7 @@ import msgspec
 
 from nomadpy import logs
 from nomadpy.acl.principal import Principal
+from nomadpy.acl.rights import Rights
 from nomadpy.errors import EventsGoneError, NomadError, PermissionDeniedError, UnsupportedError
 from nomadpy.models.calls import EventsRead
 from nomadpy.rpc.authorization import NoObjects, of_topics
@@ -47,6 +48,7 @@ class Events:
         self, services: Services, stream: EventStream, authenticator: Authenticator
     ) -> None:
         self._core = services.core
+        self._queries = services.queries
         self._router = services.router
         self._members = services.members
         self._stream = stream
@@ -61,6 +63,7 @@ class Events:
                 "this server keeps no events: it was started with enable_event_broker = false"
             )
         rights = kept.rights_changed
+        principal, view = await self._admit(context.principal, request)
         if not kept.has_all_from(request.index):
             if request.whole:
                 raise EventsGoneError(f"events up to index {kept.gone} are gone here")
@@ -73,14 +76,26 @@ class Events:
             until = max(kept.gone, kept.replaced)
             first += b'{"Index":%d,"Events":[],"MissedUntil":%d}\n' % (until, until)
         await stream.send(first)
-        await self._follow(context.principal, request, stream, start)
+        await self._follow(principal, view, request, stream, start)
+
+    async def _admit(self, principal: Principal, request: EventsRead) -> tuple[Principal, View]:
+        """Return the caller and its view. Raises PermissionDeniedError, but only after reading the latest state."""
+        try:
+            return principal, self._view(principal.rights, request)
+        except PermissionDeniedError:
+            await self._queries.consistent()
+        principal = self._authenticator.look_up(request.options.token) or principal
+        return principal, self._view(principal.rights, request)
+
+    def _view(self, rights: Rights, request: EventsRead) -> View:
+        restricted = self._core.settings.restrict_service_lookups
+        return view_of(rights, request, restrict_services=restricted)
 
     async def _follow(
-        self, principal: Principal, request: EventsRead, stream: Stream, start: _Start
+        self, principal: Principal, view: View, request: EventsRead, stream: Stream, start: _Start
     ) -> None:
         kept = self._stream
         at, resets, checked = start
-        view = view_of(principal.rights, request)
         loop = asyncio.get_running_loop()
         heartbeat_s = loop.time() + HEARTBEAT_S
         while True:
@@ -133,7 +148,7 @@ class Events:
             raise PermissionDeniedError(
                 "the rights of this token have changed, and with them what it may see: ask again"
             )
-        return view_of(rights, request)
+        return self._view(rights, request)
 
     def _anew(self, index: int) -> EventsGoneError:
         kept = self._stream
