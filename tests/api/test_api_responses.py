@@ -18,7 +18,7 @@ from serving import FakeCaller, FakeLocal, FakeStream, answer, recorded, serving
 from nomadpy import logs
 from nomadpy.acl.missing import HEADER, refusal
 from nomadpy.api.response import PATIENCE_S
-from nomadpy.errors import InvalidRequestError, NotFoundError
+from nomadpy.errors import InvalidRequestError, NotFoundError, UnreachableError
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.methods import events, inspection, operator
 from nomadpy.server.forward import ATTACH_WAIT_S
@@ -200,6 +200,17 @@ async def test_self_members_and_servers() -> None:
         assert (status, json.loads(joined)["num_joined"]) == (200, 2)
         await api.ask("PUT", "/v1/agent/force-leave?node=x.global&prune")
         assert api.local.left == [("x.global", True)]
+
+
+async def test_a_join_that_reaches_nobody_returns_200_with_the_error() -> None:
+    class Alone(FakeLocal):
+        async def join(self, addresses: list[str]) -> int:
+            raise UnreachableError(f"{addresses[0]}: connection refused")
+
+    async with serving(local=Alone()) as api:
+        status, _, body = await api.ask("PUT", "/v1/agent/join?address=a:1")
+        assert status == 200
+        assert json.loads(body) == {"num_joined": 0, "error": "a:1: connection refused"}
 
 
 async def test_what_a_node_is_not_it_does_not_answer_for() -> None:

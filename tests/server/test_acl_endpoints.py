@@ -265,6 +265,16 @@ async def test_a_token_can_change_all_but_its_secret_its_life_and_its_locality()
             assert f"* cannot {fault}" in refused.value.message
 
 
+async def test_an_update_that_repeats_the_ttl_without_the_time_keeps_the_expiry() -> None:
+    async with managed() as operator:
+        token = await operator.token("a", expiration_ttl=10 * MINUTE)
+        accessor_id = token["AccessorID"]
+        changed = await operator.token("b", accessor_id=accessor_id, expiration_ttl=10 * MINUTE)
+        assert (changed["Policies"], changed["ExpirationTime"]) == (["b"], token["ExpirationTime"])
+        with pytest.raises(InvalidRequestError, match="cannot update expiration TTL"):
+            await operator.token("b", accessor_id=accessor_id, expiration_ttl=20 * MINUTE)
+
+
 async def test_a_lost_client_token_can_be_made_again_with_the_ids_that_it_had() -> None:
     async with managed() as operator:
         lost = await operator.token("a")

@@ -431,6 +431,24 @@ async def test_a_volume_that_allocations_use_is_not_deleted_even_by_force() -> N
         assert not (await world.get(host_volumes.GET, made.id)).get("Allocations")
 
 
+async def test_only_the_capacity_of_a_volume_in_use_can_change() -> None:
+    async with running() as world, volume_node(world) as node:
+        made = await create(world, asked())
+        await node.tell(made)
+        await world.register(job_with_volume())
+        await world.settled()
+        (alloc,) = node.node.wanted()
+        same = msgspec.structs.replace(made, host_path="")
+        first = same.requested_capabilities[0]
+        reader = msgspec.structs.replace(first, access_mode="single-node-reader-only")
+        for change in ({"requested_capabilities": [reader]}, {"parameters": {"mode": "0700"}}):
+            with pytest.raises(NomadError, match=f"in use by allocations: {alloc.id}"):
+                await create(world, msgspec.structs.replace(same, **change))
+        assert len(node.calls) == 1
+        more = msgspec.structs.replace(same, requested_capacity_max_bytes=4096)
+        assert (await create(world, more)).capacity_bytes == 4096
+
+
 # -- what follows ---------------------------------------------------------------------------------------------
 
 

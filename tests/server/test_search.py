@@ -79,6 +79,7 @@ async def test_scaling_policies_are_listed_by_job_and_read_by_id() -> None:
         target = {"Namespace": "default", "Job": "web", "Group": "group"}
         assert (row["Target"], row["Type"], row["Enabled"]) == (target, "horizontal", True)
         assert await world.get(scaling.LIST_POLICIES, flags={"type": "vertical_mem"}) == []
+        assert len(await world.get(scaling.LIST_POLICIES, flags={"type": "horiz"})) == 2
 
         policy = await world.get(scaling.GET_POLICY, row["ID"])
         assert (policy["Min"], policy["Max"], policy["Policy"]) == (1, 5, {"cooldown": "20s"})

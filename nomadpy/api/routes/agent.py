@@ -10,7 +10,7 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read
 from nomadpy.api.request import go_bool, require
 from nomadpy.api.response import body_response, json_response
-from nomadpy.errors import InvalidRequestError, UnsupportedError
+from nomadpy.errors import InvalidRequestError, UnreachableError, UnsupportedError
 from nomadpy.models.operator import AgentHealth, AgentSelf
 from nomadpy.rpc.methods import status
 
@@ -70,13 +70,16 @@ async def set_servers(api: Api, request: Request) -> Reply:
 
 
 async def join(api: Api, request: Request) -> Reply:
-    """PUT or POST /v1/agent/join?address=host:port&address=..."""
+    """PUT or POST /v1/agent/join?address=host:port&address=...: 200 with the error when no server answers."""
     await require(api, request, "agent:write")
     _needs_server(api)
     addresses = request.query.getall("address", [])
     if not any(addresses):
         raise InvalidRequestError("missing address to join")
-    joined = await api.local.join(addresses)
+    try:
+        joined = await api.local.join(addresses)
+    except UnreachableError as error:
+        return await json_response(request, {"num_joined": 0, "error": error.message})
     return await json_response(request, {"num_joined": joined, "error": ""})
 
 

@@ -46,6 +46,9 @@ def stored_token(
             expires_ns = now_ns + wanted.expiration_ttl
         faults = _faults_of_times(wanted.expiration_ttl, expires_ns, now_ns, settings)
     else:
+        if wanted.expiration_ttl == before.ttl != 0:
+            # Terraform repeats the TTL and omits the time.
+            expires_ns = expires_ns or before.expires_ns
         faults = _faults_of_change(wanted, expires_ns, before)
     faults = _faults_of_links(wanted) + faults
     if faults:

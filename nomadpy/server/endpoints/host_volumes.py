@@ -232,6 +232,7 @@ class HostVolumes:
         else:
             check_change(before, volume)
             volume = _changed(before, volume, registering=registering)
+            _check_unused(self._core.snapshot(), before, volume)
             _check_growth(self._core.snapshot(), before, volume, registering=registering)
         try:
             there = await ask(volume)
@@ -403,6 +404,16 @@ def _changed(before: HostVolume, asked: HostVolume, *, registering: bool) -> Hos
         host_path=path or before.host_path,
         capacity_bytes=capacity or before.capacity_bytes,
     )
+
+
+def _check_unused(snapshot: Snapshot, before: HostVolume, changed: HostVolume) -> None:
+    """Raise ConflictError when anything but the capacity of a volume changes while allocations use it."""
+    fields = ("requested_capabilities", "constraints", "parameters", "host_path")
+    differs = any(
+        (getattr(before, name) or None) != (getattr(changed, name) or None) for name in fields
+    )
+    if differs and (users := users_of(snapshot, before)):
+        raise in_use(before, users)
 
 
 def _check_growth(

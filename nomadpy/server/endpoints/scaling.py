@@ -33,7 +33,7 @@ class Scaling:
         services.router.register(scaling.REPORT_TRAFFIC, self.report_traffic)
 
     async def list(self, context: CallContext, request: Read) -> Answer:
-        """Rows of policies; flags: job, type."""
+        """Rows of policies; flags: job, type (a prefix)."""
         namespace, rights = request.options.namespace, context.principal.rights
         job_id, kind = request.flags.get("job", ""), request.flags.get("type", "")
 
@@ -43,7 +43,7 @@ class Scaling:
             job, policy = row
             return (
                 job_id in ("", job.id)
-                and kind in ("", policy.type)
+                and policy.type.startswith(kind)
                 and namespace in (ALL_NAMESPACES, job.namespace)
                 and policy.id not in listed
                 and may_list_scaling(rights, job.namespace)
