@@ -91,7 +91,8 @@ def until_lives(guest, found, expected):
 
 
 def release(guest, found):
-    guest.run("; ".join(f"echo > {data(alloc)}/go" for alloc in found.values()))
+    # Writing to the FIFO of a task that has died would block forever.
+    guest.run("; ".join(f"echo | timeout 120 tee {data(alloc)}/go" for alloc in found.values()))
 
 
 def finish_without_agent(guest, found):

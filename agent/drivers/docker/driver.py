@@ -506,7 +506,8 @@ class DockerDriver:
             async with asyncio.timeout(KILL_GRACE_S):
                 await self._engine.remove(container)
         except (DriverError, TimeoutError) as error:
-            log.warning("container not removed", container=container[:12], reason=str(error))
+            reason = str(error) or f"timed out after {KILL_GRACE_S:g} s"
+            log.warning("container not removed", container=container[:12], reason=reason)
 
     async def _stop_signal(self, task: _Task) -> str:
         """What the image's STOPSIGNAL says, else what Docker itself would send."""
