@@ -37,7 +37,7 @@ def cells(row: Row) -> list[str]:
         str(row.requests),
         str(row.failed),
         *(
-            f"{ms:.0f} ms" if row.requests > row.failed else "-"
+            f"{ms:.0f} ms" if row.slowest_ms else "-"
             for ms in (row.p50_ms, row.p95_ms, row.p99_ms, row.slowest_ms)
         ),
         ("always well" if row.well_after_s == 0 else well) if row.fault and row.requests else "",

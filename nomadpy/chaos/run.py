@@ -168,7 +168,9 @@ class ChaosRun:
         word = words.get(told.event, "may still be at work")
         self._say(f"{at / 1e9:7.1f} s  {told.name} {word}{told.text and ': '}{told.text}")
         trouble = "; ".join(filter(None, (strike.trouble, told.text)))
-        strike = msgspec.structs.replace(strike, end_ns=at, trouble=trouble)
+        strike = msgspec.structs.replace(
+            strike, end_ns=at, trouble=trouble, stuck=told.event == "stuck"
+        )
         if told.event in ("ended", "stuck"):
             self._strikes.pop(told.name, None)
             self._past.append(strike)

@@ -18,7 +18,7 @@ S = 1_000_000_000
 class Strike(msgspec.Struct, frozen=True, kw_only=True):
     """A fault that was at work, in nanoseconds since the run began. trouble: that it did not strike, or is not undone.
 
-    confirmed_ns: from when it was certainly at work; a node may need seconds to begin it.
+    confirmed_ns: from when it was certainly at work; a node may need seconds to begin it. stuck: its stop command failed.
     """
 
     fault: str
@@ -26,6 +26,7 @@ class Strike(msgspec.Struct, frozen=True, kw_only=True):
     end_ns: int
     confirmed_ns: int = 0
     trouble: str = ""
+    stuck: bool = False
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):

@@ -156,18 +156,26 @@ def judged(outcome: Outcome, found: list[Row]) -> tuple[int, str]:
     """The exit code, and the run in a sentence."""
     failed = sum(call.done.type != "ok" for call in outcome.calls)
     told = f"{failed} of {len(outcome.calls)} requests failed."
-    unwell = list(dict.fromkeys(row.fault for row in found if row.well_after_s is None))
+    stuck = list(dict.fromkeys(strike.fault for strike in outcome.strikes if strike.stuck))
+    # The service cannot recover from a fault that was not undone, nor from any that follows it.
+    stuck_s = min((s.end_ns / 1e9 for s in outcome.strikes if s.stuck), default=float("inf"))
+    judged_rows = [row for row in found if row.fault not in stuck and row.end_s < stuck_s]
+    unwell = list(dict.fromkeys(row.fault for row in judged_rows if row.well_after_s is None))
     trouble = [f"{strike.fault}: {strike.trouble}." for strike in outcome.strikes if strike.trouble]
     if outcome.left_behind:
         told += f" The workload's data was not removed: {outcome.left_behind}."
     if refuted := [check.summary for check in outcome.checks if check.valid is False]:
         return UNWELL, " ".join([f"The cluster was not consistent: {refuted[0]}.", *trouble, told])
     if outcome.interrupted:
-        return NO_VERDICT, f"Interrupted; {told}"
+        return NO_VERDICT, " ".join([f"Interrupted; {told}", *trouble])
     if outcome.given_up:
-        return UNWELL, f"Given up, {outcome.given_up}. In all, {told}"
+        return UNWELL, " ".join([f"Given up, {outcome.given_up}. In all, {told}", *trouble])
     if unwell:
-        return UNWELL, f"The service was not well again after {', '.join(unwell)}. {told}"
+        verdict = f"The service was not well again after {', '.join(unwell)}."
+        return UNWELL, " ".join([verdict, *trouble, told])
+    if stuck:
+        verdict = f"{', '.join(stuck)} may still be at work, so the service was not judged."
+        return NOT_STRUCK, " ".join([verdict, *trouble, told])
     if trouble or outcome.left_behind:
         return NOT_STRUCK, " ".join([*trouble, told])
     if undecided := [check.summary for check in outcome.checks if check.valid is None]:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import msgspec
 from chaos.requests_made import MS, asked
 
+from nomadpy.chaos.report import cells
 from nomadpy.chaos.verdict import STEADY, Strike, rows
+from nomadpy.cli.chaos import judged
 
 
 def strike(fault: str, begin_ms: int, end_ms: int) -> Strike:
@@ -86,3 +90,26 @@ def test_before_a_fault_is_confirmed_failures_count_and_latencies_do_not() -> No
     calls = [asked(1100), asked(1200), asked(1300), asked(2900, error="refused"), asked(3100, 400)]
     row = rows(calls, [slow], ["web"])[0]
     assert (row.requests, row.failed, row.p50_ms) == (5, 1, 400)
+
+
+def test_an_outage_has_no_latency_even_if_one_answer_came_before_the_fault_was_confirmed() -> None:
+    calls = [asked(at, error="refused" if at > 1000 else "") for at in range(0, 3000, 100)]
+    confirmed = msgspec.structs.replace(strike("db", 1000, 2000), confirmed_ns=1050 * MS)
+    during, _ = rows(calls, [confirmed], ["web"])
+    assert during.requests > during.failed
+    assert cells(during)[6:10] == ["-"] * 4
+
+
+def test_the_service_is_not_blamed_for_a_fault_whose_stop_command_failed() -> None:
+    calls = [asked(at, error="refused" if at >= 1000 else "") for at in range(0, 6000, 100)]
+    first = strike("db", 1000, 2000)
+
+    def verdict(*strikes: Strike) -> tuple[int, str]:
+        nothing = {"left_behind": "", "checks": [], "interrupted": False, "given_up": ""}
+        outcome = SimpleNamespace(calls=calls, strikes=strikes, **nothing)
+        return judged(outcome, rows(calls, strikes, ["web"]))
+
+    assert verdict(first)[0] == 1
+    stuck = msgspec.structs.replace(first, trouble="exit 1", stuck=True)
+    status, text = verdict(stuck, strike("cache", 3000, 4000))
+    assert (status, text.startswith("db may still be at work")) == (2, True)
