@@ -125,6 +125,8 @@ class Dependencies:
             what = "to run"
         if target.stop:
             return Standing("waits", f"{name}, which is stopped, to be run again")
+        if target.type not in BATCH_TYPES and not any(group.count for group in groups):
+            return Standing("waits", f"{name}, which is scaled to zero, to be scaled up")
         failure = self._failure(target, groups)
         if failure:
             return Standing("failed", f"{name} failed: {failure}"[:LONGEST_REASON])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.deployment import Deployment
-from nomadpy.models.job import find_group
+from nomadpy.models.job import Job, find_group
 from nomadpy.models.terminal import terminal
 from nomadpy.scheduler.reconcile.descriptions import UPDATING
 from nomadpy.state.changes import Change
@@ -59,11 +59,24 @@ def _step_problem(snapshot: Snapshot, alloc: Allocation, stopped: int) -> str:
     name = f"{job.id} version {job.version}"
     if stopped > update.max_parallel:
         return f"{name}: {stopped} replaced at once, max_parallel is {update.max_parallel}"
-    most = group.count + update.canary
+    count = group.count
+    if update.canary and not _is_promoted(snapshot, job, group.name):
+        # A lower count waits for the promotion. Older allocations may have been updated in place since.
+        earlier = [one.job for one in live] + list(snapshot.job_versions(job.namespace, job.id))
+        count = max(g.count for j in earlier if (g := find_group(j, group.name)) is not None)
+    most = count + update.canary
     if len(live) > most:
         present = sorted((one.name, one.job.version if one.job else -1) for one in live)
         return f"{name}: count and canaries are {most}, and there are {present}"
     return ""
+
+
+def _is_promoted(snapshot: Snapshot, job: Job, group: str) -> bool:
+    deployment = snapshot.latest_deployment(job.namespace, job.id)
+    if deployment is None or deployment.job_version != job.version:
+        return False
+    state = (deployment.task_groups or {}).get(group)
+    return state is not None and (state.promoted or not state.desired_canaries)
 
 
 def _rollback_problem(snapshot: Snapshot, before: Deployment | None, after: Deployment) -> str:

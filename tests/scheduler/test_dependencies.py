@@ -376,3 +376,14 @@ def test_a_batch_that_runs_longer_than_it_is_watched_costs_little() -> None:
     known = Dependencies(Counting())  # type: ignore[arg-type]
     assert known.standing(stored, Dependency(job="load")).state == "waits"
     assert Counting.asked == 0
+
+
+def test_a_service_that_is_scaled_to_zero_is_waited_for() -> None:
+    world = cluster()
+    api, web = make_job("api", make_group(count=0)), make_job("web")
+    world.deploy(api)
+    world.register(web)
+    assert world.snapshot.job(NAMESPACE, "api").status == "dead"
+    assert state(world, web, job="api") == Standing(
+        "waits", 'job "api", which is scaled to zero, to be scaled up'
+    )

@@ -218,3 +218,14 @@ def test_stopping_a_system_job_stops_it_everywhere() -> None:
     decision = world.run(job, "job-deregister")
     assert world.live(job) == []
     assert decision.annotations.desired_tg_updates == {"group": DesiredUpdates(stop=3)}
+
+
+def test_a_stopped_allocation_is_replaced_on_its_node_in_the_same_plan() -> None:
+    world = cluster()
+    job = everywhere()
+    world.deploy(job)
+    stopped = next(a for a in world.live(job) if a.node_id == "a")
+    world.transition([stopped], migrate=True)
+    (placed,) = world.run(job, "alloc-stop").plan.placements
+    assert (placed.node_id, placed.previous_allocation) == ("a", stopped.id)
+    assert where(world, job) == ["a", "b", "c"]

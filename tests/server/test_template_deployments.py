@@ -90,6 +90,21 @@ async def test_a_change_that_breaks_the_job_is_held_up_by_canaries_and_not_tried
         await world.until(lambda: latest(world).job_version == 3)
 
 
+async def test_a_bad_value_that_replaced_tasks_is_not_rolled_back_as_if_it_were_stable() -> None:
+    async with running() as world:
+        node = await world.node()
+        await deployed(world, node, AutoRevert=True)
+        await report(node, *node.wanted())
+        new = await world.until(lambda: next((a for a in node.wanted() if version(a) == 1), None))
+        await node.report(new, status="failed", healthy=False)
+        await world.until(lambda: latest(world).status == "failed")
+        await asyncio.sleep(60)
+        assert "would read the same template inputs" in latest(world).status_description
+        current = world.state.job("default", "web")
+        assert (current.version, current.stable) == (1, False)
+        assert sorted(version(a) for a in node.wanted()) == [0, 0, 1]
+
+
 async def test_while_a_deployment_is_paused_nothing_begins() -> None:
     async with running() as world:
         node = await world.node()

@@ -17,7 +17,7 @@ from nomadpy.models.node import Node
 from nomadpy.models.plan import AllocStop
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.models.terminal import client_terminal, server_terminal, stopping, terminal
-from nomadpy.scheduler.reconcile.reschedule import next_attempt
+from nomadpy.scheduler.reconcile.reschedule import next_attempt, next_reschedule
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.scheduler.snapshot import Snapshot
 
@@ -64,6 +64,15 @@ def disconnect_rules(group: TaskGroup | None) -> Disconnect:
         )
     replace = block.replace is not False and not group.prevent_reschedule_on_lost
     return Disconnect(block.lost_after, replace, block.reconcile, not replace)
+
+
+def replaced_while_unknown(alloc: Allocation, group: TaskGroup | None) -> bool:
+    """Whether an allocation on a disconnected node is replaced before `lost_after`. The reschedule policy must allow it."""
+    if not disconnect_rules(group).replace:
+        return False
+    if group is None or alloc.next_allocation:
+        return True
+    return next_reschedule(alloc, group.reschedule_policy).eligible
 
 
 def has_finished(alloc: Allocation) -> bool:
@@ -225,7 +234,7 @@ def _sort_live(
             sets.disconnecting.append(alloc)
         elif _timed_out(alloc, rules, evaluation, now_ns):
             sets.lost.append(alloc)
-        elif rules.replace:
+        elif replaced_while_unknown(alloc, group):
             sets.unknown.append(alloc)
         else:
             sets.kept.append(alloc)

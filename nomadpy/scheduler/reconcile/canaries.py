@@ -15,6 +15,7 @@ from nomadpy.models.allocation import Allocation, alloc_index
 from nomadpy.models.deployment import Deployment, DeploymentState
 from nomadpy.models.job import Job, TaskGroup
 from nomadpy.scheduler.reconcile.alloc_sets import AllocSets
+from nomadpy.scheduler.reconcile.updates import needs_replacement
 
 NEEDS_PROMOTION = "Deployment is running but requires manual promotion"
 AUTO_PROMOTION = "Deployment is running pending automatic promotion"
@@ -88,6 +89,23 @@ def missing(
     if state is not None and state.promoted:
         return 0
     return max(0, update.canary - len(canaries.present))
+
+
+def await_promotion(
+    job: Job, group: TaskGroup, state: DeploymentState | None, kept: Iterable[Allocation]
+) -> bool:
+    """Return whether this version of the group needs canaries that have not been promoted, or have not been placed yet."""
+    if group.count <= 0:
+        return False
+    if state is not None:
+        return bool(state.desired_canaries) and not state.promoted
+    by_version = {(one.job.create_index, one.job.version): one for one in kept if one.job}
+    outdated = [
+        alloc
+        for alloc in by_version.values()
+        if alloc.job is not None and needs_replacement(alloc.job, job, group.name)
+    ]
+    return missing(job, group, None, CanarySet(), outdated) > 0
 
 
 def names(

@@ -24,6 +24,7 @@ from nomadpy.scheduler.reconcile.alloc_sets import (
     disconnect_rules,
     is_gone,
     lost_while_stopping,
+    replaced_while_unknown,
 )
 from nomadpy.scheduler.reconcile.canaries import CanarySet
 from nomadpy.scheduler.reconcile.descriptions import (
@@ -127,7 +128,12 @@ class GroupReconciler:
         waiting = self._mark_unknown(job, group, sets, updates)
         kept += waiting
 
-        kept, migrating = self._shrink(group, kept, sets.migrating, canaries, updates)
+        count = group.count
+        running = len(kept) + len(sets.migrating)
+        if running > count and reconcile_canaries.await_promotion(job, group, state, kept):
+            # A lower count is part of the new version, so it applies once the canaries have proven that version.
+            count = running
+        kept, migrating = self._shrink(count, kept, sets.migrating, canaries, updates)
         same, in_place, destructive = self._compare(job, group, kept, {one.id for one in waiting})
         if self._rollout.retried and (sets.failed_now or destructive or len(kept) < group.count):
             # They are part of the new deployment, which judges their health anew.
@@ -265,11 +271,11 @@ class GroupReconciler:
             )
         updates["disconnect"] = len(sets.disconnecting)
         updates["ignore"] += len(sets.unknown)
-        return [] if rules.replace else sets.disconnecting
+        return [one for one in sets.disconnecting if not replaced_while_unknown(one, group)]
 
     def _shrink(
         self,
-        group: TaskGroup,
+        count: int,
         kept: list[Allocation],
         migrating: list[Allocation],
         canaries: CanarySet,
@@ -284,7 +290,7 @@ class GroupReconciler:
             kept = [alloc for alloc in kept if alloc.id not in canaries.ids]
         else:
             kept = self._one_of_each_name(kept, updates)
-        excess = len(kept) + len(migrating) - group.count
+        excess = len(kept) + len(migrating) - count
         if excess <= 0:
             kept = sorted([*kept, *beside], key=by_name)
             return kept, migrating
@@ -307,7 +313,7 @@ class GroupReconciler:
                 alloc.id not in stood_in_for,
                 alloc.client_status not in ("failed", "unknown"),
                 alloc.id not in moving,
-                alloc_index(alloc) < group.count and alloc.id not in duplicates,
+                alloc_index(alloc) < count and alloc.id not in duplicates,
                 status is None or status.healthy is not False,
                 -alloc_index(alloc),
                 alloc.id,

@@ -29,7 +29,7 @@ TAINTED = "alloc not needed as node is tainted"
 
 
 class NodePlace(msgspec.Struct, frozen=True):
-    """A group to start on a node. previous: the ended allocation that it follows, if any; rescheduled: which had failed."""
+    """A group to start on a node. previous: the ended or stopping allocation that it follows, if any; rescheduled: which had failed."""
 
     group: str
     node_id: str
@@ -86,7 +86,13 @@ def reconcile_nodes(
     for node_id, node in targets.items():
         for task_group in job.task_groups or ():
             key = (node_id, task_group.name)
-            if task_group.count <= 0 or key in live or not feasible(node, task_group.name):
+            present_alloc = live[key][-1] if key in live else None
+            stays = present_alloc is not None and not _is_migrating(present_alloc)
+            if task_group.count <= 0 or stays or not feasible(node, task_group.name):
+                continue
+            if present_alloc is not None:
+                # `alloc stop` on a node that stays eligible: there is nowhere else to move it.
+                work.places.append(NodePlace(task_group.name, node_id, present_alloc))
                 continue
             before = ended.get(key)
             if before is not None and _done(before, job):
@@ -125,7 +131,7 @@ def _judge(
         _stop(work, alloc, LOST, client_status="lost")
     elif job is None or wanted is None or wanted.count <= 0:
         _stop(work, alloc, NOT_NEEDED)
-    elif alloc.desired_transition is not None and alloc.desired_transition.migrate:
+    elif _is_migrating(alloc):
         _add(work.migrated, group)
         _stop(work, alloc, TAINTED, counted=False)
     elif node.status == "disconnected":
@@ -151,6 +157,10 @@ def stop_surplus(work: NodeWork, admit: Callable[[Allocation], bool]) -> None:
             work.in_place.append(alloc)
         else:
             _stop(work, alloc, NOT_NEEDED)
+
+
+def _is_migrating(alloc: Allocation) -> bool:
+    return alloc.desired_transition is not None and bool(alloc.desired_transition.migrate)
 
 
 def _done(alloc: Allocation, job: Job) -> bool:

@@ -7,7 +7,7 @@ import msgspec
 from nomadpy.models.allocation import Allocation, alloc_index
 from nomadpy.models.job import Job, TaskGroup
 from nomadpy.models.terminal import server_terminal
-from nomadpy.scheduler.reconcile.alloc_sets import AllocSets, disconnect_rules
+from nomadpy.scheduler.reconcile.alloc_sets import AllocSets, replaced_while_unknown
 from nomadpy.scheduler.reconcile.descriptions import MIGRATING, NOT_NEEDED
 from nomadpy.scheduler.reconcile.reconciled import Placement
 
@@ -55,8 +55,7 @@ def _to_replace(
 ) -> list[tuple[Allocation, bool]]:
     replaced = [(alloc, True) for alloc in sets.failed_now]
     replaced += [(alloc, False) for alloc in sets.lost]
-    if disconnect_rules(group).replace:
-        replaced += [(alloc, False) for alloc in sets.disconnecting]
+    replaced += [(one, False) for one in sets.disconnecting if replaced_while_unknown(one, group)]
     present = {alloc.id for alloc in kept}
     replaced += [(alloc, False) for alloc in sets.unknown if alloc.next_allocation not in present]
     return replaced

@@ -54,12 +54,37 @@ def rollback(
         return Rollback(
             f"{reason} - not rolling back to stable job version {stable.version} as current job has same specification"
         )
+    if _would_reread_inputs(deployment, own, _scaled_as(given_back(stable), own)):
+        return Rollback(
+            f"{reason} - not rolling back to stable job version {stable.version} as it would read the same template "
+            "inputs; correct the variable, then run the job again"
+        )
     if clashes := enforced_conflicts(snapshot, stable):
         # The state machine would reject the rollback, and the deployment would never end.
         return Rollback(
             f"{reason} - not rolling back to stable job version {stable.version} as {clashes[0]}"
         )
     return Rollback(f"{reason} - rolling back to job version {stable.version}", stable)
+
+
+def _would_reread_inputs(deployment: Deployment, current: Job, stable: Job) -> bool:
+    """Whether only template inputs changed, and a rollback would have to start tasks, which read the current values.
+
+    Unpromoted canaries have replaced nothing, so going back from them starts no task.
+    """
+
+    def without_inputs(job: Job) -> Job:
+        groups = [msgspec.structs.replace(one, inputs_version=0) for one in job.task_groups or []]
+        return msgspec.structs.replace(job, task_groups=groups)
+
+    before = {group.name: group.inputs_version for group in stable.task_groups or []}
+    changed = {g.name for g in current.task_groups or [] if g.inputs_version != before.get(g.name)}
+    replaced_tasks = any(
+        state.promoted or not state.desired_canaries
+        for name, state in (deployment.task_groups or {}).items()
+        if name in changed
+    )
+    return replaced_tasks and same_spec(without_inputs(current), without_inputs(stable))
 
 
 def _scaled_as(stable: Job, current: Job) -> Job:

@@ -18,7 +18,7 @@ from scheduling_world import (
 
 from nomadpy.models.allocation import alloc_index
 from nomadpy.models.job import Job, UpdateStrategy
-from nomadpy.state import deployments
+from nomadpy.state import deployments, schema
 
 NODES = ("n1", "n2", "n3", "n4")
 
@@ -251,7 +251,11 @@ def test_scaling_down_while_canaries_run_stops_none_of_them() -> None:
     world.run(job)
     world.register(version(2, count=2))
     world.run(job)
-    assert versions(world, job) == [0, 0, 2]
+    assert versions(world, job) == [0, 0, 0, 2]
+    settle(world, job)
+    promote(world, job)
+    settle(world, job)
+    assert versions(world, job) == [2, 2]
 
 
 def test_an_update_in_place_needs_no_canaries() -> None:
@@ -330,3 +334,28 @@ def test_whatever_happens_the_group_keeps_its_count_and_canaries_theirs(
     newest = world.snapshot.job("default", "web").version
     assert versions(world, job) == [newest] * count
     assert latest(world, job).status == "successful"
+
+
+def test_a_lower_count_applies_only_once_the_canaries_are_promoted() -> None:
+    world, _ = deployed()
+    job = version(1, count=1)
+    world.deploy(job)
+    settle(world, job)
+    assert versions(world, job) == [0, 0, 0, 1]
+    promote(world, job)
+    settle(world, job)
+    assert versions(world, job) == [1]
+    assert latest(world, job).status == "successful"
+
+
+def test_a_failed_canary_with_a_lower_count_leaves_the_old_version_whole() -> None:
+    world, _ = deployed()
+    job = version(1, count=1)
+    world.deploy(job)
+    with world.transaction() as tx:
+        failed = msgspec.structs.replace(latest(world, job), status="failed")
+        tx.put(schema.DEPLOYMENTS, failed.id, failed)
+    settle(world, job)
+    assert versions(world, job) == [0, 0, 0]
+    world.deploy(version(1, count=0))
+    assert versions(world, job) == []
