@@ -60,19 +60,24 @@ def list_text(data: bytes) -> str:
         return data.decode(errors="replace")
 
 
-def from_list(text: str, file_name: str) -> Checksum:
-    """The checksum of a file in a list as `sha256sum` writes it, or in one that has a digest alone. Raises ArtifactError."""
+def from_list(text: str, file_name: str, url_path: str = "") -> Checksum:
+    """Find a file's checksum in the output of `sha256sum`, or in a file with a single digest. Raises ArtifactError.
+
+    An entry such as `linux/app` matches the end of `url_path`. The longest match wins.
+    """
     digests: list[str] = []
+    named: dict[str, str] = {}
     for line in text.splitlines():
         # BSD: SHA256 (name) = digest. GNU: digest, a space, a space or an asterisk, name.
         bsd = re.fullmatch(r"\w+ \((.*)\) = (\w+)", line.strip())
         digest, _, name = (bsd[2], "", bsd[1]) if bsd else line.strip().partition(" ")
         name = name.strip().removeprefix("*").removeprefix("./")
-        if digest and name == file_name:
-            digests = [digest]
-            break
         if digest and not name:
             digests.append(digest)
+        elif digest and (name == file_name or url_path.endswith(f"/{name}")):
+            named.setdefault(name, digest)
+    if named:
+        digests = [named[max(named, key=len)]]
     found = parse(digests[0]) if len(digests) == 1 else None
     if found is None:
         raise ArtifactError(f"the list of checksums does not name {file_name!r}")

@@ -6,13 +6,17 @@ Everything happens in a folder of the allocation that only the agent can enter. 
 from __future__ import annotations
 
 import asyncio
+import functools
 import hashlib
 import os
 import shutil
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from nomadpy.agent.artifact import checksum, git, place, s3, source, unpack, web
+import msgspec
+
+from nomadpy.agent.artifact import checksum, git, place, s3, s3_prefix, source, unpack, web
 from nomadpy.agent.artifact.cache import ArtifactCache, key_of
 from nomadpy.agent.artifact.checksum import Checksum
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
@@ -60,13 +64,33 @@ class Fetcher:
 
     async def _fetched(self, found: Source, artifact: TaskArtifact, work: Path) -> Path:
         """The file or folder that goes to the destination."""
-        mode, options = artifact.getter_mode or "any", found.options
+        mode, tree = artifact.getter_mode or "any", work / "tree"
         if found.kind == "git":
-            tree = work / "tree"
+            _reject_checksum(found, "a git repository. Set `ref` to a commit hash instead")
             insecure = bool(artifact.getter_insecure)
             await git.fetch(found, tree, self._settings, insecure=insecure)
             return _part_of(tree, found.part, single=mode == "file")
-        name = found.file_name
+        if found.kind != "s3":
+            return await self._file_or_archive(found, artifact, work)
+        hosts = self._settings.s3_credential_hosts
+        found = await asyncio.to_thread(s3.with_agent_credentials, found, hosts)
+        is_archive = unpack.kind_of(found.file_name, found.options.get("archive", ""))
+        if mode == "file" or is_archive or (mode == "any" and found.file_name):
+            try:
+                return await self._file_or_archive(found, artifact, work)
+            except ArtifactError as error:
+                if error.answer_status != 404 or mode == "file" or is_archive:
+                    raise
+        download = functools.partial(self._from_s3, artifact)
+        if not await s3_prefix.fetch(found, tree, self._settings, download):
+            raise ArtifactError("the bucket has no object with this key or prefix")
+        _reject_checksum(found, "an S3 prefix. Remove it, or download a single archive")
+        return _part_of(tree, found.part, single=False)
+
+    async def _file_or_archive(self, found: Source, artifact: TaskArtifact, work: Path) -> Path:
+        mode, options = artifact.getter_mode or "any", found.options
+        # In mode "file" the destination is the name.
+        name = found.file_name or ("download" if mode == "file" else "")
         if not name:
             raise ArtifactError('the URL ends without a file: name one with the option "filename"')
         (work / "file").mkdir()
@@ -121,21 +145,49 @@ class Fetcher:
         counted = [wanted.new()] if wanted else []
         if found.kind == "file":
             await asyncio.to_thread(self._copy, found, file, counted)
+        elif found.kind == "s3":
+            await self._from_s3(artifact, found, {}, file, self._settings.most_bytes, counted)
         else:
-            url, headers = found.url, dict(artifact.getter_headers or {})
-            if found.kind == "s3":
-                url, signed = s3.request(found, self._clock.now_ns())
-                headers |= signed
+            # Some servers report a gzip file's own compression as its content encoding.
+            is_gzip = file.name.endswith("gz") or found.options.get("archive", "").endswith("gz")
             await web.download(
-                url,
+                found.url,
                 file,
                 self._settings,
-                headers=headers,
+                headers=artifact.getter_headers or {},
                 insecure=bool(artifact.getter_insecure),
                 counted=counted,
+                decode=not is_gzip,
             )
         if wanted:
             wanted.check(counted[0])
+
+    async def _from_s3(
+        self,
+        artifact: TaskArtifact,
+        found: Source,
+        parameters: Mapping[str, str],
+        file: Path,
+        max_bytes: int,
+        counted: Sequence[hashlib._Hash] = (),
+    ) -> None:
+        url, signature = s3.request(found, self._clock.now_ns(), parameters)
+        try:
+            await web.download(
+                url,
+                file,
+                msgspec.structs.replace(self._settings, most_bytes=max_bytes),
+                headers={**(artifact.getter_headers or {}), **signature},
+                insecure=bool(artifact.getter_insecure),
+                counted=counted,
+            )
+        except ArtifactError as error:
+            if error.answer_status != 403 or signature:
+                raise
+            raise ArtifactError(
+                f"{error.message} to an anonymous request. Set aws_access_key_id and aws_access_key_secret, or give "
+                "the agent AWS credentials and list this host in the client option artifacts.s3_credential_hosts"
+            ) from error
 
     async def _checksum(self, found: Source, artifact: TaskArtifact, file: Path) -> Checksum | None:
         """What the job wants; `file:URL` names a list of checksums."""
@@ -149,7 +201,8 @@ class Fetcher:
         small = ArtifactSettings(most_bytes=_MOST_SUMS_BYTES, denied=self._settings.denied)
         insecure = bool(artifact.getter_insecure)
         await web.download(listed.url, sums, small, headers={}, insecure=insecure)
-        return checksum.from_list(checksum.list_text(sums.read_bytes()), file.name)
+        listing = checksum.list_text(sums.read_bytes())
+        return checksum.from_list(listing, file.name, unquote(urlsplit(found.url).path))
 
     def _copy(self, found: Source, file: Path, counted: list[hashlib._Hash]) -> None:
         """From the host's own disk, where the operator allows it."""
@@ -169,6 +222,11 @@ class Fetcher:
                     written.write(data)
                     for one in counted:
                         one.update(data)
+
+
+def _reject_checksum(found: Source, what: str) -> None:
+    if found.options.get("checksum"):
+        raise ArtifactError(f"a checksum cannot be verified for {what}")
 
 
 def _part_of(tree: Path, part: str, *, single: bool) -> Path:

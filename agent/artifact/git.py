@@ -11,6 +11,7 @@ import base64
 import binascii
 import contextlib
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -22,6 +23,7 @@ from nomadpy.agent.artifact.source import Source
 from nomadpy.agent.artifact.web import check_host
 
 _MOST_SAID = 500
+_ALL_BRANCHES = "+refs/heads/*:refs/remotes/origin/*"
 _ISOLATED_SSH = "-F /dev/null -o IdentityAgent=none -o IdentitiesOnly=yes -o IdentityFile=none"
 _ISOLATED_VARIABLES = frozenset(
     ("PATH", "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY", "SSL_CERT_FILE", "SSL_CERT_DIR")
@@ -45,8 +47,10 @@ async def fetch(
     try:
         async with asyncio.timeout(settings.git_timeout_s):
             await git.run("init", "--quiet", str(into))
-            wanted = await _load(git, ref, depth or "1")
+            wanted = await _load(git, ref, depth)
             await git.run("checkout", "--quiet", "--detach", wanted, "--")
+            await git.run("config", "remote.origin.url", _public_url(source))
+            await git.run("config", "remote.origin.fetch", _ALL_BRANCHES)
     except TimeoutError as cause:
         raise ArtifactError(
             f"git took more than {settings.git_timeout_s:g} s, which this node's artifact.git_timeout allows",
@@ -57,26 +61,29 @@ async def fetch(
 
 
 async def _load(git: _Git, ref: str, depth: str) -> str:
-    """Fetch the commit, and return what git calls it then. Not every server gives a part of the history, or a bare hash."""
+    """Fetch the commit and return a name for it. Without `depth`, all branches and tags are fetched, as in a clone."""
     named = ref or "HEAD"
-    ways = {
-        "FETCH_HEAD": [
-            ["--no-tags", "--depth", depth, "origin", named],
-            ["--no-tags", "origin", named],
-        ],
-        ref: [["--tags", "origin", "+refs/heads/*:refs/remotes/origin/*"]] if ref else [],
-    }
-    first: ArtifactError | None = None
-    for called, attempts in ways.items():
-        for arguments in attempts:
-            try:
-                await git.run("fetch", "--quiet", *arguments)
-            except ArtifactError as error:
-                first = first or error
-            else:
-                return called
-    assert first is not None
-    raise first
+    if depth:
+        # Not every server serves shallow history, or a commit by its hash.
+        with contextlib.suppress(ArtifactError):
+            await git.run("fetch", "--quiet", "--no-tags", "--depth", depth, "origin", named)
+            return "FETCH_HEAD"
+    await git.run("fetch", "--quiet", "--tags", "origin", _ALL_BRANCHES)
+    try:
+        await git.run("fetch", "--quiet", "--no-tags", "origin", named)
+    except ArtifactError:
+        if not re.fullmatch("[0-9a-f]{4,64}", ref):
+            raise
+        return ref
+    return "FETCH_HEAD"
+
+
+def _public_url(source: Source) -> str:
+    """The URL for the clone's own configuration, which tasks can read. An SSH user is not a secret."""
+    parts = urlsplit(source.url)
+    if parts.scheme == "ssh" and parts.username:
+        return source.shown.replace("://", f"://{parts.username}@", 1)
+    return source.shown
 
 
 _KEY_FILE = "ssh-key"

@@ -5,11 +5,15 @@ Scheme: AWS Signature Version 4 with an empty body, as Amazon documents it.
 
 from __future__ import annotations
 
+import fnmatch
 import hashlib
 import hmac
 import re
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
-from urllib.parse import quote, unquote, urlsplit
+from urllib.parse import quote, unquote, urlencode, urlsplit
+
+import msgspec
 
 from nomadpy.agent.artifact.settings import ArtifactError
 from nomadpy.agent.artifact.source import Source
@@ -18,12 +22,49 @@ _REGION = re.compile(r"(?:\.|s3-)([a-z]{2,}(?:-[a-z]+){1,2}-\d+)\.amazonaws\.com
 _NO_BODY = hashlib.sha256(b"").hexdigest()
 
 
-def request(source: Source, now_ns: int) -> tuple[str, dict[str, str]]:
-    """The URL and the headers to ask with; without a key the object is asked for as anybody. Raises ArtifactError."""
+def with_agent_credentials(source: Source, hosts: Iterable[str]) -> Source:
+    """Add credentials from the AWS credential chain, if the job has none and `hosts` matches the endpoint.
+
+    The chain covers the environment, ~/.aws, web identity, and container and instance roles. Blocks. Raises ArtifactError.
+    """
+    host = urlsplit(source.url).hostname or ""
+    if is_signed(source) or not any(fnmatch.fnmatchcase(host, pattern) for pattern in hosts):
+        return source
+    import botocore.exceptions
+    import botocore.session
+
+    try:
+        found = botocore.session.Session().get_credentials()
+        keys = None if found is None else found.get_frozen_credentials()
+    except (botocore.exceptions.BotoCoreError, botocore.exceptions.ClientError) as cause:
+        # Its text may quote a credentials file or the output of a credential process.
+        raise ArtifactError(
+            f"the agent's AWS credentials cannot be loaded: {type(cause).__name__}",
+            recoverable=True,
+        ) from cause
+    if keys is None:
+        return source
+    options = {
+        "aws_access_key_id": keys.access_key,
+        "aws_access_key_secret": keys.secret_key,
+        "aws_access_token": keys.token or "",
+    }
+    return msgspec.structs.replace(source, options=source.options | options)
+
+
+def is_signed(source: Source) -> bool:
+    """Whether the source has credentials, or part of them."""
+    return any(source.options.get(name) for name in ("aws_access_key_id", "aws_access_key_secret"))
+
+
+def request(
+    source: Source, now_ns: int, parameters: Mapping[str, str] | None = None
+) -> tuple[str, dict[str, str]]:
+    """Return the URL and headers of a GET, which is anonymous without credentials. Raises ArtifactError."""
     options = source.options
     parts = urlsplit(source.url)
-    version = options.get("version", "")
-    query = f"versionId={quote(version, safe='')}" if version else ""
+    version = {"versionId": options["version"]} if options.get("version") else {}
+    query = urlencode(sorted((parameters or version).items()), quote_via=quote)
     path = quote(unquote(parts.path), safe="/-_.~")
     url = f"{parts.scheme}://{parts.netloc}{path}{'?' + query if query else ''}"
     key, secret = options.get("aws_access_key_id", ""), options.get("aws_access_key_secret", "")

@@ -17,9 +17,11 @@ class ArtifactError(DefiniteError):
 
     code = "artifact"
 
-    def __init__(self, message: str, *, recoverable: bool = False) -> None:
+    def __init__(self, message: str, *, recoverable: bool = False, answer_status: int = 0) -> None:
+        """answer_status: the HTTP status that the source responded with, if that is the cause."""
         super().__init__(message, recoverable=recoverable)
         self.recoverable = recoverable
+        self.answer_status = answer_status
 
 
 class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -29,7 +31,8 @@ class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
     from, link-local ones by default, because cloud providers hand out credentials of the host there. local_paths:
     directories of the host that jobs may copy from. cache_bytes: for downloads with a checksum, 0 for none.
     private: never copied, even from local_paths. isolate_git: git gets none of the agent's credentials, connects only to
-    the checked address, and follows no redirects.
+    the checked address, and follows no redirects. s3_credential_hosts: globs of the S3 endpoints that get requests signed
+    with the agent's own AWS credentials.
     """
 
     most_bytes: int = 100 * GIB
@@ -42,6 +45,7 @@ class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
     cache_bytes: int = GIB
     private: PrivatePaths = PrivatePaths()
     isolate_git: bool = False
+    s3_credential_hosts: tuple[str, ...] = ()
 
     def check(self) -> None:
         """Raise ValueError for a network that is none, or a path that is not absolute."""

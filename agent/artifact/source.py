@@ -98,13 +98,15 @@ def _query(written: str, options: Mapping[str, str], own: Mapping[str, str]) -> 
 
 def _spelt_out(text: str) -> tuple[str, str]:
     """The kind that a short form stands for, and its URL; "" and the text itself for a URL."""
+    if text.startswith("s3://"):
+        return "s3", f"https://{text.removeprefix('s3://')}"
     if "://" in text:
         return "", text
     if text.startswith("/"):
         return "file", f"file://{text}"
     if text.startswith("git@"):
         host, _, path = text.removeprefix("git@").partition(":")
-        return "git", f"ssh://git@{host}/{path}"
+        return "git", f"ssh://git@{host}/{path.removeprefix('/')}"
     if text.partition("/")[0] in _REPOSITORIES:
         address, question, query = text.partition("?")
         address, _, part = address.partition("//")

@@ -108,10 +108,12 @@ class _Target:
         self._bytes = 0
         self._links: list[Path] = []
 
-    def directory(self, name: str) -> None:
-        path, _ = self._place(name)
+    def directory(self, name: str, mode: int) -> None:
+        path, inside = self._place(name)
         if not path.is_dir():
             _make_folder(path)
+        if inside and not path.is_symlink():
+            path.chmod(mode & 0o755 | 0o700)
 
     def file(self, name: str, mode: int, source: IO[bytes]) -> None:
         path, _ = self._place(name)
@@ -126,8 +128,8 @@ class _Target:
                         "node's artifact.decompression_size_limit allows"
                     )
                 target.write(data)
-            # Others may read it, nobody else may write it, and no setuid bit comes from outside.
-            os.fchmod(target.fileno(), (mode & 0o755) | 0o644)
+            # A private file stays private. Only the owner may write, and setuid bits are dropped.
+            os.fchmod(target.fileno(), mode & 0o755 | 0o400)
 
     def link(self, name: str, leads_to: str) -> None:
         path, inside = self._place(name)
@@ -178,7 +180,7 @@ def _untar(archive: Path, compression: str, target: _Target) -> None:
     with tarfile.open(archive, f"r:{compression}") as tar:  # type: ignore[call-overload]
         for member in tar:
             if member.isdir():
-                target.directory(member.name)
+                target.directory(member.name, member.mode)
             elif member.issym():
                 target.link(member.name, member.linkname)
             elif member.isreg() or member.islnk():
@@ -199,10 +201,10 @@ def _unzip(archive: Path, target: _Target) -> None:
             if member.create_system == _MADE_ON_WINDOWS:
                 name = name.replace("\\", "/")
             if name.endswith("/"):
-                target.directory(name)
+                target.directory(name, mode & 0o777 or 0o755)
                 continue
             with packed.open(member) as source:
                 if stat.S_ISLNK(mode):
                     target.link(name, os.fsdecode(source.read(4096)))
                 else:
-                    target.file(name, mode or 0o644, source)
+                    target.file(name, mode & 0o777 or 0o644, source)

@@ -7,12 +7,14 @@ proxy of the agent's environment is used as by other programs; then the proxy de
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import ipaddress
 import socket
 import ssl
 import urllib.request
-from collections.abc import Mapping, Sequence
+import zlib
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +28,7 @@ from nomadpy.pki.pem import system_context
 
 MOST_REDIRECTS = 10
 _CHUNK = 1 << 20
+_GZIP = 16 + zlib.MAX_WBITS
 _SILENCE_S = 60.0
 _MOVED = (301, 302, 303, 307, 308)
 _PASSING = (408, 425, 429)
@@ -73,8 +76,11 @@ async def download(
     headers: Mapping[str, str],
     insecure: bool = False,
     counted: Sequence[hashlib._Hash] = (),
+    decode: bool = False,
 ) -> None:
     """Write what the URL has into a new file. counted: take every byte. insecure: accept any certificate.
+
+    decode: undo `Content-Encoding: gzip`, which object stores send whether or not it was requested.
 
     Raises ArtifactError, whose text has no parameters of the URL.
     """
@@ -91,7 +97,8 @@ async def download(
     try:
         async with session:
             where = request_url(url)
-            await _follow(session, where, target, settings, dict(headers), insecure, counted)
+            async with _response(session, where, settings, dict(headers), insecure) as response:
+                await _write(response, target, settings, counted, decode=decode)
     except TimeoutError as cause:
         raise ArtifactError(
             f"no answer in time, or more than {settings.web_timeout_s:g} s in all", recoverable=True
@@ -106,15 +113,15 @@ async def download(
         ) from cause
 
 
-async def _follow(
+@contextlib.asynccontextmanager
+async def _response(
     session: aiohttp.ClientSession,
     where: URL,
-    target: Path,
     settings: ArtifactSettings,
     headers: dict[str, str],
     insecure: bool,
-    counted: Sequence[hashlib._Hash],
-) -> None:
+) -> AsyncIterator[aiohttp.ClientResponse]:
+    """Follow redirects to a successful response."""
     options: dict[str, Any] = {"ssl": _any_certificate() if insecure else system_context()}
     for _ in range(MOST_REDIRECTS + 1):
         check_host(where.host or "", settings)
@@ -133,9 +140,11 @@ async def _follow(
             if response.status != 200:
                 passing = response.status >= 500 or response.status in _PASSING
                 raise ArtifactError(
-                    f"the server answered {response.status} {response.reason}", recoverable=passing
+                    f"the server answered {response.status} {response.reason}",
+                    recoverable=passing,
+                    answer_status=response.status,
                 )
-            await _write(response, target, settings, counted)
+            yield response
             return
     raise ArtifactError(f"it redirects more than {MOST_REDIRECTS} times")
 
@@ -145,6 +154,8 @@ async def _write(
     target: Path,
     settings: ArtifactSettings,
     counted: Sequence[hashlib._Hash],
+    *,
+    decode: bool,
 ) -> None:
     most = settings.most_bytes
     too_large = ArtifactError(
@@ -154,22 +165,41 @@ async def _write(
         raise too_large
     total = 0
 
+    is_encoded = decode and response.headers.get("Content-Encoding", "").lower() == "gzip"
+    decoder = zlib.decompressobj(wbits=_GZIP) if is_encoded else None
+
     def take(data: bytes) -> None:
-        file.write(data)
-        for one in counted:
-            one.update(data)
+        nonlocal total
+        for piece in _decoded(decoder, data) if decoder else (data,):
+            total += len(piece)
+            if total > most:
+                raise too_large
+            file.write(piece)
+            for one in counted:
+                one.update(piece)
 
     with target.open("xb") as file:
         async for data in response.content.iter_chunked(_CHUNK):
-            total += len(data)
-            if total > most:
-                raise too_large
             try:
                 await asyncio.to_thread(take, data)
             except OSError as cause:
                 raise ArtifactError(
                     f"it cannot be written: {cause.strerror}", recoverable=True
                 ) from cause
+    if decoder and not decoder.eof:
+        raise ArtifactError("its gzip encoding is truncated", recoverable=True)
+
+
+def _decoded(decoder: zlib._Decompress, data: bytes) -> Iterator[bytes]:
+    """Decompress in bounded pieces, since a few bytes can expand to gigabytes."""
+    try:
+        while piece := decoder.decompress(data, _CHUNK):
+            yield piece
+            data = decoder.unconsumed_tail
+    except zlib.error as cause:
+        raise ArtifactError(f"its gzip encoding is invalid: {cause}") from cause
+    if decoder.unused_data:
+        raise ArtifactError("it has data after the end of its gzip encoding")
 
 
 def _any_certificate() -> ssl.SSLContext:

@@ -268,7 +268,9 @@ class NetworkHook(AllocHook):
     def _write_resolv_conf(self, wanted: NetworkResource, record: Record) -> tuple[str, str]:
         """Returns its path and its contents. Raises OSError."""
         own = record.name_server if self._residents.names else ""
-        text = names.resolv_conf(wanted.dns, names.host_resolv_conf(), own)
+        # Without a dns block in the job, the CNI plugins' result applies.
+        dns = chains.status(record.result, wanted.dns).dns
+        text = names.resolv_conf(dns, names.host_resolv_conf(), own)
         return self._networks.write(record.container, "resolv.conf", text), text
 
     def _hostname(self, alloc: Allocation, wanted: NetworkResource) -> str:

@@ -300,6 +300,7 @@ def _artifact_settings(config: Config, private: PrivatePaths) -> ArtifactSetting
             local_paths=_listed(options, "artifacts.local_paths", ()),
             cache_bytes=parse_size(options.get("artifacts.cache_size", "1GiB")),
             private=private,
+            s3_credential_hosts=_listed(options, "artifacts.s3_credential_hosts", ()),
             isolate_git=_switch(options, "artifacts.isolate_git"),
         )
         settings.check()

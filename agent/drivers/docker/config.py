@@ -317,7 +317,7 @@ def _limits(
     if config.cpu_hard_limit:
         if core_mhz <= 0:
             raise ConfigRefusedError("cpu_hard_limit needs the speed of a core, which is unknown")
-        period = config.cpu_cfs_period
+        period = config.cpu_cfs_period or 100_000
         if not 1000 <= period <= 1_000_000:
             raise ConfigRefusedError(f"cpu_cfs_period {period} is not within 1000 and 1000000")
         result["CpuPeriod"] = period

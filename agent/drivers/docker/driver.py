@@ -39,6 +39,7 @@ from nomadpy.agent.drivers.docker.engine import (
     EngineUnreachableError,
 )
 from nomadpy.agent.drivers.docker.exec import run_command
+from nomadpy.agent.drivers.docker.group_names import with_group_names
 from nomadpy.agent.drivers.docker.health import Health, health_of
 from nomadpy.agent.drivers.docker.images import Images
 from nomadpy.agent.drivers.docker.logs import LogFollower
@@ -218,6 +219,11 @@ class DockerDriver:
         if found := self.validate(task.config):
             raise DriverError(f"failed to parse config: {'; '.join(found)}")
         task = await asyncio.to_thread(with_profiles, task, self._policy)
+        try:
+            task = await asyncio.to_thread(with_group_names, task)
+        except OSError as cause:
+            message = f"failed to read the group's DNS settings: {cause}"
+            raise DriverError(message, recoverable=True) from cause
         docker_config.container_spec(
             task, self._policy, image="", core_mhz=self._core_mhz, resolve=os.path.realpath
         )

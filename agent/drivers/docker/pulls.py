@@ -170,11 +170,16 @@ class _Pull:
 
     async def _run(self) -> None:
         log.info("pulling image", image=self.name)
+        latest: dict[object, object] = {}
         try:
             async with asyncio.timeout(self._idle_s) as activity:
                 async for message in self._fetch(self.name, self.header):
                     now_s = self._loop.time()
-                    activity.reschedule(now_s + self._idle_s)
+                    # The containerd image store repeats a layer's status even when no byte arrives.
+                    status = message.get("status"), message.get("progressDetail")
+                    if latest.get(message.get("id")) != status:
+                        latest[message.get("id")] = status
+                        activity.reschedule(now_s + self._idle_s)
                     self._progress.take(message)
                     for listener in self._listeners:
                         listener.hear(self.name, self._progress, now_s)

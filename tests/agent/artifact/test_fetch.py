@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 import hashlib
 import io
 import os
@@ -11,6 +12,9 @@ import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
+import botocore.auth
+import botocore.awsrequest
+import botocore.credentials
 import pytest
 from web_files import WebFiles, serving
 
@@ -42,7 +46,7 @@ class Place:
 
     async def fetch(self, path: str, limits: dict | None = None, **fields) -> None:
         fetcher = Fetcher(ArtifactSettings(**(limits or {})), SystemClock(), self.root / "cache")
-        text = path if path.startswith(("http:", "git:", "/")) else f"{self.web.base}/{path}"
+        text = path if path.startswith(("http:", "git:", "s3:", "/")) else f"{self.web.base}/{path}"
         work = self.root / "1/work"
         work.mkdir(mode=0o700)
         try:
@@ -308,3 +312,93 @@ async def test_the_agents_umask_does_not_lock_a_task_out(place: Place) -> None:
         os.umask(before)
     modes = [one.stat().st_mode & 0o777 for one in sorted(place.local.rglob("*"))]
     assert modes == [0o755, 0o755, 0o644]
+
+
+async def test_a_stored_gzip_encoding_is_undone_within_the_size_limit(place: Place) -> None:
+    place.web.headers["Content-Encoding"] = "gzip"
+    place.web.files["/big.json"] = gzip.compress(b" " * 3_000_000)
+    await place.fetch("big.json")
+    assert (place.local / "big.json").read_bytes() == b" " * 3_000_000
+    with pytest.raises(ArtifactError, match="http_max_size"):
+        await place.fetch("big.json", {"most_bytes": 1_000_000})
+    place.web.files["/cut.json"] = gzip.compress(b"{}")[:-4]
+    with pytest.raises(ArtifactError, match="truncated"):
+        await place.fetch("cut.json")
+
+
+async def test_a_url_without_a_file_name_works_in_file_mode(place: Place) -> None:
+    place.web.files["/export/"] = b"x"
+    await place.fetch("export/", getter_mode="file", relative_dest="local/out")
+    assert (place.local / "out").read_bytes() == b"x"
+
+
+async def test_a_checksum_list_may_name_files_by_path(place: Place) -> None:
+    place.web.files["/v1/linux/app"] = b"app"
+    listing = f"{'0' * 64}  darwin/app\n{hashlib.sha256(b'app').hexdigest()}  linux/app\n"
+    place.web.files["/v1/SUMS"] = listing.encode()
+    await place.fetch(f"v1/linux/app?checksum=file:{place.web.base}/v1/SUMS")
+    assert (place.local / "app").read_bytes() == b"app"
+
+
+async def test_a_clone_has_its_tags_and_remote_but_no_password(place: Place) -> None:
+    place.web.repositories = place.root
+    subprocess.run(
+        "git init -q r.git && cd r.git && git config user.name a && git config user.email a@example.org"
+        " && git commit -q --allow-empty -m 1 && git tag -a -m x v1 && git commit -q --allow-empty -m 2",
+        shell=True,
+        cwd=place.root,
+        check=True,
+    )
+    source = f"git::{place.web.base.replace('://', '://me:hunter2@')}/r.git"
+    with pytest.raises(ArtifactError, match="checksum cannot be verified"):
+        await place.fetch(source, getter_options={"checksum": "sha256:" + "0" * 64})
+    await place.fetch(source)
+    shown = subprocess.getoutput(
+        f"cd {place.local}; git describe --tags; git remote get-url origin"
+    )
+    assert shown.startswith("v1-1-g")
+    assert shown.endswith(f"\n{place.web.base}/r.git")
+
+
+def listing(*keys: str) -> bytes:
+    rows = "".join(f"<Contents><Key>{key}</Key></Contents>" for key in keys)
+    return f'<ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">{rows}</ListBucketResult>'.encode()
+
+
+async def test_an_s3_prefix_becomes_a_directory(place: Place) -> None:
+    place.web.files["/bucket/"] = listing("conf/", "conf/a b", "conf/sub/c")
+    place.web.files |= {"/bucket/conf/a%20b": b"1", "/bucket/conf/sub/c": b"2"}
+    source = f"s3::{place.web.base}/bucket/conf"
+    await place.fetch(source)
+    assert [(place.local / name).read_text() for name in ("a b", "sub/c")] == ["1", "2"]
+    with pytest.raises(ArtifactError, match="more than 2 objects"):
+        await place.fetch(source, {"most_files": 2})
+    for keys, reason in ((["conf/../../x"], "outside the destination"), ([], "no object")):
+        place.web.files["/bucket/"] = listing(*keys)
+        with pytest.raises(ArtifactError, match=reason):
+            await place.fetch(source)
+
+
+async def test_listed_s3_hosts_get_the_agents_credentials_signed_as_aws_does(
+    place: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        monkeypatch.delenv(name)
+    (place.root / "aws").write_text("[default]\naws_access_key_id=AK\naws_secret_access_key=SK\n")
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(place.root / "aws"))
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    place.web.status["/bucket/"] = 403
+    source = f"s3::{place.web.base}/bucket/a b/"
+    with pytest.raises(ArtifactError, match="s3_credential_hosts"):
+        await place.fetch(source, {"s3_credential_hosts": ("*.amazonaws.com",)})
+    assert "authorization" not in place.web.asked[-1][1]
+    with pytest.raises(ArtifactError, match="403"):
+        await place.fetch(source, {"s3_credential_hosts": ("127.0.0.1",)})
+
+    path, headers = place.web.asked[-1]
+    signed = {name: value for name, value in headers.items() if name.startswith("x-amz-")}
+    request = botocore.awsrequest.AWSRequest("GET", place.web.base + path, signed)
+    request.context["timestamp"] = headers["x-amz-date"]
+    aws = botocore.auth.S3SigV4Auth(botocore.credentials.Credentials("AK", "SK"), "s3", "us-east-1")
+    expected = aws.signature(aws.string_to_sign(request, aws.canonical_request(request)), request)
+    assert headers["authorization"].endswith(f"Signature={expected}")

@@ -170,3 +170,10 @@ def test_backslashes_separate_folders_in_a_zip_from_windows(tmp_path: Path) -> N
     with zipfile.ZipFile(tmp_path / "x.zip", "w") as packed:
         packed.writestr(info, "x")
     assert (unpacked(tmp_path / "x.zip", "zip") / "bin/run").read_text() == "x"
+
+
+def test_private_files_and_directories_stay_private(tmp_path: Path) -> None:
+    keys = member("keys", kind=tarfile.DIRTYPE, mode=0o700)
+    into = unpacked(tar_of(tmp_path, keys, member("keys/id", mode=0o600)))
+    modes = [stat.S_IMODE((into / name).stat().st_mode) for name in ("keys", "keys/id")]
+    assert modes == [0o700, 0o600]

@@ -128,6 +128,17 @@ async def test_a_pull_that_stands_still_fails_and_says_so() -> None:
     assert caught.value.recoverable
 
 
+async def test_a_repeated_status_is_not_progress() -> None:
+    async def repeating(name: str, header: str) -> AsyncIterator[dict[str, Any]]:
+        while True:
+            for layer in "ab":
+                yield {"status": "Downloading", "id": layer, "progressDetail": {"current": 1}}
+            await asyncio.sleep(1)
+
+    with pytest.raises(DriverError, match="pull_activity_timeout"):
+        await Pulls(repeating, 60).pull(IMAGE, "", limit_s=300, tell=lambda _: None)
+
+
 async def test_comparing_an_image_that_is_here_says_nothing() -> None:
     async def up_to_date(name: str, header: str) -> AsyncIterator[dict[str, Any]]:
         yield {"status": "Pulling from host/app", "id": "latest"}
