@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
+from nomadpy.agent.task_checks import check_block
 from nomadpy.clock import Clock
 from nomadpy.daemon.fsm_timing import MeasuredStateMachine
 from nomadpy.daemon.loop_clock import LoopClock
@@ -91,6 +92,7 @@ class ServerProcess:
             metrics=metrics,
             keyring=keyring or Keyring(),
             web=web,
+            job_checks=[check_block],
         )
         self.server.members.found = self.raft.transport.found_at
         self.state_machine.on_checkpoint = self.server.state_check.checkpoint

@@ -7,7 +7,7 @@ simulator). This module adds the router with its endpoints, the members and the 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
@@ -15,6 +15,7 @@ from nomadpy import logs
 from nomadpy.clock import Clock
 from nomadpy.entropy import Entropy
 from nomadpy.fsm.codec import EntryCodec
+from nomadpy.jobspec.findings.cluster import BlockCheck
 from nomadpy.metrics import Registry
 from nomadpy.models.calls import ServerAddress, Write
 from nomadpy.models.root_key import RootKey
@@ -172,10 +173,11 @@ class Server:
         metrics: Registry | None = None,
         codec: EntryCodec | None = None,
         web: Web = no_web,
+        job_checks: Sequence[BlockCheck] = (),
     ) -> None:
         """bootstrap starts raft from a list; configuration is the list raft has, [] when not initialized.
 
-        web: calls to identity providers and sources of metrics.
+        web: calls to identity providers and sources of metrics. job_checks: the client's checks of submitted jobs.
         """
         self.settings = settings
         self.core = Core(
@@ -220,6 +222,7 @@ class Server:
             keyring,
             self.long_work,
             self.enforcement,
+            job_checks,
         )
         self.federation = Federation(services, dispatcher, pool, run_blocking)
         for endpoints in _ENDPOINTS:

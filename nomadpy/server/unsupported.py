@@ -17,6 +17,10 @@ NO_CONSUL = (
     'provider = "consul" is not available, because the servers keep the list of services themselves: write '
     'provider = "nomad", or leave the line out'
 )
+NO_VAULT = (
+    "vault is not supported: the task will fail to start; store the secrets in variables, read them with nomadVar, "
+    "and remove the block"
+)
 NO_CONNECT = "which this version does not have: take it out. The nodes' proxies serve connect { sidecar_service { proxy { upstreams } } }"
 
 
@@ -85,7 +89,7 @@ def _group(group: TaskGroup) -> list[str]:
 
 
 def _task(task: Task) -> list[str]:
-    notes = ["vault is not supported: the task will fail to start"] if task.vault else []
+    notes = [NO_VAULT] if task.vault else []
     if task.resources and task.resources.secrets_mb > 1:
         notes.append("resources.secrets has no effect: the folder secrets/ holds 1 MiB")
     return notes

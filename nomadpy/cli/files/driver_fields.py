@@ -4,43 +4,20 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
+from nomadpy.agent.task_checks import config_problems, schema_of
+from nomadpy.jobspec.findings.blocks import blocks_of
 
-_MODULES = {
-    "docker": ("nomadpy.agent.drivers.docker.policy", "DockerTaskConfig"),
-    "exec": ("nomadpy.agent.drivers.exec_config", "ExecTaskConfig"),
-    "mock_driver": ("nomadpy.agent.drivers.mock", "MockTaskConfig"),
-    "raw_exec": ("nomadpy.agent.drivers.raw_exec_config", "RawExecTaskConfig"),
-}
-
-
-def schema_of(driver: str) -> type[msgspec.Struct] | None:
-    """The struct of a driver's Config; None for one that is not part of this version."""
-    import importlib  # a driver's module is loaded only for a job that names it
-
-    if driver not in _MODULES:
-        return None
-    module, name = _MODULES[driver]
-    schema: type[msgspec.Struct] = getattr(importlib.import_module(module), name)
-    return schema
+__all__ = ["config_faults", "schema_of"]
 
 
 def config_faults(job: dict[str, Any]) -> list[str]:
     """Why tasks of a job (in wire case) could not start, by their Config alone.
 
-    What a node fills in (`${...}`) is not judged.
+    A Config that a node completes (`${...}`) gets warnings instead.
     """
-    from nomadpy.agent.drivers.config_schema import faults
-
-    found: list[str] = []
-    for group in job.get("TaskGroups") or []:
-        for task in group.get("Tasks") or []:
-            schema = schema_of(str(task.get("Driver") or ""))
-            config = task.get("Config")
-            if schema is None or not config or "${" in str(config):
-                continue
-            found += [
-                f'Task "{task.get("Name", "")}": Config: {fault}'
-                for fault in faults(config, schema)
-            ]
-    return found
+    return [
+        block.finding(problem)
+        for block in blocks_of(job)
+        if (config := block.fields.get("Config")) and "${" not in str(config)
+        for problem in config_problems(block.text("Driver"), config)
+    ]

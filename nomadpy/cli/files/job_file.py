@@ -3,21 +3,50 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Collection
 from typing import Any, NamedTuple
 
 from nomadpy.cli.client import Client
-from nomadpy.cli.errors import CliError
+from nomadpy.cli.errors import ApiError, CliError
 from nomadpy.cli.files import hcl_job
 from nomadpy.cli.files.hcl_job import Variables
 from nomadpy.cli.files.text_input import read_job_text
+from nomadpy.cli.output import warn
 from nomadpy.errors import NomadError
 
 
 class JobFile(NamedTuple):
-    """job: in wire case. submission: what is stored with the version."""
+    """job: in wire case. submission: what is stored with the version. path: "-" for standard input."""
 
     job: dict[str, Any]
     submission: dict[str, Any]
+    path: str = "-"
+
+    def annotate(self, text: str) -> str:
+        """A list of warnings or errors, with the file and line of each item."""
+        from nomadpy.cli.files.job_lines import JobLines
+
+        name = "standard input" if self.path == "-" else self.path
+        return JobLines(name, self.submission["Source"], self.submission["Format"]).annotate(text)
+
+    def show_warnings(self, text: str | None) -> None:
+        """Print the `Warnings` of a response, if there are any."""
+        if text:
+            warn(f"Job Warnings:\n{self.annotate(text)}\n")
+
+    def rejected(self, error: ApiError) -> CliError:
+        """The error for a job that the servers rejected. Their response has no warnings, so these are found here."""
+        if " occurred:\n" not in error.body:
+            return error
+        self.show_local_warnings()
+        return CliError(self.annotate(str(error)), status=error.status)
+
+    def show_local_warnings(self, without: Collection[str] = ()) -> None:
+        """Print the warnings that need no agent."""
+        from nomadpy.cli.files.job_check import check_job
+        from nomadpy.jobspec.faults import format_warnings
+
+        self.show_warnings(format_warnings([n for n in check_job(self.job)[1] if n not in without]))
 
 
 def read(path: str, variables: Variables | None = None) -> JobFile:
@@ -50,10 +79,12 @@ def _checked(job: dict[str, Any], submission: dict[str, Any], path: str) -> JobF
     """Check what the drivers would refuse."""
     from nomadpy.cli.files.driver_fields import config_faults
 
+    file = JobFile(job, submission, path)
     if faults := config_faults(job):
-        name = "standard input" if path == "-" else path
-        raise CliError(f"Error getting job struct: {name}: " + "\n".join(faults))
-    return JobFile(job, submission)
+        file.show_local_warnings(without=faults)
+        listed = "\n".join(f"* {fault}" for fault in faults)
+        raise CliError(f"Error getting job struct:\n{file.annotate(listed)}")
+    return file
 
 
 def place(job: dict[str, Any], namespace: str, region: str) -> dict[str, str]:

@@ -78,8 +78,8 @@ def run(call: Call) -> int:
             raise CliError(
                 f"{error.body}\n\nThe job was changed since it was planned. Plan it again: {again}"
             ) from error
-        raise
-    _show_warnings(answer)
+        raise file.rejected(error) from None
+    file.show_warnings(answer.get("Warnings"))
     job_file.ask_its_region(call.client, file.job, answer)
     where = query.get("namespace") or mine.namespace
     open_page(call, job_page({"ID": file.job["ID"], "Namespace": where}))

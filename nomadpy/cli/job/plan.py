@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import socket
 from typing import Any
 
 from nomadpy.cli.client import escaped
 from nomadpy.cli.command import TEMPLATE, VERBOSE, Call, by_template, command
-from nomadpy.cli.errors import CliError
+from nomadpy.cli.errors import ApiError, CliError
 from nomadpy.cli.files import job_file
 from nomadpy.cli.files.hcl_job import VARIABLES, as_given, variables
 from nomadpy.cli.flags import Flag
@@ -53,7 +54,10 @@ def plan(call: Call) -> int:
     mine = call.client.settings
     query = job_file.place(file.job, mine.namespace, mine.region)
     path = f"/v1/job/{escaped(file.job['ID'])}/plan"
-    plan = call.client.put(path, body, query, doing="during plan")
+    try:
+        plan = call.client.put(path, body, query, doing="during plan")
+    except ApiError as error:
+        raise file.rejected(error) from None
     if "t" in call.options.given:
         say(by_template(call.options.text("t"), plan, "-t"))
         return _status(plan)
@@ -62,13 +66,13 @@ def plan(call: Call) -> int:
         return _status(plan)
     status = _status(plan)
     if "Region" not in plan:
-        _show(call, plan, file.job, query)
+        _show(call, plan, file, query)
     for region in regions_of(file.job) if "Region" in plan else ():
         there, found = {**query, "region": region}, plan
         if region != plan["Region"]:
             found = call.client.put(path, body, there, doing="during plan")
         say(one_line(f'Region: "{region}"'))
-        _show(call, found, file.job, there)
+        _show(call, found, file, there)
         say("")
         status = max(status, _status(found))
     index = plan["JobModifyIndex"]
@@ -93,7 +97,7 @@ def plan(call: Call) -> int:
     return status
 
 
-def _show(call: Call, plan: dict[str, Any], job: dict[str, Any], query: dict[str, str]) -> None:
+def _show(call: Call, plan: dict[str, Any], file: job_file.JobFile, query: dict[str, str]) -> None:
     if call.options.given.get("diff", True) and plan.get("Diff"):
         say(each_line(diff_lines(plan["Diff"], whole=call.options.on("verbose"))) + "\n")
     say("Scheduler dry-run:")
@@ -101,7 +105,7 @@ def _show(call: Call, plan: dict[str, Any], job: dict[str, Any], query: dict[str
     if failed:
         say("- WARNING: Failed to place all allocations.")
         say(each_line(failed))
-        ways = advice(call.client, job["ID"], query, job)
+        ways = advice(call.client, file.job["ID"], query, file.job)
         if ways:
             say(each_line(f"  What to do: {text}" for text in ways))
     elif not (plan.get("WaitsFor") or plan.get("WillFail")):
@@ -117,12 +121,13 @@ def _show(call: Call, plan: dict[str, Any], job: dict[str, Any], query: dict[str
             shown = short(alloc["ID"], call.id_length)
             say(one_line(f"  {shown}  job {alloc['JobID']}, group {alloc['TaskGroup']}"))
     if plan.get("Warnings"):
-        warn(f"\nJob Warnings:\n{plan['Warnings']}")
+        warn(f"\nJob Warnings:\n{file.annotate(plan['Warnings'])}")
 
 
 @command(
     "job validate [options] <path>",
-    "Check a job file: its text here, its rules by the servers.",
+    "Check a job file for errors and for features that will not work here.\n"
+    "Without a reachable agent, the checks that need the cluster are skipped.",
     flags=(Flag("json", "The file is JSON (also found out without the flag)."), *VARIABLES),
     operands=(1, 1),
 )
@@ -131,14 +136,33 @@ def validate(call: Call) -> int:
     file = job_file.read(call.operand(), variables(call.options))
     mine = call.client.settings
     query = job_file.place(file.job, mine.namespace, mine.region)
-    found = call.client.put("/v1/validate/job", {"Job": file.job}, query, doing="validating job")
-    if found.get("Warnings"):
-        warn(f"Job Warnings:\n{found['Warnings']}\n")
+    try:
+        found = call.client.put(
+            "/v1/validate/job", {"Job": file.job}, query, doing="validating job"
+        )
+    except CliError as error:
+        if not error.away and not isinstance(error.__cause__, socket.gaierror):
+            raise
+        found = _validate_locally(file.job, mine.namespace)
+        warn(
+            f"{str(error).splitlines()[0]}\n"
+            "Cluster checks were skipped: nodes, variables, namespaces, policies and server limits.\n"
+        )
+    file.show_warnings(found.get("Warnings"))
     if found.get("Error") or found.get("ValidationErrors"):
         text = found.get("Error") or "\n".join(f"* {e}" for e in found["ValidationErrors"])
-        raise CliError(f"Job validation errors:\n{text.strip()}")
+        raise CliError(f"Job validation errors:\n{file.annotate(text.strip())}")
     say("Job validation successful")
     return 0
+
+
+def _validate_locally(job: dict[str, Any], namespace: str) -> dict[str, str]:
+    """The result in the form of the API's response."""
+    from nomadpy.cli.files.job_check import check_job
+    from nomadpy.jobspec.faults import format_errors, format_warnings
+
+    errors, notes = check_job(job, namespace)
+    return {"Error": format_errors(errors) if errors else "", "Warnings": format_warnings(notes)}
 
 
 def diff_lines(diff: dict[str, Any], *, whole: bool = False) -> list[str]:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar
 
 import msgspec
 
+from nomadpy.jobspec.findings.cluster import BlockCheck
 from nomadpy.models.envelope import Answer
 from nomadpy.models.evaluation import Evaluation
 from nomadpy.pki.keyring import Keyring
@@ -38,6 +39,7 @@ class Services(msgspec.Struct, frozen=True):
     keyring: Keyring
     long_work: LongWork
     enforcement: Enforcement
+    job_checks: Sequence[BlockCheck] = ()
 
 
 def evaluations_of(snapshot: Snapshot, proposed: Iterable[Evaluation], index: int) -> list[str]:

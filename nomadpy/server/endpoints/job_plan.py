@@ -25,6 +25,7 @@ from nomadpy.scheduler.schedule import schedule
 from nomadpy.server import new_evaluations
 from nomadpy.server.admission import admit
 from nomadpy.server.endpoints.base import Services, written
+from nomadpy.server.job_findings import job_findings
 from nomadpy.server.preserved_fields import SCALED_COUNTS, with_preserved_fields
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.store import StateStore
@@ -34,6 +35,7 @@ class JobPlan:
     """The handler; it runs on the leader, in a copy of the state where the job is registered."""
 
     def __init__(self, services: Services) -> None:
+        self._services = services
         self._core = services.core
         self._long_work = services.long_work
         self._enforcement = services.enforcement
@@ -63,7 +65,8 @@ class JobPlan:
         )
         remember = core.log_format() >= SCALED_COUNTS
         counted = with_preserved_fields(admitted.job, request, snapshot, remember=remember)
-        return counted.job, [*admitted.notes, *counted.lost, *counted.kept]
+        found = job_findings(self._services, request, snapshot, context.principal.rights)
+        return counted.job, [*admitted.notes, *found, *counted.lost, *counted.kept]
 
     def _planned(
         self, job: Job, notes: list[str], snapshot: Snapshot, context: CallContext, *, diff: bool

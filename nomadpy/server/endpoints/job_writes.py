@@ -10,6 +10,7 @@ import msgspec
 from nomadpy.errors import InvalidRequestError, NotFoundError, ValidationError
 from nomadpy.fsm import commands
 from nomadpy.jobspec.faults import format_errors, format_warnings
+from nomadpy.jobspec.findings.report import has_templates
 from nomadpy.jobspec.limits import is_large
 from nomadpy.jobspec.periodic import is_periodic
 from nomadpy.models import calls
@@ -29,6 +30,7 @@ from nomadpy.server import new_evaluations
 from nomadpy.server.admission import Admitted, admit, check_registration_enabled
 from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.group_scaling import scale_group
+from nomadpy.server.job_findings import NODES_NOT_CHECKED, job_findings
 from nomadpy.server.namespace_rules import rule_errors
 from nomadpy.server.preserved_fields import SCALED_COUNTS, reverted, with_preserved_fields
 from nomadpy.server.worker import RunBlocking
@@ -42,6 +44,7 @@ class JobWrites:
     def __init__(self, services: Services, run_blocking: RunBlocking) -> None:
         """run_blocking: runs a function beside the event loop."""
         self._run_blocking = run_blocking
+        self._services = services
         self._core = services.core
         self._enforcement = services.enforcement
         register = services.router.register
@@ -59,6 +62,7 @@ class JobWrites:
         core = self._core
         snapshot = core.snapshot()
         admitted = await self._admit(context, request, snapshot, core.entropy.uuid)
+        found = await self._findings(context, request, snapshot)
         job = admitted.job
         check_registration_enabled(snapshot)
         counted = with_preserved_fields(
@@ -77,7 +81,7 @@ class JobWrites:
             submission=request.submission,
             enforce_index=request.enforce_index,
             eval_priority=request.eval_priority,
-            warnings=format_warnings([*admitted.notes, *counted.lost, *unmet]),
+            warnings=format_warnings([*admitted.notes, *found, *counted.lost, *unmet]),
         )
 
     async def _admit(
@@ -99,6 +103,16 @@ class JobWrites:
         )
         admitted: Admitted = await self._run_blocking(work) if is_large(request.job) else work()
         return admitted
+
+    async def _findings(
+        self, context: CallContext, request: calls.JobWrite, snapshot: Snapshot
+    ) -> list[str]:
+        work = functools.partial(
+            job_findings, self._services, request, snapshot, context.principal.rights
+        )
+        is_slow = is_large(request.job) or has_templates(request.job)
+        found: list[str] = await self._run_blocking(work) if is_slow else work()
+        return found
 
     def _changed_since(self, snapshot: Snapshot, job: Job) -> bool:
         """Whether another version was registered while the job was checked."""
@@ -148,20 +162,24 @@ class JobWrites:
 
     async def validate(self, context: CallContext, request: calls.JobWrite) -> Answer:
         """Say every fault of a job; nothing is stored."""
-        warnings = ""
+        snapshot = self._core.snapshot()
+        notes: list[str] = []
         faults: list[str] = []
         text = ""
         try:
-            warnings = (await self._admit(context, request, self._core.snapshot())).warnings
+            notes += (await self._admit(context, request, snapshot)).notes
         except (InvalidRequestError, ValidationError) as error:
             text = error.message
             faults = [line.strip()[2:] for line in text.splitlines() if line.strip()[:2] == "* "]
+        notes += await self._findings(context, request, snapshot)
+        if not context.principal.rights.allows("node:read"):
+            notes.append(NODES_NOT_CHECKED)
         return written(
             JobValidateResponse(
                 driver_config_validated=True,
                 validation_errors=faults or None,
                 error=text,
-                warnings=warnings,
+                warnings=format_warnings(notes),
             )
         )
 

@@ -1,0 +1,66 @@
+"""Check a task's driver options and artifact sources with the code that will read them on a node."""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import msgspec
+
+from nomadpy.agent.drivers.config_schema import faults
+from nomadpy.jobspec.findings.blocks import Block
+from nomadpy.jobspec.suggestions import likely_key
+
+SCHEMAS = {
+    "docker": ("nomadpy.agent.drivers.docker.policy", "DockerTaskConfig"),
+    "exec": ("nomadpy.agent.drivers.exec_config", "ExecTaskConfig"),
+    "mock_driver": ("nomadpy.agent.drivers.mock", "MockTaskConfig"),
+    "raw_exec": ("nomadpy.agent.drivers.raw_exec_config", "RawExecTaskConfig"),
+}
+"""Module and class by driver. A module is loaded only for a job that uses its driver."""
+_MAX_KEYS = 200
+
+
+def schema_of(driver: str) -> type[msgspec.Struct] | None:
+    """The struct of a driver's Config; None for a driver that is not built in."""
+    if driver not in SCHEMAS:
+        return None
+    module, name = SCHEMAS[driver]
+    schema: type[msgspec.Struct] = getattr(importlib.import_module(module), name)
+    return schema
+
+
+def check_block(block: Block) -> Iterator[str]:
+    """A `BlockCheck` for tasks and artifacts."""
+    if block.kind == "task":
+        yield from config_problems(block.text("Driver"), block.fields.get("Config") or {})
+    elif block.kind == "artifact":
+        yield from _source_problems(block.text("GetterSource"))
+
+
+def config_problems(driver: str, config: Mapping[str, Any]) -> Iterator[str]:
+    """Why the driver will reject a config. The type of a value with a `${...}` is known only on the node."""
+    schema = schema_of(driver)
+    if schema is None:
+        return
+    known = schema.__struct_fields__
+    for key in [key for key in config if key not in known and "${" not in key][:_MAX_KEYS]:
+        close = likely_key(key[:64], known)
+        fix = f'did you mean "{close}"?' if close else "remove it"
+        yield f"config: unknown key {key[:64]!r} for driver {driver}; {fix}"
+    for fault in faults({key: value for key, value in config.items() if key in known}, schema):
+        value = config.get(fault.partition(":")[0])
+        if "unknown field" in fault or "${" not in str(value):
+            yield f"config: {fault}"
+
+
+def _source_problems(source: str) -> Iterator[str]:
+    from nomadpy.agent.artifact.settings import ArtifactError
+    from nomadpy.agent.artifact.source import parse
+
+    if source and "${" not in source.partition("/")[0]:
+        try:
+            parse(source, {})
+        except ArtifactError as error:
+            yield f"source cannot be fetched: {error}"

@@ -1,0 +1,33 @@
+"""Check a job without an agent: everything that does not depend on the cluster."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.agent.task_checks import check_block
+from nomadpy.config.check import PRIORITY_CAP
+from nomadpy.errors import NomadError
+from nomadpy.jobspec.canonicalize import canonicalize
+from nomadpy.jobspec.decode import decode
+from nomadpy.jobspec.findings.cluster import Cluster
+from nomadpy.jobspec.findings.report import findings
+from nomadpy.jobspec.limits import size_errors
+from nomadpy.jobspec.validate import validate, warnings
+from nomadpy.models.job import Job
+from nomadpy.server.unsupported import refused, without_effect
+
+
+def check_job(job: dict[str, Any], namespace: str = "") -> tuple[list[str], list[str]]:
+    """Return the errors and the warnings. Limits that a server's settings can raise are not applied."""
+    try:
+        raw = decode(job, Job, path="Job")
+        if too_large := size_errors(raw):
+            return too_large, []
+        complete = canonicalize(raw, namespace=namespace)
+    except NomadError as error:
+        return [error.message], []
+    return [*validate(complete, max_priority=PRIORITY_CAP), *refused(complete)], [
+        *warnings(complete),
+        *without_effect(complete, federated=True),
+        *findings(raw, Cluster(), [check_block]),
+    ]

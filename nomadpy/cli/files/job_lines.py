@@ -1,0 +1,167 @@
+"""Add file names and line numbers to the warnings and errors about a job, from the place that each one starts with."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from nomadpy.errors import NomadError
+from nomadpy.hcl import expressions as ast
+from nomadpy.hcl.body_parser import parse_body
+from nomadpy.hcl.faults import FaultError, NamedText
+from nomadpy.jobspec import document
+from nomadpy.jobspec.findings.blocks import CHILDREN
+
+_STRING = r'"(?:[^"\\]|\\.)*"'
+_STEP = re.compile(
+    rf"(group|task|service|volume|template|artifact|secret|config)(?: ({_STRING}))?: "
+    # The validation errors that Nomad also has.
+    rf"|(Task group|Task|Service|service|Group) ({_STRING}|\S+) (?:validation failed|has warnings): "
+)
+_TEMPLATE_LINE = re.compile(r"line (\d+): ")
+_QUOTED = re.compile(r"""(?<!\w)["']([^"'\s]+)["']""")
+_BULLET = re.compile(r"^([ \t]*\* )(.*)$", re.MULTILINE)
+_LABEL_ATTRIBUTES = {"service": "name", "template": "destination", "artifact": "destination"}
+
+
+@dataclass
+class _Section:
+    """A block of the file. text_line: where a template's text is. is_inline: its lines follow that one."""
+
+    kind: str
+    label: str
+    first: int
+    last: int
+    children: list[_Section] = field(default_factory=list)
+    text_line: int = 0
+    is_inline: bool = False
+
+    def below(self, kind: str) -> Iterator[_Section]:
+        """Children of a kind, then deeper blocks of it."""
+        yield from (child for child in self.children if child.kind == kind)
+        for child in self.children:
+            yield from child.below(kind)
+
+
+class JobLines:
+    """The lines of one job file. source_format: hcl2 | json | yaml."""
+
+    def __init__(self, name: str, text: str, source_format: str) -> None:
+        self._name = name
+        self._source = NamedText(name, text)
+        self._lines = text.split("\n")
+        self._root = _Section("file", "", 1, len(self._lines))
+        try:
+            if source_format == "hcl2":
+                self._root.children = self._hcl_sections(parse_body(text))
+            else:
+                read = document.read_json if source_format == "json" else document.read_yaml
+                self._add_entries(self._root, "job", read(text, name))
+        except (FaultError, NomadError):
+            # HCL's JSON form allows more than JSON. Its messages are located by their quoted text alone.
+            self._root.children = []
+
+    def annotate(self, text: str) -> str:
+        """Prefix the `* ` items of a list of warnings or errors with `FILE:LINE: `, where the line is known."""
+        return _BULLET.sub(lambda item: item[1] + self.located(item[2]), text)
+
+    def located(self, message: str) -> str:
+        """One message with its prefix."""
+        line = self._line_of(message)
+        return f"{self._name}:{line}: {message}" if line else message
+
+    def _line_of(self, message: str) -> int:
+        steps: list[tuple[str, str]] = []
+        while step := _STEP.match(message):
+            kind = (step[1] or step[3]).lower().removeprefix("task ")
+            steps.append((kind, _unquoted(step[2] or step[4] or "")))
+            message = message[step.end() :]
+        quoted = _QUOTED.search(message)
+        word = quoted[1] if quoted else message.partition(" ")[0].rstrip(":").rpartition(".")[2]
+        section = self._root
+        for kind, label in steps:
+            section = self._child(section, kind, label, word)
+        if (inside := _TEMPLATE_LINE.match(message)) and section.text_line:
+            return min(section.text_line + int(inside[1]) * section.is_inline, section.last)
+        if section is self._root:
+            return self._search(section, word) if quoted else 0
+        # A value may come from a variable or a local, and a vault block from the group or the job.
+        elsewhere = self._search(self._root, word) if quoted or word == "vault" else 0
+        return self._search(section, word) or elsewhere or section.first
+
+    def _child(self, parent: _Section, kind: str, label: str, word: str) -> _Section:
+        """Labels may be computed, so the only block of its kind, or one that contains the word, also counts."""
+        candidates = list(parent.below(kind))
+        named = [one for one in candidates if one.label == label]
+        with_word = (one for one in named or candidates if self._search(one, word))
+        if found := next(with_word, None) or next(iter(named), None):
+            return found
+        return candidates[0] if len(candidates) == 1 else parent
+
+    def _search(self, section: _Section, word: str) -> int:
+        """The first line with the word outside of comments and labels, or 0."""
+        if not word or word.isdecimal():
+            return 0
+        start = r"(?<![\w-])" if word[0].isalnum() else ""
+        pattern = re.compile(rf"{start}{re.escape(word)}(?![\w-])", re.IGNORECASE)
+        for number in range(section.first, section.last + 1):
+            line = self._lines[number - 1].lstrip()
+            if pattern.search(line) and not line.startswith(
+                ("#", "//", 'job "', 'group "', 'task "')
+            ):
+                return number
+        return 0
+
+    def _hcl_sections(self, body: ast.Body) -> list[_Section]:
+        sections = []
+        for block in body.blocks:
+            kind, inner = block.type, block.body
+            label = block.labels[0].text if block.labels else ""
+            if kind == "dynamic":
+                kind, label = label, ""
+                inner = next((one.body for one in inner.blocks if one.type == "content"), inner)
+            if named := inner.attributes.get(_LABEL_ATTRIBUTES.get(kind, "")):
+                label = self._source.text[named.value.start : named.value.end].strip('"')
+            first, last = (self._source.place(at)[0] for at in (block.start, block.body.closed))
+            section = _Section(kind, label, first, last, self._hcl_sections(inner))
+            if data := inner.attributes.get("data"):
+                section.text_line = self._source.place(data.start)[0]
+                section.is_inline = "<<" in self._lines[section.text_line - 1].partition('"')[0]
+            sections.append(section)
+        return sections
+
+    def _add_entries(self, section: _Section, kind: str, node: document.Node) -> None:
+        children = {name.lower(): child for name, child in CHILDREN.get(kind, {}).items()}
+        for entry in node.entries if isinstance(node, document.Fields) else ():
+            key, value = entry.key.lower(), entry.node
+            if key == "job":
+                self._add_entries(section, kind, value)
+            elif key == "embeddedtmpl":
+                section.text_line = entry.place.line
+                section.is_inline = bool(re.search(r": +\|", self._lines[entry.place.line - 1]))
+            elif key in children:
+                child_kind, label_key = children[key]
+                for label, first, item in _items(value, label_key.lower()):
+                    # The end of the parent will do: a search finds the first match.
+                    child = _Section(child_kind, label, first, section.last)
+                    self._add_entries(child, child_kind, item)
+                    section.children.append(child)
+
+
+def _items(node: document.Node, label_key: str) -> Iterator[tuple[str, int, document.Node]]:
+    """Label, first line and content of each block in a list or map of blocks."""
+    if isinstance(node, document.Fields):
+        yield from ((entry.key, entry.place.line, entry.node) for entry in node.entries)
+    for item in node.items if isinstance(node, document.Items) else ():
+        entries = item.entries if isinstance(item, document.Fields) else ()
+        labels = (str(document.plain(one.node)) for one in entries if one.key.lower() == label_key)
+        yield next(labels, ""), item.place.line, item
+
+
+def _unquoted(label: str) -> str:
+    try:
+        return str(json.loads(label)) if label.startswith('"') else label
+    except ValueError:
+        return label.strip('"')

@@ -1,0 +1,114 @@
+"""Walk the blocks of a job as it was submitted, before defaults and implied constraints are added."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from nomadpy.jobspec.durations import go_quote
+
+Fields = Mapping[str, Any]
+
+MAX_QUOTED = 200
+"""Characters of a name or value that a finding repeats."""
+
+CHILDREN: dict[str, dict[str, tuple[str, str]]] = {
+    "job": {"TaskGroups": ("group", "Name")},
+    "group": {
+        "Volumes": ("volume", "Name"),
+        "Services": ("service", "Name"),
+        "Tasks": ("task", "Name"),
+    },
+    "task": {
+        "Services": ("service", "Name"),
+        "Templates": ("template", "DestPath"),
+        "Artifacts": ("artifact", "RelativeDest"),
+        "Secrets": ("secret", "Name"),
+    },
+}
+"""For each kind of block: the fields that hold other blocks, with their kind and the field that labels them."""
+
+
+class Block(NamedTuple):
+    """kind: as in HCL. fields: in wire case. place: the prefix of its findings. group, task: the enclosing names."""
+
+    kind: str
+    fields: Fields
+    place: str = ""
+    group: str = ""
+    task: str = ""
+
+    def finding(self, message: str, line: int = 0) -> str:
+        """line: within a template's text, 0 for none."""
+        return f"{self.place}line {line}: {message}" if line else f"{self.place}{message}"
+
+    def text(self, name: str) -> str:
+        """A field's value, "" if it is not set."""
+        return str(self.fields.get(name) or "")
+
+    def lines(self) -> Iterator[tuple[int, str]]:
+        """The strings of this block without those of its children, each with its line in a template or 0.
+
+        Comment lines of templates are skipped.
+        """
+        children = CHILDREN.get(self.kind, {})
+        for name, value in self.fields.items():
+            if name == "EmbeddedTmpl":
+                numbered = enumerate(self.text(name).split("\n"), 1)
+                yield from (one for one in numbered if not one[1].lstrip().startswith(("#", "//")))
+            elif name in ("Constraints", "Affinities"):
+                # These operators are meant for nodes without the attribute.
+                rules = [
+                    r for r in maps(value) if r.get("Operand") not in ("is_not_set", "!=", "not")
+                ]
+                yield from ((0, text) for text in _strings(rules))
+            elif name not in children:
+                keys = list(value or ()) if name == "Env" else []
+                yield from ((0, text) for text in _strings([keys, value]))
+
+
+def quoted(text: str) -> str:
+    """A user's text on one line, and no longer than MAX_QUOTED."""
+    return go_quote(text[:MAX_QUOTED])
+
+
+def maps(value: Any) -> list[Fields]:
+    """The blocks in a list field, which may be null or hold nulls."""
+    return [one for one in value or () if isinstance(one, Mapping)]
+
+
+def blocks_of(job: Fields) -> list[Block]:
+    """The job and all blocks in it, parents first."""
+    return list(_walk(Block("job", job)))
+
+
+def _walk(block: Block) -> Iterator[Block]:
+    yield block
+    for name, (kind, label_field) in CHILDREN.get(block.kind, {}).items():
+        value = block.fields.get(name)
+        if isinstance(value, Mapping):
+            value = [{**(one or {}), label_field: key} for key, one in value.items()]
+        for fields in maps(value):
+            label = str(fields.get(label_field) or "")
+            yield from _walk(
+                Block(
+                    kind,
+                    fields,
+                    f"{block.place}{kind} {quoted(label)}: " if label else f"{block.place}{kind}: ",
+                    label if kind == "group" else block.group,
+                    label if kind == "task" else block.task,
+                )
+            )
+
+
+def _strings(value: Any) -> Iterator[str]:
+    pending = [value]
+    while pending:
+        item = pending.pop()
+        if isinstance(item, str):
+            if item:
+                yield item
+        elif isinstance(item, Mapping):
+            pending += reversed(list(item.values()))
+        elif isinstance(item, list):
+            pending += reversed(item)

@@ -1,0 +1,26 @@
+"""What the checks may know about the cluster. The defaults know nothing, as when no agent is reachable."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from nomadpy.jobspec.findings.blocks import Block
+
+BlockCheck = Callable[[Block], Iterable[str]]
+"""Returns messages about one block, without its place."""
+
+
+class Cluster:
+    """Each answer is None when it is unknown, or when the caller may not learn it."""
+
+    def has(self, kind: str, name: str) -> bool | None:  # noqa: ARG002
+        """Whether any node has something. kind: driver | attr | meta | volume | network | host_network."""
+        return None
+
+    def variable_exists(self, namespace: str, path: str) -> bool | None:  # noqa: ARG002
+        """namespace: "" for the job's."""
+        return None
+
+    def task_may_read(self, block: Block, namespace: str, path: str) -> bool | None:  # noqa: ARG002
+        """Whether the identity of the block's task may read a variable. namespace: "" for the job's."""
+        return None

@@ -1,0 +1,78 @@
+"""Run every check on a job."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator, Sequence
+
+from nomadpy.jobspec.findings import consul, nodes, variables
+from nomadpy.jobspec.findings.blocks import Block, Fields, blocks_of
+from nomadpy.jobspec.findings.cluster import BlockCheck, Cluster
+
+MAX_FINDINGS = 100
+
+_WITHOUT_SUPPORT = {
+    "Consul": "consul has no effect, because services are not registered in Consul; remove the block",
+    "CSIPluginConfig": "csi_plugin has no effect, because CSI is not supported; use host volumes",
+    "Schedule": "schedule has no effect, so the task runs all the time; use a periodic job",
+}
+"""Blocks of groups and tasks that are stored and never acted on."""
+
+
+def findings(job: Fields, cluster: Cluster, more: Sequence[BlockCheck] = ()) -> list[str]:
+    """Return what will not work in a decoded job. more: checks that need code of a higher layer, such as drivers."""
+    blocks = blocks_of(job)
+    every = itertools.chain(
+        (one for block in blocks for one in _of_block(block, cluster, more)),
+        variables.in_templates([one for one in blocks if one.text("EmbeddedTmpl")], cluster),
+    )
+    found: dict[str, None] = {}
+    for one in every:
+        if len(found) == MAX_FINDINGS:
+            return [*found, f"only the first {MAX_FINDINGS} findings are shown"]
+        found[one] = None
+    return list(found)
+
+
+def has_templates(job: Fields) -> bool:
+    """Whether `findings` will parse templates, which is too slow for an event loop."""
+    return any(block.kind == "template" for block in blocks_of(job))
+
+
+def _of_block(block: Block, cluster: Cluster, more: Sequence[BlockCheck]) -> Iterator[str]:
+    yield from map(block.finding, _of_fields(block, cluster))
+    for check in more:
+        yield from map(block.finding, check(block))
+    reported: set[str] = set()
+    for line, text in block.lines():
+        for message in itertools.chain(
+            consul.in_text(text), nodes.in_text(text, cluster, is_template=line > 0)
+        ):
+            if message not in reported:
+                reported.add(message)
+                yield block.finding(message, line)
+
+
+def _of_fields(block: Block, cluster: Cluster) -> Iterator[str]:
+    match block.kind:
+        case "group":
+            yield from nodes.in_group(block, cluster)
+        case "task":
+            yield from nodes.in_task(block, cluster)
+        case "volume":
+            yield from nodes.in_volume(block, cluster)
+        case "service":
+            yield from consul.in_service(block)
+        case "secret":
+            yield from variables.in_secret(block, cluster)
+    for name, message in _WITHOUT_SUPPORT.items():
+        value = block.fields.get(name)
+        # Nomad's clients add a Consul block with only defaults to every group.
+        if value is not None and (name != "Consul" or _is_set(value, block)):
+            yield message
+
+
+def _is_set(consul_block: Fields, holder: Block) -> bool:
+    return holder.kind == "task" or any(
+        one not in (None, "", "default") for one in consul_block.values()
+    )

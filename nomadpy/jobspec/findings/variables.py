@@ -1,0 +1,77 @@
+"""Find templates and secret blocks that will fail or wait: unsupported functions, and variables that cannot be read."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nomadpy.jobspec.findings.blocks import Block, quoted
+from nomadpy.jobspec.findings.cluster import Cluster
+
+MAX_CHARACTERS = 4 << 20
+MAX_ACTIONS = 10_000
+"""With MAX_CHARACTERS, bounds the time spent parsing the distinct templates of one job."""
+
+
+def in_templates(templates: list[Block], cluster: Cluster) -> Iterator[str]:
+    """Findings, with their places. Each function is reported once per template."""
+    if not templates:
+        return
+    from nomadpy.jobspec.template.check import TemplateCheck, check_template
+
+    checked: dict[tuple[str, str, str], TemplateCheck] = {}
+    characters = actions = 0
+    for block in templates:
+        key = text, left, right = (
+            block.text("EmbeddedTmpl"),
+            block.text("LeftDelim"),
+            block.text("RightDelim"),
+        )
+        if key not in checked:
+            characters += len(text)
+            actions += text.count(left or "{{")
+            if characters > MAX_CHARACTERS or actions > MAX_ACTIONS:
+                yield block.finding(
+                    f"this and later templates were not checked: the limit for one job is {MAX_ACTIONS} "
+                    f"actions and {MAX_CHARACTERS} characters"
+                )
+                return
+            checked[key] = check_template(text, left=left, right=right)
+        reported: set[str] = set()
+        for problem in checked[key].problems:
+            if problem.message not in reported:
+                reported.add(problem.message)
+                prefix = "syntax error: " if problem.kind == "syntax" else ""
+                yield block.finding(prefix + problem.message[:500], problem.line)
+        reads = [one for one in checked[key].variables if one.path and not one.is_prefix]
+        optional = {(one.namespace, one.path) for one in reads if one.function == "nomadVarExists"}
+        for one in reads:
+            required = (one.namespace, one.path) not in optional
+            if message := _unreadable(block, one.namespace, one.path, cluster, required=required):
+                yield block.finding(message, one.line)
+
+
+def in_secret(secret: Block, cluster: Cluster) -> Iterator[str]:
+    """Messages about a `secret` block."""
+    provider, path = secret.text("Provider"), secret.text("Path")
+    namespace = str((secret.fields.get("Config") or {}).get("namespace") or "")
+    if provider != "nomad":
+        yield (
+            f"secret provider {quoted(provider)} is not supported, so the task will fail to start; "
+            'store the secret in a variable and use provider = "nomad"'
+        )
+    elif "${" not in path and (message := _unreadable(secret, namespace, path, cluster)):
+        yield message
+
+
+def _unreadable(
+    block: Block, namespace: str, path: str, cluster: Cluster, *, required: bool = True
+) -> str:
+    shown = quoted(path) + (f" in namespace {quoted(namespace)}" if namespace else "")
+    if cluster.task_may_read(block, namespace, path) is False:
+        return (
+            f"the task is not permitted to read variable {shown}; move it to nomad/jobs/JOB, "
+            "or grant access with `nomadpy acl policy apply -namespace NAMESPACE -job JOB`"
+        )
+    if required and cluster.variable_exists(namespace, path) is False:
+        return f"variable {shown} does not exist, and the task needs it; create it with `nomadpy var put`"
+    return ""

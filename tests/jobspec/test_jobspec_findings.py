@@ -1,0 +1,90 @@
+"""What the checks find in a job without knowing the cluster."""
+
+import pytest
+
+from nomadpy.agent.task_checks import SCHEMAS, check_block
+from nomadpy.jobspec.findings import nodes, report, variables
+from nomadpy.jobspec.findings.cluster import Cluster
+
+
+def found(**task):
+    task = {"Name": "t", "Driver": "exec", "Config": {"command": "true"}, **task}
+    job = {
+        "ID": "j",
+        "TaskGroups": [{"Name": "g", "Consul": {"Cluster": "default"}, "Tasks": [task]}],
+    }
+    return report.findings(job, Cluster(), [check_block])
+
+
+def env(value):
+    return {"Env": {"A": value}}
+
+
+def template(text, **more):
+    return {"Templates": [{"EmbeddedTmpl": text, "DestPath": "local/f", **more}]}
+
+
+def service(**fields):
+    return {"Services": [{"Name": "web", **fields}]}
+
+
+@pytest.mark.parametrize(
+    ("task", "words"),
+    [
+        (env("http://web.service.dc1.consul:80/"), '"web.service.dc1.consul" is a Consul DNS name'),
+        (env("${attr.unique.hostname}.node.consul"), '"node.consul"'),
+        (env("http://${attr.unique.network.ip-address}:8500"), "Consul's API"),
+        ({"Env": {"CONSUL_HTTP_ADDR": "somewhere"}}, "Consul's API"),
+        (env("--providers.consulcatalog=true"), "Consul's API"),
+        (env("${attr.unique.platform.aws.public-ipv4}"), "cloud metadata"),
+        (env("${node.name}"), "node.unique.name"),
+        (template('{{ env "VAULT_TOKEN" }}'), "uses Vault"),
+        (template('{{ range service "nomad-client" }}{{ end }}'), "agents register in Consul"),
+        (
+            template('a\n[[ ls "x" ]] {{ ls }}', LeftDelim="[[", RightDelim="]]"),
+            "line 2: function 'ls'",
+        ),
+        (template("{{ if }}"), "syntax error"),
+        (service(Tags=["traefik.enable=true"]), "providers.nomad"),
+        (service(Meta={"a": "b"}), "meta has no effect"),
+        (service(Connect={"SidecarTask": {"Driver": "docker"}}), "sidecar_task has no effect"),
+        ({"Consul": {}}, "consul has no effect"),
+        ({"CSIPluginConfig": {"ID": "nfs"}}, "CSI is not supported"),
+        ({"Secrets": [{"Name": "s", "Provider": "vault", "Path": "p"}]}, 'provider "vault"'),
+        ({"Driver": "dokcer"}, 'use driver = "docker"'),
+        ({"Config": {"args": ["${NOMAD_TASK_DIR}"]}}, "command is required"),
+        (
+            {"Artifacts": [{"GetterSource": "hg::https://example.com/r"}]},
+            "source cannot be fetched",
+        ),
+    ],
+)
+def test_each_missing_feature_gets_one_finding(task, words):
+    (finding,) = found(**task)
+    assert words in finding
+
+
+@pytest.mark.parametrize(
+    "task",
+    [
+        env("db.service.nomad service.consulting.example ${meta.rack} $${node.name} consul"),
+        template('# was db.service.consul\n${node.name} {{ range service "web" }}{{ end }}'),
+        service(Provider="nomad", Tags=["traefik.enable=true"]),
+        {"Constraints": [{"LTarget": "${attr.vault.version}", "Operand": "is_not_set"}]},
+        {"Driver": "docker", "Config": {"image": "i", "shm_size": "${NOMAD_MEMORY_LIMIT}"}},
+        {"Artifacts": [{"GetterSource": "${meta.mirror}/a.tgz"}]},
+    ],
+)
+def test_what_works_gets_none(task):
+    assert found(**task) == []
+
+
+def test_the_work_and_the_output_are_bounded():
+    many = found(**env(" ".join(f"db{n}.service.consul" for n in range(500))))
+    assert len(many) == report.MAX_FINDINGS + 1
+    (finding,) = found(**template("{{ 1 }}" * (variables.MAX_ACTIONS + 1)))
+    assert "were not checked" in finding
+
+
+def test_the_built_in_drivers_are_those_with_a_schema():
+    assert set(nodes.BUILT_IN_DRIVERS) == set(SCHEMAS)
