@@ -4,7 +4,7 @@
 
 Each scenario is a function that calls `call(name, method, path, ...)`; each call becomes one JSON line
 {"name", "request": {...}, "response": {"status", "headers", "body"}} in DIR/SCENARIO.jsonl.
-compare.py holds two such folders against each other.
+comparison.py holds two such folders against each other.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ import json
 import pathlib
 from typing import Any
 
-from compare import compare_scenarios, differences, judge
+from comparison import compare_scenarios, differences, judge
 
 REFERENCE = pathlib.Path(__file__).parent / "reference"
 SCENARIO = [

@@ -11,7 +11,7 @@ import pathlib
 from collections.abc import Iterator
 
 import pytest
-from compare import compare_scenarios
+from comparison import compare_scenarios
 from dev_agent import is_well, running
 from record import SCENARIOS, Recorder
 

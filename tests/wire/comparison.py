@@ -1,6 +1,6 @@
 """Hold a recording of one server against a recording of another, exchange by exchange.
 
-    python compare.py REFERENCE_DIR CANDIDATE_DIR [--show N] [--scenario NAME ...] [--json]
+    python comparison.py REFERENCE_DIR CANDIDATE_DIR [--show N] [--scenario NAME ...] [--json]
 
 An exchange passes when the status is equal, no field of the reference is missing, no field has another JSON
 type, and no stable value differs. Values that cannot be equal (ids, times, indexes, addresses, sizes measured
