@@ -77,8 +77,10 @@ class GaugeTable:
                 if (value := row.values[column]) is not None:
                     yield f'{{"Name":"{name}","Value":{value},"Labels":{row.json}}}'
 
-    def lines(self, prometheus_name: Callable[[str], str]) -> Iterator[str]:
-        """Gauges as lines of Prometheus' text format."""
+    def lines(
+        self, prometheus_name: Callable[[str], str], header: Callable[[str], str] | None = None
+    ) -> Iterator[str]:
+        """Gauges as lines of Prometheus' text format. header: returns the comment lines for a name."""
         for column, name in enumerate(self.names):
             shown = prometheus_name(name)
             rows = [
@@ -87,5 +89,5 @@ class GaugeTable:
                 if (value := row.values[column]) is not None
             ]
             if rows:
-                yield f"# TYPE {shown} gauge"
+                yield header(name) if header else f"# TYPE {shown} gauge"
                 yield from rows

@@ -14,7 +14,7 @@ import collections
 import functools
 import math
 import re
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import Any
@@ -27,6 +27,7 @@ from nomadpy.metric_table import GaugeTable
 INTERVAL_S = 10
 SAMPLES_KEPT = 256
 MAX_SERIES = 2_000
+MAX_CALLER_SERIES = 1_000
 DROPPED = "nomad.metrics.series_dropped"
 
 Labels = tuple[tuple[str, str], ...]
@@ -109,6 +110,10 @@ class Registry:
         self._collected: dict[Key, float] | None = None
         self._counter_totals: dict[Key, float] = {}
         self._timer_totals: dict[Key, _Total] = {}
+        self._caller_totals: dict[Key, float] = {}
+        self._cumulative: set[str] = set()
+        self.label_callers = True
+        """Whether `count_for` adds the label `identity`."""
         self._dropped = 0
         self._finished: _Interval | None = None
         self._begin(self._clock.now_ns())
@@ -125,6 +130,24 @@ class Registry:
             window = self._current.counters[key] = _Window()
         window.add(amount)
 
+    def count_for(self, name: str, identity: str) -> None:
+        """Count one request of a caller. Callers come and go, so the series that was idle longest makes room for a new one."""
+        key = (name, (("identity", identity),) if self.label_callers else ())
+        totals = self._caller_totals
+        totals[key] = totals.pop(key, 0.0) + 1
+        if len(totals) > MAX_CALLER_SERIES:
+            del totals[next(iter(totals))]
+        counters = self._interval().counters
+        if key not in counters and not self._is_full(counters):
+            counters[key] = _Window()
+        if key in counters:
+            counters[key].add(1)
+
+    def total(self, name: str, value: float, **labels: str) -> None:
+        """Set a gauge that only grows, which Prometheus sees as a counter."""
+        self._cumulative.add(name)
+        self.gauge(name, value, **labels)
+
     def gauge(self, name: str, value: float, **labels: str) -> None:
         """The value is this now; it stays until it is set again or dropped.
 
@@ -139,8 +162,12 @@ class Registry:
         """The thing that was measured is gone."""
         self._gauges.pop((name, _labels(labels)), None)
 
-    def table(self, *names: str) -> GaugeTable:
-        """Return a table of gauges with these names, for things that are many. No other gauge has one of the names."""
+    def table(self, *names: str, totals: Iterable[str] = ()) -> GaugeTable:
+        """Return a table of gauges with these names, for things that are many. No other gauge has one of the names.
+
+        totals: those of the names that only grow, as in `total`.
+        """
+        self._cumulative.update(totals)
         table = GaugeTable(names, self._base, _label_text)
         self._tables.append(table)
         return table
@@ -227,15 +254,15 @@ class Registry:
         gauges = self._collect()
         lines: list[str] = []
         for name, rows in _by_name(gauges):
-            lines.append(f"# TYPE {prometheus_name(name)} gauge")
+            lines.append(self._gauge_header(name))
             lines += [_line(name, self._all_labels(labels), value) for labels, value in rows]
         for table in self._tables:
-            lines.extend(table.lines(prometheus_name))
-        for name, rows in _by_name(self._counter_totals):
-            lines.append(f"# TYPE {prometheus_name(name)} counter")
+            lines.extend(table.lines(prometheus_name, self._gauge_header))
+        for name, rows in _by_name(self._counter_totals | self._caller_totals):
+            lines.append(_header(name, "counter"))
             lines += [_line(name, self._all_labels(labels), value) for labels, value in rows]
         for name, timers in _by_name(self._timer_totals):
-            lines.append(f"# TYPE {prometheus_name(name)} summary")
+            lines.append(_header(name, "summary"))
             for labels, total in timers:
                 mine = self._all_labels(labels)
                 ordered = sorted(total.recent)
@@ -246,6 +273,9 @@ class Registry:
                 lines.append(_line(name + "_sum", mine, total.total))
                 lines.append(_line(name + "_count", mine, total.count))
         return "\n".join(lines) + "\n"
+
+    def _gauge_header(self, name: str) -> str:
+        return _header(name, "counter" if name in self._cumulative else "gauge")
 
     def _interval(self) -> _Interval:
         now = self._clock.now_ns()
@@ -387,6 +417,13 @@ def prometheus_name(name: str) -> str:
     """Return the name of a series or label as Prometheus allows it."""
     fit = _NOT_PROMETHEUS.sub("_", name)
     return fit if fit and not fit[0].isdigit() else "_" + fit
+
+
+def _header(name: str, kind: str) -> str:
+    """Return the HELP and TYPE lines of a metric. The help text is its name in the JSON format, and a timer's unit."""
+    shown, unit = prometheus_name(name), " in milliseconds" if kind == "summary" else ""
+    text = name.replace("\\", "\\\\").replace("\n", "\\n")
+    return f"# HELP {shown} {text}{unit}\n# TYPE {shown} {kind}"
 
 
 def _line(name: str, labels: dict[str, str], value: float) -> str:

@@ -122,6 +122,8 @@ class RoundLoop:
         self._order = itertools.count()
         self._in_flight = 0
         self._rounds = 0
+        self.on_persisted: Callable[[float], None] = lambda _seconds: None
+        """Called with the time that each write of the log to disk took."""
 
     def make_core(
         self,
@@ -246,7 +248,9 @@ class RoundLoop:
         """Second half of a round: make everything durable, then let the promises out."""
         receiver = self.core.receiver
         if installed is not None or self.journal.dirty or (receiver is not None and receiver.dirty):
+            started_s = self._clock.monotonic()
             await self._blocking(lambda: self._persist(installed))
+            self.on_persisted(self._clock.monotonic() - started_s)
             if receiver is not None and receiver.complete:
                 self._wake.set()
         if installed is not None:

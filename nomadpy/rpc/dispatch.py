@@ -24,7 +24,7 @@ from nomadpy.errors import (
 )
 from nomadpy.metrics import Meter, Registry
 from nomadpy.pki.roles import Identity
-from nomadpy.rpc.authorization import Needs
+from nomadpy.rpc.authorization import Needs, token_reader
 from nomadpy.rpc.caller import Caller, Stream
 from nomadpy.rpc.guard import Entrance, Guard
 from nomadpy.rpc.method import ANYONE, AnyMethod, Method, Q, R, StreamMethod
@@ -37,6 +37,7 @@ from nomadpy.rpc.turns import Turns
 log = logs.get(__name__)
 
 _encoder = msgspec.msgpack.Encoder()
+_IDENTITY_KINDS = {"workload": "alloc", "node": "client"}
 
 
 class CallContext(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,6 +65,7 @@ class Dispatcher:
         """metrics: where calls are counted and timed; None counts nothing."""
         self._handlers: dict[AnyMethod[Any], Callable[..., Awaitable[Any]]] = {}
         self._meters: dict[AnyMethod[Any], Meter] = {}
+        self._rates: dict[AnyMethod[Any], tuple[str, Callable[[Any], str]]] = {}
         self._metrics = metrics
         self._turns = Turns()
         self.cancellations = Turns()
@@ -119,7 +121,8 @@ class Dispatcher:
         self._handlers[method] = handler
         if self._metrics is not None:
             figures = FIGURES[method.name]
-            self._meters[method] = self._metrics.meter((REQUESTS, figures.rate), figures.timer)
+            self._meters[method] = self._metrics.meter((REQUESTS,), figures.timer)
+            self._rates[method] = figures.rate, token_reader(method.request)
 
     @property
     def methods(self) -> list[str]:
@@ -195,11 +198,28 @@ class Dispatcher:
             raise InvalidRequestError(f"{name} is {'not ' if stream else ''}a stream")
         return row
 
+    def _count(self, row: AnyMethod[Any], context: CallContext, request: Any) -> None:
+        """Count a call under its caller: a token's accessor, an allocation or a node; else the certificate's role."""
+        assert self._metrics is not None
+        name, token_of = self._rates[row]
+        guard = self.guard
+        if row.roles != ANYONE:
+            identity = context.peer.role
+        elif guard is None or not guard.required:
+            identity = "token:acls-disabled"
+        elif (who := guard.known(token_of(request), live=False)) is None:
+            identity = "unknown"
+        else:
+            identity = f"{_IDENTITY_KINDS.get(who.kind, 'token')}:{who.accessor_id}"
+        self._metrics.count_for(name, identity)
+
     async def _run(self, row: AnyMethod[Any], *arguments: Any) -> Any:
         # One coroutine for all of this: every call of the node passes here.
         meter = self._meters.get(row)
         started_s = 0.0 if meter is None else meter.begin()
         try:
+            if meter is not None:
+                self._count(row, arguments[0], arguments[1])
             reply = await self._handlers[row](*arguments)
             if isinstance(row, Method) and not isinstance(reply, row.reply):
                 raise TypeError(

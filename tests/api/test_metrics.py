@@ -116,9 +116,9 @@ def test_any_name_and_label_is_one_valid_prometheus_line(labels: dict[str, str],
     registry = Registry(HandClock())
     registry.gauge(name, 1.5, **{f"l{k}": v for k, v in labels.items()})
     lines = registry.prometheus_text().rstrip("\n").split("\n")
-    assert len(lines) == 2
+    assert len(lines) == 3
     assert re.fullmatch(
-        r'[a-zA-Z_:][a-zA-Z0-9_:]*(\{([a-zA-Z_]\w*="([^"\\\n]|\\["\\n])*",?)*\})? 1\.5', lines[1]
+        r'[a-zA-Z_:][a-zA-Z0-9_:]*(\{([a-zA-Z_]\w*="([^"\\\n]|\\["\\n])*",?)*\})? 1\.5', lines[2]
     )
     json.loads(registry.json_body())
 

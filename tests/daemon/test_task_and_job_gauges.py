@@ -13,7 +13,7 @@ from nomadpy.clock import SystemClock
 from nomadpy.daemon.gauges import tasks as task_gauges
 from nomadpy.daemon.gauges.blocked import BlockedGauges
 from nomadpy.daemon.gauges.jobs import JobSummaryGauges
-from nomadpy.daemon.gauges.tasks import TaskGauges
+from nomadpy.daemon.gauges.tasks import PastEvents, TaskGauges
 from nomadpy.errors import DefiniteError
 from nomadpy.metric_table import MAX_ROWS
 from nomadpy.metrics import DROPPED, Registry
@@ -107,8 +107,14 @@ def test_blocked_jobs_say_what_they_found_nowhere() -> None:
     blocked.update([waiting("a", "big", "small"), waiting("b", "big"), other])
     text = registry.prometheus_text()
     assert 'nomad_nomad_blocked_evals_job_cpu{job="a",namespace="default"} 100' in text
-    assert 'nomad_nomad_blocked_evals_cpu{datacenter="dc1",node_class="big"} 200' in text
-    assert 'nomad_nomad_blocked_evals_cpu{datacenter="dc1",node_class="small"} 100' in text
+    assert (
+        'nomad_nomad_blocked_evals_cpu{datacenter="dc1",node_class="big",node_pool="default"} 200'
+        in text
+    )
+    assert (
+        'nomad_nomad_blocked_evals_cpu{datacenter="dc1",node_class="small",node_pool="default"} 100'
+        in text
+    )
     assert 'job="c"' not in text
     blocked.update([])
     assert "blocked_evals" not in registry.prometheus_text()
@@ -199,6 +205,13 @@ async def test_a_task_shows_what_it_uses_what_it_may_and_what_happened_to_it() -
     assert gauges(registry, "nomad.client.allocs.oom_killed") == {"web/group": 1}
     runners.clear()
     assert gauges(registry, "nomad.client.allocs.failed") == {}
+
+
+def test_cpu_ticks_add_up_to_megahertz_times_seconds() -> None:
+    past = PastEvents()
+    for mhz, now_s in ((900, 100), (500, 110), (0, 120), (20, 121)):
+        past.used(mhz, now_s)
+    assert past.ticks == 500 * 10 + 20
 
 
 async def test_many_readers_ask_a_driver_once() -> None:

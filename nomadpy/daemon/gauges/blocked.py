@@ -12,6 +12,7 @@ from collections.abc import Iterable
 
 from nomadpy.metrics import Registry
 from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.node import DEFAULT_POOL
 
 
 class BlockedGauges:
@@ -25,7 +26,7 @@ class BlockedGauges:
     def update(self, blocked: Iterable[Evaluation]) -> None:
         """Take over the blocked evaluations; jobs have one at most."""
         jobs = set()
-        nodes: dict[tuple[str, str], list[float]] = collections.defaultdict(lambda: [0, 0])
+        nodes: dict[tuple[str, str, str], list[float]] = collections.defaultdict(lambda: [0, 0])
         for evaluation in blocked:
             metrics = (evaluation.failed_tg_allocs or {}).values()
             wanted = [one for m in metrics for one in (m.resources_exhausted or {}).values()]
@@ -38,12 +39,14 @@ class BlockedGauges:
             self._jobs.put(key, {"namespace": key[0], "job": key[1]}, [cpu, memory_mb])
             datacenters = {name for m in metrics for name in m.nodes_available or ()}
             classes = {name for m in metrics for name in m.class_exhausted or ()}
+            pool = max(m.node_pool for m in metrics) or DEFAULT_POOL
             for datacenter in sorted(datacenters):
                 for node_class in sorted(classes) or [""]:
-                    total = nodes[datacenter, node_class]
+                    total = nodes[datacenter, node_class, pool]
                     total[0] += cpu
                     total[1] += memory_mb
         self._jobs.keep(jobs)
         for place, total in nodes.items():
-            self._nodes.put(place, {"datacenter": place[0], "node_class": place[1]}, total)
+            labels = {"datacenter": place[0], "node_class": place[1], "node_pool": place[2]}
+            self._nodes.put(place, labels, total)
         self._nodes.keep(nodes)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from nomadpy.clock import Clock
 from nomadpy.daemon.gauges.blocked import BlockedGauges
+from nomadpy.daemon.gauges.broker import BrokerGauges
 from nomadpy.daemon.gauges.jobs import JobSummaryGauges
 from nomadpy.metrics import Registry
 from nomadpy.models.stats import HostStats
@@ -38,6 +39,7 @@ class HostFigures:
         self._clock = clock
         self._lock = asyncio.Lock()
         self._measured_s = 0.0
+        self._ticks: dict[str, float] = collections.defaultdict(float)
         self.latest: HostStats | None = None
 
     async def fresh(self) -> HostStats:
@@ -46,7 +48,11 @@ class HostFigures:
             latest = self.latest
             if latest is None or self._clock.monotonic() - self._measured_s >= HOST_MAX_AGE_S:
                 latest = await asyncio.to_thread(self._sampler.sample)
-                self.latest, self._measured_s = latest, self._clock.monotonic()
+                now_s = self._clock.monotonic()
+                if self.latest is not None:
+                    for cpu in latest.cpu or ():
+                        self._ticks[cpu.cpu] += cpu.total_ticks * (now_s - self._measured_s)
+                self.latest, self._measured_s = latest, now_s
             return latest
 
     async def refresh(self) -> None:
@@ -65,6 +71,7 @@ class HostFigures:
         for cpu in host.cpu or ():
             mine = {**labels, "cpu": cpu.cpu}
             registry.gauge("nomad.client.host.cpu.total", cpu.total_percent, **mine)
+            registry.total("nomad.client.host.cpu.total_ticks_count", self._ticks[cpu.cpu], **mine)
             for what in ("total_percent", "total_ticks", "user", "system", "idle"):
                 registry.gauge(f"nomad.client.host.cpu.{what}", getattr(cpu, what), **mine)
         for disk in host.disk_stats or ():
@@ -128,12 +135,16 @@ class ServerGauges:
         self._server = server
         self._summaries = summaries
         self._blocked = blocked
+        self._metrics = server.server.core.metrics
+        self._broker = BrokerGauges(self._metrics, server.server.duties.broker)
+        server.raft.on_persisted = self._persisted
         self._jobs_index = -1
         self._jobs: dict[str, int] = {}
 
     def collect(self, registry: Registry) -> None:
         """Set the gauges. Queues are the leader's; they are empty on other servers."""
         self._queues(registry)
+        self._broker.update(self._server.store.snapshot())
         self._raft(registry)
         self._checks(registry)
         self._snapshots(registry)
@@ -145,6 +156,10 @@ class ServerGauges:
             self._summaries.update(self._server.store.snapshot())
         else:
             self._summaries.clear()
+
+    def _persisted(self, seconds: float) -> None:
+        if self._server.raft.is_leader:
+            self._metrics.observe("nomad.raft.leader.dispatchLog", seconds * 1000)
 
     def _queues(self, registry: Registry) -> None:
         duties = self._server.server.duties

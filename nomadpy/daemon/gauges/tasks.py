@@ -57,7 +57,9 @@ _NAMES = (
     *(f"cpu.{name}" for name in _CPU),
     *(f"memory.{name}" for name in _MEMORY),
     "memory.usage",
+    "cpu.total_ticks_count",
 )
+_TOTALS = (*_LIFE, "cpu.total_ticks_count")
 
 
 class TaskGauges:
@@ -68,7 +70,10 @@ class TaskGauges:
     ) -> None:
         """meta_keys: metadata of tasks that become labels; none of them means all, None means no metadata."""
         self._agent = agent
-        self._table = registry.table(*(f"nomad.client.allocs.{name}" for name in _NAMES))
+        self._table = registry.table(
+            *(f"nomad.client.allocs.{name}" for name in _NAMES),
+            totals=(f"nomad.client.allocs.{name}" for name in _TOTALS),
+        )
         self._clock = clock
         self._meta_keys = meta_keys
         self._lock = asyncio.Lock()
@@ -99,6 +104,8 @@ class TaskGauges:
                         return
                     if found is not None and found.resource_usage is not None:
                         self._usage[key] = found.resource_usage
+                        mhz = (found.resource_usage.cpu_stats or CpuStats()).total_ticks
+                        self._past.setdefault(key, PastEvents()).used(mhz, self._clock.monotonic())
 
             try:
                 async with asyncio.timeout(LIMIT_S), asyncio.TaskGroup() as tasks:
@@ -122,6 +129,7 @@ class TaskGauges:
                     *_life(state, past),
                     *(_reserved(runner.alloc, name) if runs else [None] * len(_RESERVED)),
                     *_used(self._usage.get(key) if runs else None),
+                    past.ticks,
                 ]
                 self._table.put(key, self._labels(runner.alloc, name), values)
         self._table.keep(held)
@@ -164,12 +172,21 @@ class PastEvents:
     """Counts events of a task, whose state keeps the last ones only.
 
     starts: how often it began to run. kills: how often it was killed because it had no memory left.
+    ticks: the CPU that it has used since its first measurement, in MHz times seconds.
     """
 
     def __init__(self) -> None:
         self.starts = 0
         self.kills = 0
+        self.ticks = 0.0
         self._seen_ns = 0
+        self._measured_s: float | None = None
+
+    def used(self, mhz: float, now_s: float) -> None:
+        """Add the CPU usage since the previous measurement."""
+        if self._measured_s is not None:
+            self.ticks += mhz * (now_s - self._measured_s)
+        self._measured_s = now_s
 
     def look(self, state: TaskState) -> None:
         """Count the events since the last look."""

@@ -11,6 +11,7 @@ Pure: `now` (monotonic seconds) and tokens are arguments. Behaviour matched: Nom
 from __future__ import annotations
 
 import heapq
+from collections.abc import Callable
 
 import msgspec
 
@@ -29,6 +30,7 @@ class _Unacked(msgspec.Struct):
     evaluation: Evaluation
     token: str
     deadline: float
+    dequeued: float
 
 
 class BrokerStats(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,6 +70,9 @@ class EvalBroker:
         self._delayed: list[tuple[float, str]] = []
         self._failed: dict[str, Evaluation] = {}
         self._requeue: dict[str, Evaluation] = {}
+        self._due: dict[str, float] = {}  # evaluation id -> since when it may run
+        self.on_ack: Callable[[Evaluation, float, float], None] = lambda *_: None
+        """Called with a finished evaluation, the seconds it waited for a worker, and the seconds the worker took."""
 
     # -- in ---------------------------------------------------------------------------------------
 
@@ -84,6 +89,7 @@ class EvalBroker:
                 self._unacked,
                 self._failed,
                 self._requeue,
+                self._due,
             ):
                 queue.clear()
             self._delayed.clear()
@@ -108,6 +114,7 @@ class EvalBroker:
         if (until := to_ns(evaluation.wait_until)) > 0:
             # The moment holds over a change of leaders, which a length of time does not.
             wait_s = (until - now_ns) / 1e9
+        self._due[evaluation.id] = now + max(wait_s, 0)
         if wait_s > 0:
             heapq.heappush(self._delayed, (now + wait_s, evaluation.id))
         else:
@@ -133,7 +140,7 @@ class EvalBroker:
         )
         redundant = of_nodes[:-1]
         for one in redundant:
-            del self._evals[one.id], self._known[one.id]
+            del self._evals[one.id], self._known[one.id], self._due[one.id]
         waiting[:] = [entry for entry in waiting if entry[2] in self._evals]
         heapq.heapify(waiting)
         return redundant
@@ -144,7 +151,7 @@ class EvalBroker:
         if evaluation is None or eval_id in self._unacked:
             return
         job = (evaluation.namespace, evaluation.job_id)
-        del self._evals[eval_id]
+        del self._evals[eval_id], self._due[eval_id]
         self._known.pop(eval_id, None)
         self._delayed = [entry for entry in self._delayed if entry[1] != eval_id]
         heapq.heapify(self._delayed)
@@ -165,7 +172,7 @@ class EvalBroker:
             return None
         evaluation = self._evals[eval_id]
         self._known[evaluation.id] += 1
-        self._unacked[evaluation.id] = _Unacked(evaluation, token, now + self._nack_timeout_s)
+        self._unacked[evaluation.id] = _Unacked(evaluation, token, now + self._nack_timeout_s, now)
         return evaluation
 
     def is_outstanding(self, eval_id: str, token: str) -> bool:
@@ -184,7 +191,9 @@ class EvalBroker:
         """The worker is done. The job's next evaluation becomes ready. False for a token that is not current."""
         if not self.is_outstanding(eval_id, token):
             return False
-        evaluation = self._unacked.pop(eval_id).evaluation
+        held = self._unacked.pop(eval_id)
+        evaluation = held.evaluation
+        self.on_ack(evaluation, held.dequeued - self._due.pop(eval_id), now - held.dequeued)
         self._known.pop(eval_id, None)
         self._evals.pop(eval_id, None)
         self._release(evaluation)
@@ -254,6 +263,15 @@ class EvalBroker:
             failed=len(self._failed),
         )
 
+    def counts_of(self, kind: str) -> tuple[int, int]:
+        """Return how many evaluations of one scheduler type are ready, and how many are with a worker."""
+        unacked = sum(held.evaluation.type == kind for held in self._unacked.values())
+        return self._ready.count(kind), unacked
+
+    def delayed(self) -> list[Evaluation]:
+        """Return the evaluations that are not due yet."""
+        return [self._evals[eval_id] for _, eval_id in self._delayed if eval_id in self._evals]
+
     # -- within -----------------------------------------------------------------------------------
 
     def _make_ready(self, evaluation: Evaluation, *, behind: bool = False) -> None:
@@ -289,6 +307,7 @@ class EvalBroker:
         if deliveries >= self._delivery_limit:
             self._known.pop(evaluation.id, None)
             self._evals.pop(evaluation.id, None)
+            del self._due[evaluation.id]
             self._failed[evaluation.id] = evaluation
             self._release(evaluation)
             return

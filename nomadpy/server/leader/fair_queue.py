@@ -48,6 +48,10 @@ class FairQueue:
     def __len__(self) -> int:
         return sum(len(heap) for queues in self._heaps.values() for heap in queues.values())
 
+    def count(self, kind: str) -> int:
+        """Return how many evaluations of one kind are queued."""
+        return sum(map(len, self._heaps.get(kind, {}).values()))
+
     def push(self, kind: str, namespace: str, entry: Entry) -> None:
         """Add an evaluation."""
         if not any(queues.get(namespace) for queues in self._heaps.values()):
