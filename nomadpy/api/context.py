@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import ssl
 from collections.abc import Awaitable, Callable
@@ -82,6 +83,8 @@ class Api:
     )
     other_region: str = ""
     """The region that `caller` reaches; "" is that of this node."""
+    endless: set[asyncio.Timeout] = dataclasses.field(default_factory=set)
+    """Deadlines of the responses that never end by themselves. The server expires them when it stops."""
 
     def in_region(self, region: str) -> Api:
         """The same with a caller that reaches a region; "" changes nothing."""

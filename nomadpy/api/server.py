@@ -98,6 +98,9 @@ class ApiServer:
         for server in self._servers:
             server.close()
         self._servers.clear()
+        endless = self._entry.api.endless
+        while endless:
+            endless.pop().reschedule(0)
         await self._connections.close(STOP_S)
         if self._runner is not None:
             await self._runner.cleanup()

@@ -48,6 +48,7 @@ from nomadpy.daemon.local_node import LocalNode
 from nomadpy.daemon.lock import lock_data_dir
 from nomadpy.daemon.log_export import LogExporter
 from nomadpy.daemon.log_file import log_path
+from nomadpy.daemon.serf_port import open_serf_port
 from nomadpy.daemon.watchdog import Watchdog
 from nomadpy.entropy import SystemEntropy
 from nomadpy.errors import ConfigError, NomadError
@@ -269,6 +270,7 @@ class Node:
 
     def _gauges(self) -> None:
         metrics, telemetry = self.metrics, self.config.telemetry
+        metrics.label_callers = not telemetry.disable_rpc_rate_metrics_labels
         metrics.collect_with(self._runtime.collect)
         metrics.collect_with(self._certificate_gauges)
         metrics.collect_with(
@@ -306,6 +308,7 @@ class Node:
         try:
             if self.server is not None:
                 await self.server.open()
+                await open_serf_port(self.server.listener, self.config.ports)
             await self.api.start()
             started()
             async with asyncio.TaskGroup() as tasks:

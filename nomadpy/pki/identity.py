@@ -158,7 +158,7 @@ def sign_node_identity(
     """The token that says which node holds it."""
     subject = ("node", region, node.node_pool, node.id, DEFAULT_IDENTITY)
     facts = {
-        "nomad_node_class": node.node_class,
+        **({"nomad_node_class": node.node_class} if node.node_class else {}),
         "nomad_node_datacenter": node.datacenter,
         "nomad_node_id": node.id,
         "nomad_node_pool": node.node_pool,

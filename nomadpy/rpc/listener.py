@@ -58,6 +58,7 @@ class Listener:
         self._connections: dict[Connection, None] = {}
         self._refusals = Refusals()
         self._listening: Listening | None = None
+        self._aliases: list[Listening] = []
         self._closed = False
 
     @property
@@ -75,11 +76,17 @@ class Listener:
         """Open the port. Raises ConfigError when that cannot be."""
         self._listening = await self._network.listen(address, self._accept)
 
+    async def add_address(self, address: str) -> None:
+        """Serve on another address too, within the same limits. Raises ConfigError when it cannot be opened."""
+        self._aliases.append(await self._network.listen(address, self._accept))
+
     async def close(self) -> None:
         """Stop accepting and end every stream, raft's too; returns when all are over."""
         self._closed = True
         if self._listening is not None:
             await self._listening.close()
+        for alias in self._aliases:
+            await alias.close()
         for connection in self._connections:
             connection.close()
         tasks = list(self._streams.values())

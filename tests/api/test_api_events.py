@@ -24,6 +24,16 @@ async def test_lines_are_passed_on_as_json_that_is_not_compressed() -> None:
         assert stream.left
 
 
+async def test_a_stream_ends_cleanly_when_the_agent_stops() -> None:
+    async with (
+        serving(FakeCaller(Event__Stream=FakeStream([FRAME], echo=True))) as api,
+        api.session.get("/v1/event/stream") as response,
+    ):
+        assert await response.content.readline() == FRAME
+        await api.server.stop()
+        assert await response.read() == b""
+
+
 async def test_topics_index_namespace_and_token_are_asked_for() -> None:
     async with serving(FakeCaller(Event__Stream=FakeStream([b"{}\n"]))) as api:
         query = "topic=Job:web&topic=Job:api&topic=Node&index=12&namespace=red"

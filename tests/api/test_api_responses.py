@@ -202,6 +202,12 @@ async def test_self_members_and_servers() -> None:
         assert api.local.left == [("x.global", True)]
 
 
+async def test_scaling_without_a_group_is_a_bad_request() -> None:
+    async with serving() as api:
+        status, _, body = await api.ask("PUT", "/v1/job/unknown/scale", json={"Count": 1})
+        assert (status, body[:23]) == (400, b"missing task group name")
+
+
 async def test_a_join_that_reaches_nobody_returns_200_with_the_error() -> None:
     class Alone(FakeLocal):
         async def join(self, addresses: list[str]) -> int:

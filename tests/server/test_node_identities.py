@@ -43,6 +43,7 @@ async def test_a_node_gets_an_identity_that_says_who_it_is_and_is_a_credential()
         claims = verify_identity(reply.jwt, keys, now_ns=now_ns)
         assert claims["sub"] == f"node:global:default:{node.id}:default"
         assert claims["nomad_node_id"] == node.id
+        assert "nomad_node_class" not in claims, "as on Nomad, for a node without a class"
         assert abs(reply.expires_ns - now_ns - 86_400 * SECOND) < 10 * SECOND
         assert await world.get(nodes.LIST, token=reply.jwt)
         assert await ids(world, reply.jwt) == []

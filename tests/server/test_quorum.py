@@ -39,6 +39,14 @@ def learners(world: World) -> set[str]:
     return {peer.name for peer, votes in world.leader.raft.peers() if not votes}
 
 
+async def test_a_new_leader_is_healthy_before_autopilot_takes_its_first_step(monkeypatch) -> None:
+    monkeypatch.setattr("nomadpy.server.leader.autopilot.STEP_S", 3600.0)
+    async with running() as world:
+        health = await world.get(operator.AUTOPILOT_HEALTH)
+        assert health["Healthy"]
+        assert [one["Healthy"] for one in health["Servers"]] == [True]
+
+
 async def everyone_knows(world: World, names: set[str]) -> None:
     def look() -> bool:
         return all(

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import re
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 
 from aiohttp import hdrs, web
 
@@ -48,10 +50,11 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
         await response.prepare(request)
         whole = True
         try:
-            while chunk is not None:
-                await response.write(written(chunk))
-                whole = chunk.endswith(b"\n")
-                chunk = await opened.receive()
+            async with _until_shutdown(api):
+                while chunk is not None:
+                    await response.write(written(chunk))
+                    whole = chunk.endswith(b"\n")
+                    chunk = await opened.receive()
         except (ConnectionLostError, UnreachableError) as error:
             # No answer, but the end of one: the client comes back, and may meet another server.
             log.debug("event stream broke", error=error.message)
@@ -62,6 +65,22 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
             await response.write((b"" if whole else b"\n") + text + b"\n")
     await response.write_eof()
     return response
+
+
+@contextlib.asynccontextmanager
+async def _until_shutdown(api: Api) -> AsyncIterator[None]:
+    """Leave the block when the agent stops, so that clients see the end of the stream instead of a broken connection."""
+    deadline = asyncio.timeout(None)
+    try:
+        async with deadline:
+            api.endless.add(deadline)
+            try:
+                yield
+            finally:
+                api.endless.discard(deadline)
+    except TimeoutError:
+        if not deadline.expired():
+            raise
 
 
 class ServerSent:

@@ -228,6 +228,8 @@ async def _scale(api: Api, request: Request, job_id: str) -> Reply:
         raise InvalidRequestError("job ID in payload did not match URL")
     if body.job_modify_index < 0:
         raise InvalidRequestError("json: JobModifyIndex must not be negative")
+    if not target.get("Group"):
+        raise InvalidRequestError("missing task group name for scaling action: set Target.Group")
     call = calls.JobScale(
         job_id=job_id,
         group=target.get("Group", ""),

@@ -13,7 +13,7 @@ from nomadpy.models.root_key import RootKey
 from nomadpy.pki.identity import jwks
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import keyring
-from nomadpy.server.endpoints.base import Services, done, written
+from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.reads.query import Found
 from nomadpy.state.snapshot import Snapshot
@@ -82,11 +82,11 @@ class RootKeys:
         """Remove a key that is not active; with force also one that variables are encrypted with."""
         if not request.id:
             raise InvalidRequestError("root key ID is required", status=500)
-        await self._core.propose(
+        applied = await self._core.propose(
             commands.RootKeyDelete(key_id=request.id, force=truth(request.flags, "force")),
             request_id=request.options.request_id,
         )
-        return done()
+        return written({"Index": applied.index}, applied.index)
 
 
 def key_meta(key: RootKey) -> RootKeyMeta:

@@ -79,8 +79,7 @@ class NodeReads:
         return await self._queries.answer(request.options, [("table", "nodes", request.id)], read)
 
     async def allocations(self, context: CallContext, request: calls.Read) -> Answer:
-        """Whole allocations of a node, of all namespaces that the caller may read."""
-        check_uuid(request.id, "node")
+        """Whole allocations of a node, of all namespaces that the caller may read. An unknown ID of any form has none."""
         visible = visible_to(context, EVERYWHERE, "namespace:read-job")
         under = (ALLOCS, "node", request.id)
         return await self._queries.members(

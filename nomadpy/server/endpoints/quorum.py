@@ -70,6 +70,7 @@ class Quorum:
         """How the servers are, as this one sees them; only the leader knows how far the others hold its log."""
         core = self._core
         raft, leader = core.raft, core.raft.leader
+        self._autopilot.refresh()
         servers: list[ServerHealth] = []
         for peer, votes in raft.peers():
             member = self._members.by_id(peer.id)
@@ -117,5 +118,8 @@ class Quorum:
         for peer, _ in self._core.raft.peers():
             if peer.id == server_id or peer.address == address:
                 return peer
-        what = f"id {server_id}" if server_id else f"address {address}"
-        raise NotFoundError(f"no server of the configuration has the {what}")
+        what = f'id "{server_id}"' if server_id else f'address "{address}"'
+        raise NotFoundError(
+            f"{what} was not found in the Raft configuration; "
+            "`nomadpy operator raft list-peers` shows the servers"
+        )

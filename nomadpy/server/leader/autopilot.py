@@ -64,6 +64,11 @@ class Autopilot(Duty):
             if await attempt(config):
                 return
 
+    def refresh(self) -> None:
+        """Check the servers' health now: a new leader has not taken its first step yet."""
+        if self._core.raft.is_leader:
+            self._observe(self._core.snapshot().autopilot_config())
+
     def healthy_for(self, server_id: str) -> float | None:
         """Seconds for which a server has been well; None when it is not."""
         since = self._healthy_since.get(server_id)

@@ -165,8 +165,6 @@ def _oidc_faults(config: AuthMethodConfig) -> list[str]:
         faults.append("missing OIDCDiscoveryURL")
     if not config.oidc_client_id:
         faults.append("missing OIDCClientID")
-    if not config.allowed_redirect_uris:
-        faults.append("missing AllowedRedirectURIs")
     if config.oidc_client_assertion is not None:
         faults += _assertion_faults(config.oidc_client_assertion, config)
     return faults
