@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection
 from typing import Any, NamedTuple
 
 from nomadpy.cli.client import Client
@@ -13,6 +12,7 @@ from nomadpy.cli.files.hcl_job import Variables
 from nomadpy.cli.files.text_input import read_job_text
 from nomadpy.cli.output import warn
 from nomadpy.errors import NomadError
+from nomadpy.jobspec.faults import format_errors, format_warnings
 
 
 class JobFile(NamedTuple):
@@ -38,15 +38,10 @@ class JobFile(NamedTuple):
         """The error for a job that the servers rejected. Their response has no warnings, so these are found here."""
         if " occurred:\n" not in error.body:
             return error
-        self.show_local_warnings()
-        return CliError(self.annotate(str(error)), status=error.status)
-
-    def show_local_warnings(self, without: Collection[str] = ()) -> None:
-        """Print the warnings that need no agent."""
         from nomadpy.cli.files.job_check import check_job
-        from nomadpy.jobspec.faults import format_warnings
 
-        self.show_warnings(format_warnings([n for n in check_job(self.job)[1] if n not in without]))
+        self.show_warnings(format_warnings(check_job(self.job)[1]))
+        return CliError(self.annotate(str(error)), status=error.status)
 
 
 def read(path: str, variables: Variables | None = None) -> JobFile:
@@ -81,9 +76,12 @@ def _checked(job: dict[str, Any], submission: dict[str, Any], path: str) -> JobF
 
     file = JobFile(job, submission, path)
     if faults := config_faults(job):
-        file.show_local_warnings(without=faults)
-        listed = "\n".join(f"* {fault}" for fault in faults)
-        raise CliError(f"Error getting job struct:\n{file.annotate(listed)}")
+        from nomadpy.cli.files.job_check import check_job
+
+        errors, notes = check_job(job)
+        file.show_warnings(format_warnings([note for note in notes if note not in faults]))
+        listed = file.annotate(format_errors([*faults, *errors])).rstrip()
+        raise CliError(f"Error getting job struct: {listed}")
     return file
 
 

@@ -21,7 +21,7 @@ _STEP = re.compile(
     rf"|(Task group|Task|Service|service|Group) ({_STRING}|\S+) (?:validation failed|has warnings): "
 )
 _TEMPLATE_LINE = re.compile(r"line (\d+): ")
-_QUOTED = re.compile(r"""(?<!\w)["']([^"'\s]+)["']""")
+_QUOTED = re.compile(r"""(?<!\w)["']([^"'\s][^"']*)["']""")
 _BULLET = re.compile(r"^([ \t]*\* )(.*)$", re.MULTILINE)
 _LABEL_ATTRIBUTES = {"service": "name", "template": "destination", "artifact": "destination"}
 

@@ -14,10 +14,15 @@ _LABELS = re.compile(r"[\w.-]*")
 _CONSUL_API = re.compile(
     r"CONSUL_(?:HTTP|GRPC)_(?:ADDR|TOKEN)|(?<=[\w}\]]):(?:850[0-3]|8600)\b|consul://|/v1/(?:kv|catalog|health/service)/"
     r"|(?i:consul_sd_configs?|providers[._]consul|(?<!traefik\.)consulcatalog|registry[._]consul|fabiolb/fabio)"
-    r'|\b(?:storage|backend|service_registration) "consul"|(?:^|bin/)consul(?:-template|-esm)?(?:$| (?:kv|agent|connect|snapshot)\b)'
+    r'|\b(?:storage|backend|service_registration) "consul"|(?:^|bin/)consul(?:-template|-esm)?$'
+    r"|(?<![\w-])consul (?:acl|agent|catalog|config|connect|intention|kv|lock|members|services|snapshot|watch)\b"
 )
-_VAULT_API = re.compile(r"VAULT_(?:ADDR|TOKEN)\b")
-_HINTS = ("consul", "vault_", ":8", "/v1/", "fabio")
+_VAULT_API = re.compile(
+    r"VAULT_(?:ADDR|TOKEN)\b|(?<![\w-])vault (?:kv|login|read|write|token|operator) "
+)
+_ENVOY = re.compile(r"NOMAD_ENVOY_(?:ADMIN|READY)_ADDR")
+_CATALOG_FIELD = re.compile(r"\.((?:Service|Node)(?:Meta|TaggedAddresses))\b")
+_HINTS = ("consul", "vault", "envoy", ":8", "/v1/", "fabio")
 _AGENT_SERVICE = re.compile(r'\bservice\s+"((?:[\w-]+\.)?(?:consul|nomad|nomad-client|vault))["@|]')
 _CONSUL_ONLY = {
     "Meta": "meta",
@@ -35,6 +40,7 @@ def in_text(text: str) -> Iterator[str]:
         for found in _DOMAIN.finditer(text):
             before = _LABELS.match(text[max(0, found.start() - MAX_QUOTED) : found.start()][::-1])
             name = ((before[0][::-1] if before else "") + found[0]).lstrip(".")
+            name = name.removeprefix("urlprefix-")
             yield f"{quoted(name)} is a Consul DNS name, which nomadpy does not resolve; {_dns_fix(name)}"
         # A bare "consul" is a provider or a tag, not the program.
         if text != "consul" and (api := _CONSUL_API.search(text)):
@@ -44,9 +50,16 @@ def in_text(text: str) -> Iterator[str]:
             )
         if api := _VAULT_API.search(text):
             yield (
-                f"{quoted(api[0])} suggests that the task uses Vault, for which nomadpy issues no tokens; "
+                f"{quoted(api[0].strip())} suggests that the task uses Vault, for which nomadpy issues no tokens; "
                 "have the task log in to Vault itself, or store the secrets in variables"
             )
+        if envoy := _ENVOY.search(text):
+            yield f"{quoted(envoy[0])} is never set, because Consul's Envoy sidecar is not used; remove it"
+    for found in _CATALOG_FIELD.finditer(text):
+        yield (
+            f"{quoted(found[1])} is a field of Consul's catalog, which services do not have here; "
+            "use .Tags or .Address"
+        )
     for found in _AGENT_SERVICE.finditer(text):
         yield (
             f"{quoted(found[1])} is a service that agents register in Consul, so it has no instances here; "
@@ -55,7 +68,7 @@ def in_text(text: str) -> Iterator[str]:
 
 
 def _dns_fix(name: str) -> str:
-    if name.endswith("service.consul"):
+    if name.endswith(".service.consul"):
         return f"use {name.removesuffix('consul')}nomad"
     return "use NAME.service.nomad"
 
