@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import argparse
 import sys
+from pathlib import Path
 
-from compare import differences
+from compare import corpus, differences
 from compare.programs import NOMADPY, VERSION, NomadUnavailableError, find_nomad
 from compare.registry import Probe, select
 from compare.sandbox import CRASHED, observe
@@ -18,11 +19,41 @@ def main() -> int:
     only.add_argument("--recorded", action="store_true", help="use the recordings instead of Nomad")
     only.add_argument("--record", action="store_true", help="only update the recordings")
     parser.add_argument("--all", action="store_true", help="show deliberate differences too")
+    only.add_argument(
+        "--corpus", type=Path, metavar="DIR", help="compare the job files below DIR instead"
+    )
+    parser.add_argument(
+        "--results",
+        type=Path,
+        metavar="DIR",
+        help="with --corpus: keep the results of each stage here, and reuse them",
+    )
+    parser.add_argument(
+        "--probe-all", action="store_true", help="with --corpus: probe blocked files too"
+    )
+    parser.add_argument(
+        "--budget",
+        type=float,
+        default=corpus.BUDGET_S,
+        metavar="SECONDS",
+        help="with --corpus: start no probes after this time",
+    )
     options = parser.parse_args()
+    if options.corpus and options.probes:
+        parser.error("--corpus takes no probe names")
     probes = select(options.probes)
     if not probes:
         parser.error(f"no probe matches; there are: {', '.join(one.name for one in select())}")
     try:
+        if options.corpus:
+            clean = corpus.compare(
+                options.corpus,
+                options.results,
+                show_all=options.all,
+                probe_all=options.probe_all,
+                budget_s=options.budget,
+            )
+            return 0 if clean else 1
         if not options.recorded and not record(probes):
             return 1
         return 0 if options.record or compare(probes, show_all=options.all) else 1

@@ -178,14 +178,16 @@ class Agent:
         """As `text`, with the response decoded from JSON."""
         return json.loads(self.text(path, body, method) or "null")
 
-    def cli(self, *arguments: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+    def cli(
+        self, *arguments: str, stdin: str = "", cwd: Path | None = None
+    ) -> subprocess.CompletedProcess[str]:
         """Run the program's command line against this agent."""
         return subprocess.run(
             [*self.program, *arguments],
             input=stdin,
             capture_output=True,
             text=True,
-            cwd=self.folder,
+            cwd=cwd or self.folder,
             env=_ENVIRONMENT | {"NOMAD_ADDR": ADDRESS, "NOMAD_TOKEN": self.token},
             timeout=WAIT_S,
         )

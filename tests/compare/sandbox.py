@@ -14,7 +14,7 @@ import subprocess
 import sys
 import tempfile
 import traceback
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -37,20 +37,25 @@ _HOST_FILES = {
 
 def observe(program: Sequence[str], probes: Sequence[Probe]) -> dict[str, Observations]:
     """Return the observations of each probe, by its name. program: the command line of Nomad or nomadpy."""
+    request = {"program": list(program), "probes": [one.name for one in probes]}
+    return run_module("compare.sandbox", request)
+
+
+def run_module(module: str, request: dict, timeout_s: float = TIMEOUT_S) -> dict:
+    """Run a module that calls `serve` in a new sandbox, and return its result."""
     if os.geteuid() != 0:
         raise PermissionError("the comparison creates namespaces and containers: run it as root")
     # Not pytest's directory: the paths of Unix sockets must be short.
     folder = Path(tempfile.mkdtemp(prefix="compare-", dir="/tmp"))
     folder.chmod(0o755)
-    request = {"program": list(program), "probes": [one.name for one in probes]}
     (folder / "request.json").write_text(json.dumps(request))
     namespaces = ["--net", "--uts", "--mount", "--pid", "--mount-proc", "--kill-child"]
     try:
         subprocess.run(
-            ["unshare", *namespaces, sys.executable, "-m", "compare.sandbox", str(folder)],
+            ["unshare", *namespaces, sys.executable, "-m", module, str(folder)],
             env=os.environ | {"PYTHONPATH": f"{ROOT}:{ROOT / 'tests'}"},
             check=True,
-            timeout=TIMEOUT_S,
+            timeout=timeout_s,
         )
         return json.loads((folder / "observations.json").read_text())
     finally:
@@ -105,12 +110,10 @@ def _run_together(agent: Agent, probes: Sequence[Probe]) -> dict[str, Observatio
         agent.close()
 
 
-def _main(folder: Path) -> None:
-    request = json.loads((folder / "request.json").read_text())
+def _main(folder: Path, request: dict) -> dict:
     probes = sorted(
         (one for one in select() if one.name in request["probes"]), key=lambda one: one.config
     )
-    _prepare_host(folder)
     docker, observations = PrivateDocker(), {}
     try:
         docker.start()
@@ -128,14 +131,17 @@ def _main(folder: Path) -> None:
             observations |= _run_together(agent, together)
     finally:
         docker.remove()
-    (folder / "observations.json").write_text(json.dumps(observations))
+    return observations
 
 
-def _init(folder: Path) -> int:
+def serve(main: Callable[[Path, dict], dict]) -> int:
     """Act as PID 1, which must reap orphans: an agent waits for tasks and helpers of its predecessor to disappear."""
+    folder = Path(sys.argv[1])
     child = os.fork()
     if child == 0:
-        _main(folder)
+        _prepare_host(folder)
+        result = main(folder, json.loads((folder / "request.json").read_text()))
+        (folder / "observations.json").write_text(json.dumps(result))
         return 0
     while True:
         pid, status = os.wait()
@@ -144,4 +150,4 @@ def _init(folder: Path) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(_init(Path(sys.argv[1])))
+    sys.exit(serve(_main))

@@ -1,0 +1,182 @@
+"""`./run compare --corpus DIR`: check other people's job files against Nomad, without running them as they are."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import re
+import sys
+import tempfile
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from compare import corpus_probe, differences, sandbox
+from compare.corpus_blockers import blockers
+from compare.programs import NOMADPY, find_nomad
+from compare.registry import flattened
+from nomadpy.cli.main import main as nomadpy_main
+
+MAX_BYTES = 4 << 20
+BUDGET_S = 3600
+_NOT_PROBED = "undecided, because time ran out before the probe"
+_JOB = re.compile(rb'^(?:\xef\xbb\xbf)?[ \t]*job[ \t]+"?[^\s"{]+"?[ \t]*\{', re.MULTILINE)
+_FAILURES = ("blocked and silent", "no blocker but rejected", "with probe differences")
+
+
+def job_files(directory: Path) -> dict[str, str]:
+    """Absolute paths by relative path. Symbolic links and documents are skipped."""
+    return {
+        str(path.relative_to(directory)): str(path.resolve())
+        for path in sorted(directory.rglob("*"))
+        if path.is_file()
+        and not path.is_symlink()
+        and path.suffix not in (".md", ".mdx")
+        and path.stat().st_size <= MAX_BYTES
+        and _JOB.search(path.read_bytes())
+    }
+
+
+def compare(
+    directory: Path, results: Path | None, *, show_all: bool, probe_all: bool, budget_s: float
+) -> bool:
+    """Print the problems and the counts; returns whether there are no problems.
+
+    probe_all: also probe files that are known to be blocked. budget_s: after this time, no more probes start.
+    """
+    files = job_files(directory)
+    if not files:
+        raise FileNotFoundError(f"there are no job files below {directory}")
+    nomad = [find_nomad()]
+    parsed = _stage(results, "parse", {"program": nomad}, "files", files)
+    accepted = {name: parsed[name] for name in files if "job" in parsed[name]}
+    # In the order of their hashes, so that a run that is cut short has a fair sample.
+    probes = {
+        name: corpus_probe.probe_of(accepted[name]["job"], corpus_probe.job_id(name))
+        for name in sorted(accepted, key=corpus_probe.job_id)
+        if probe_all or not blockers(accepted[name]["job"], [])
+    }
+    sides = {
+        "nomad": (nomad, {name: _comparable(one) for name, one in probes.items()}),
+        "nomadpy": (NOMADPY, probes),
+    }
+    with ThreadPoolExecutor() as pool:
+        running = [
+            pool.submit(
+                _stage, results, name, {"program": program, "budget_s": budget_s}, "probes", jobs
+            )
+            for name, (program, jobs) in sides.items()
+        ]
+    theirs, ours = (one.result() for one in running)
+    probed = theirs.keys() & ours.keys() & probes.keys()
+    counts = Counter(
+        {"files": len(files), "accepted by Nomad": len(accepted), "probed": len(probed)}
+    )
+    counts.update(dict.fromkeys(("no blocker", "blocked and named", *_FAILURES), 0))
+    for name, one in accepted.items():
+        seen = (theirs[name], ours[name]) if name in probed else ({}, {})
+        for verdict, detail in judge(
+            one["job"], *seen, *validate(files[name], one["variables"])
+        ).items():
+            counts[verdict] += 1
+            if verdict in _FAILURES or show_all:
+                print(f"{name}: {verdict}\n{detail}".rstrip())
+    for label, count in counts.items():
+        print(f"{count:6} {label}")
+    return not any(counts[label] for label in (*_FAILURES, _NOT_PROBED))
+
+
+def _stage(results: Path | None, name: str, request: dict, kind: str, inputs: dict) -> dict:
+    """Run the inputs that have no stored result in a sandbox, and return all results."""
+    stored = results / f"{name}.json" if results else None
+    known = json.loads(stored.read_text()) if stored and stored.exists() else {}
+    missing = {key: one for key, one in inputs.items() if key not in known}
+    if missing and request.get("budget_s") != 0:
+        print(f"Stage {name}: {len(missing)} {kind}", file=sys.stderr)
+        timeout_s = request.get("budget_s", BUDGET_S) + sandbox.TIMEOUT_S
+        known |= sandbox.run_module("compare.corpus_agent", request | {kind: missing}, timeout_s)
+        if stored:
+            stored.parent.mkdir(parents=True, exist_ok=True)
+            stored.write_text(json.dumps(known, indent=1))
+    return known
+
+
+def _comparable(probe: dict) -> dict:
+    groups = [
+        one for one in probe["TaskGroups"] if not one["Name"].startswith(corpus_probe.UNCOMPARED)
+    ]
+    return probe | {"TaskGroups": groups}
+
+
+def validate(path: str, variables: str) -> tuple[bool, str]:
+    """Whether `job validate` accepts a file, and what it prints. It has no agent, so it knows the least it ever does."""
+    output = io.StringIO()
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        contextlib.redirect_stderr(output),
+        contextlib.redirect_stdout(output),
+    ):
+        flags = [f"-address=unix://{folder}/none"]
+        if variables:
+            Path(folder, "vars.hcl").write_text(variables)
+            flags.append(f"-var-file={folder}/vars.hcl")
+        status = nomadpy_main(["job", "validate", *flags, path])
+    return status == 0, output.getvalue()
+
+
+def judge(job: dict, theirs: dict, ours: dict, is_valid: bool, output: str) -> dict[str, str]:
+    """The verdicts on one file, with their details. theirs, ours: the probe's results by group."""
+    unrunnable = {group: seen["failure"] for group, seen in theirs.items() if "failure" in seen}
+    # What fails on Nomad too is a fault of the file or of the invented inputs, not a missing feature.
+    failures = [
+        seen["failure"]
+        for group, seen in ours.items()
+        if "failure" in seen and not (unrunnable and (not group or {group, ""} & unrunnable.keys()))
+    ]
+    found = blockers(job, failures)
+    unnamed = sorted(
+        f"    {feature}: {named}" for feature, named in found if not re.search(named, output)
+    )
+    if unnamed:
+        verdicts = {"blocked and silent": "\n".join(unnamed)}
+    elif found:
+        verdicts = {"blocked and named": "    " + ", ".join(sorted({one[0] for one in found}))}
+    elif not is_valid and "config: unknown key" in output:
+        # Nomad validates a driver's options only when the task starts.
+        verdicts = {"rejected with a driver option named": output}
+    elif not is_valid and not unrunnable:
+        verdicts = {"no blocker but rejected": output}
+    elif not ours:
+        verdicts = {_NOT_PROBED: ""}
+    elif unrunnable:
+        verdicts = {"undecided, because the probe fails on Nomad too": ""}
+    else:
+        verdicts = {"no blocker": ""}
+    if unrunnable:
+        verdicts["with a probe that fails on Nomad"] = "\n".join(
+            f"    {one}" for one in unrunnable.values()
+        )
+    different = [
+        str(one)
+        for group, seen in theirs.items()
+        if "failure" not in seen and "failure" not in ours.get(group, {"failure": ""})
+        for one in differences.between(group, flattened(seen), flattened(ours[group]))
+        if not _is_deliberate(one)
+    ]
+    if different:
+        verdicts["with probe differences"] = "\n".join(different)
+    return verdicts
+
+
+def _is_deliberate(difference: differences.Difference) -> bool:
+    """The rows of docs/differences.md on additional variables, NOMAD_CPU_CORES, and services without a port."""
+    if difference.key.endswith("/services"):
+        ours = [
+            [name, tags, "" if port == "0" else address, port]
+            for name, tags, address, port in difference.nomadpy
+        ]
+        return ours == difference.nomad
+    variable = difference.key.partition("/env/")[2]
+    is_extra = variable.startswith("NOMAD_") and difference.nomad == differences.ABSENT
+    return is_extra or variable == "NOMAD_CPU_CORES"

@@ -1,0 +1,179 @@
+"""The part of the corpus comparison that runs in the sandbox: parse files with Nomad, or run probe jobs on one agent."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from compare import corpus_probe, sandbox
+from compare.agent import WAIT_S, Agent, ApiError, until
+from compare.jobs import Allocation
+
+PARALLEL = 10
+BLOCKED_S = 20
+"""How long a template may wait for an input before the probe counts as waiting forever."""
+_UUID = re.compile(r"[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}")
+# These errors are about the agent's configuration, not about the file.
+_OF_THE_AGENT = re.compile(r"not enabled but used|nonexistent (namespace|node pool)")
+_PLACEHOLDERS = {"list": '["x"]', "set": '["x"]', "map": "{}", "number": "1", "bool": "true"}
+
+
+def parse(agent: Agent, path: str) -> dict:
+    """Nomad's `job` or its `error`, and the `variables` that were invented for a file that requires some."""
+    text, variables = Path(path).read_text(errors="replace"), ""
+    try:
+        try:
+            job = _parsed(agent, path, text, "")
+        except ValueError as error:
+            unset = sorted(set(re.findall(r'Unset variable "([\w-]+)"', str(error))))
+            if not unset:
+                raise
+            variables = "".join(f"{name} = {_placeholder(text, name)}\n" for name in unset)
+            job = _parsed(agent, path, text, variables)
+        result = agent.call("/v1/validate/job", {"Job": job | {"Region": "global"}})
+    except (ValueError, ApiError) as error:
+        return {"error": str(error)}
+    errors = [one for one in result["ValidationErrors"] or () if not _OF_THE_AGENT.search(one)]
+    return {"error": errors[0]} if errors else {"job": job, "variables": variables}
+
+
+def _parsed(agent: Agent, path: str, text: str, variables: str) -> dict:
+    if not re.search(r"\b(file\w*|abspath|basename|dirname|pathexpand)\(", text):
+        try:
+            return agent.call("/v1/jobs/parse", {"JobHCL": text, "Variables": variables})
+        except ApiError as error:
+            raise ValueError(error.body) from None
+    # Only the command line has the functions that read files. With -output it submits nothing.
+    flags = [
+        f"-var={line.replace(' = ', '=', 1)}".replace('="x"', "=x")
+        for line in variables.splitlines()
+    ]
+    done = agent.cli("job", "run", "-output", *flags, path, cwd=Path(path).parent)
+    if done.returncode:
+        raise ValueError(done.stderr)
+    return json.loads(done.stdout)["Job"]
+
+
+def _placeholder(text: str, name: str) -> str:
+    kind = re.search(rf'variable\s+"?{re.escape(name)}"?\s*{{[^}}]*?\btype\s*=\s*(\w+)', text)
+    return _PLACEHOLDERS.get(kind[1] if kind else "", '"x"')
+
+
+def seed(agent: Agent, probes: list[dict]) -> None:
+    """Create the variables and services that the templates read."""
+    variables, services = corpus_probe.inputs_of(probes)
+    for path, items in variables.items():
+        try:
+            agent.call(f"/v1/var/{path}", {"Path": path, "Items": items})
+        except ApiError as error:
+            print(f"Variable {path} was not created: {error.body}", file=sys.stderr)
+    if services:
+        agent.call("/v1/jobs", {"Job": corpus_probe.seed_job(services)})
+        until(
+            lambda: len(agent.call("/v1/job/seed/services") or ()) == len(services), "the seed job"
+        )
+
+
+def run(agent: Agent, probe: dict) -> dict:
+    """By group: what its tasks saw, or a `failure`. A probe that is not accepted has one group, named ""."""
+    try:
+        agent.call("/v1/jobs", {"Job": probe})
+    except ApiError as error:
+        return {"": {"failure": error.body}}
+    except OSError:
+        # The agent is overloaded. Without a result, a later run repeats the probe.
+        return {}
+    try:
+        path, groups = f"/v1/job/{probe['ID']}/allocations", probe["TaskGroups"]
+        listed = until(lambda: len(now := agent.call(path)) >= len(groups) and now, "placement")
+        ids = {one["TaskGroup"]: one["ID"] for one in listed}
+        return {one["Name"]: _observe(Allocation(agent, ids[one["Name"]]), one) for one in groups}
+    except OSError as error:
+        return {"": {"failure": str(error)}}
+    finally:
+        # What is left over is stopped when the agent closes.
+        with contextlib.suppress(OSError):
+            agent.call(f"/v1/job/{probe['ID']}", method="DELETE")
+
+
+def _observe(alloc: Allocation, group: dict) -> dict:
+    if failure := _failure(alloc, len(group["Tasks"])):
+        return {"failure": failure}
+    seen: dict = {}
+    for task in group["Tasks"]:
+        name = task["Name"]
+        environment = until(lambda: alloc.file(f"{name}/{corpus_probe.ENVIRONMENT_FILE}"), "output")  # noqa: B023
+        stable = [one for one in task["Templates"] if not corpus_probe.is_volatile(one)]
+        seen[f"task {name}"] = {
+            one["DestPath"]: alloc.file(f"{name}/{one['DestPath']}") for one in stable
+        }
+        if all(one in stable or not one["Envvars"] for one in task["Templates"]):
+            seen[f"task {name}"]["env"] = dict(
+                one.split("=", 1) for one in environment.split("\0") if "=" in one
+            )
+    expected = sum(len(one.get("Services") or ()) for one in (group, *group["Tasks"]))
+    if expected:
+        path = f"/v1/allocation/{alloc.id}/services"
+        rows = until(
+            lambda: len(now := alloc.agent.call(path) or ()) >= expected and now, "services"
+        )
+        seen["services"] = sorted(
+            (
+                [row["ServiceName"], row["Tags"] or [], row["Address"], str(row["Port"])]
+                for row in rows
+            ),
+            key=lambda row: row[:2],
+        )
+    return json.loads(_UUID.sub("<id>", json.dumps(alloc.normalized(seen))))
+
+
+def _failure(alloc: Allocation, tasks: int) -> str:
+    """Wait until all tasks run, and return "", or why they do not."""
+    started = time.monotonic()
+    while True:
+        states = list((alloc.get().get("TaskStates") or {}).values())
+        if sum(one["State"] == "running" for one in states) == tasks:
+            return ""
+        events = "; ".join(
+            event["DisplayMessage"] for one in states for event in one["Events"] or ()
+        )
+        limit = BLOCKED_S if "Missing:" in events else WAIT_S
+        if any(one["State"] == "dead" for one in states) or time.monotonic() - started > limit:
+            return events or "no task started"
+        time.sleep(1)
+
+
+def _main(folder: Path, request: dict) -> dict:
+    # The probes get a stranger's environment variables, and LD_PRELOAD could name one of their templates.
+    if re.search(rb"/ld-(linux|musl)", Path("/bin/busybox").read_bytes()[:4096]):
+        raise RuntimeError("/bin/busybox must be statically linked: install busybox-static")
+    deadline = time.monotonic() + request.get("budget_s", 0)
+    agent = Agent(request["program"], folder / "0", f"unix://{folder}/no-docker.sock", "", 1)
+    agent.start()
+    try:
+        with ThreadPoolExecutor(PARALLEL) as pool:
+            if files := request.get("files"):
+                return dict(
+                    zip(
+                        files,
+                        pool.map(lambda path: parse(agent, path), files.values()),
+                        strict=True,
+                    )
+                )
+            probes = request["probes"]
+            seed(agent, list(probes.values()))
+            results = pool.map(
+                lambda one: time.monotonic() < deadline and run(agent, one), probes.values()
+            )
+            return {name: one for name, one in zip(probes, results, strict=True) if one}
+    finally:
+        agent.close()
+
+
+if __name__ == "__main__":
+    sys.exit(sandbox.serve(_main))
