@@ -15,7 +15,7 @@ DRIVERS = {"docker", "exec", "raw_exec"}
 _IN_TEXT = {
     "Consul DNS": (r"\.(service|node|query|virtual|connect)\.([\w-]+\.)?consul\b", "Consul DNS"),
     "Consul API": (
-        r":850[01]\b|\bconsul (config|kv) |CONSUL_HTTP_|fabiolb/fabio|consul_sd_config|(?i:providers\.consul)",
+        r':850[01]\b|:8600\b|\bconsul (config|kv|connect) |bin/consul"|CONSUL_HTTP_|fabiolb/fabio|consul_sd_config|(?i:providers\.consul)',
         "Consul's API",
     ),
     "Vault token": (r'env \\"VAULT_TOKEN|\$\{?VAULT_TOKEN', "(?i)vault"),
