@@ -84,7 +84,7 @@ class Api:
     other_region: str = ""
     """The region that `caller` reaches; "" is that of this node."""
     endless: set[asyncio.Timeout] = dataclasses.field(default_factory=set)
-    """Deadlines of the responses that never end by themselves. The server expires them when it stops."""
+    """Deadlines of the responses that are streamed indefinitely. The server expires them when it stops."""
 
     def in_region(self, region: str) -> Api:
         """The same with a caller that reaches a region; "" changes nothing."""

@@ -87,6 +87,9 @@ class Entry:
             )
         finally:
             self._meter.end(started_s)
+            # Only for a monitor: a dev agent logs at debug level, and the web UI's polling would bury its other lines.
+            if logs.ring.listeners:
+                log.debug("request complete", method=request.method, path=request.path)
 
     async def from_aiohttp(self, request: web.Request) -> web.StreamResponse:
         """Serve a request that aiohttp has read."""

@@ -208,6 +208,16 @@ async def test_scaling_without_a_group_is_a_bad_request() -> None:
         assert (status, body[:23]) == (400, b"missing task group name")
 
 
+async def test_a_monitor_sees_requests_without_their_query(caplog, monkeypatch) -> None:
+    caplog.set_level("DEBUG", logger="nomadpy.api.entry")
+    async with serving() as api:
+        await api.get("/v1/agent/health")
+        monkeypatch.setattr("nomadpy.logs.ring.listeners", {lambda _: None: 10})
+        await api.get("/v1/agent/self?token=secret")
+    (record,) = [one for one in caplog.records if one.msg == "request complete"]
+    assert record.fields == {"method": "GET", "path": "/v1/agent/self"}
+
+
 async def test_a_join_that_reaches_nobody_returns_200_with_the_error() -> None:
     class Alone(FakeLocal):
         async def join(self, addresses: list[str]) -> int:

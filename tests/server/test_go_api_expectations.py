@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
-from server_world import running
+from server_world import job, running
 from test_oidc_logins import CONFIG, SSO, provider
 
 from nomadpy.errors import InvalidRequestError, NotFoundError
 from nomadpy.models.calls import Write
-from nomadpy.rpc.methods import keyring, nodes, operator
+from nomadpy.rpc.methods import allocs, keyring, nodes, operator
 
 
 async def test_deleting_a_root_key_returns_the_index_of_the_write():
@@ -36,3 +36,18 @@ async def test_an_oidc_method_without_redirect_uris_is_stored_and_allows_no_logi
     async with provider(method) as (_, _, log_in):
         with pytest.raises(InvalidRequestError, match="is not in AllowedRedirectURIs"):
             await log_in()
+
+
+@pytest.mark.parametrize("reschedule", [False, True])
+async def test_a_stopped_allocation_is_replaced_and_records_the_reschedule_flag(reschedule):
+    async with running() as world:
+        node = await world.node()
+        await world.register(job("web"))
+        await world.settled()
+        first, *others = node.wanted()
+        await world.write(allocs.STOP, first.id, flags={"reschedule": str(reschedule).lower()})
+        await world.settled()
+        stopped = world.state.alloc(first.id)
+        assert stopped.desired_transition.reschedule is reschedule
+        assert stopped.desired_status == "stop"
+        assert len(node.wanted()) == len(others) + 1

@@ -119,7 +119,7 @@ class Allocs:
         )
         transition = DesiredTransition(
             migrate=True,
-            reschedule=False,
+            reschedule=truth(request.flags, "reschedule"),
             no_shutdown_delay=truth(request.flags, "no_shutdown_delay"),
         )
         applied = await core.propose(
