@@ -5,14 +5,13 @@ Imported only by the renderer's process and by tests: the template language take
 
 from __future__ import annotations
 
-from typing import Any
-
 import gotpl
 from gotpl.errors import TemplateExecutionError, TemplateSyntaxError
 
 from nomadpy.agent.template import failures
 from nomadpy.agent.template.messages import Rendered, RenderRequest
 from nomadpy.jobspec.template import limits
+from nomadpy.jobspec.template.functions.builtins import NoData
 from nomadpy.jobspec.template.functions.library import functions
 from nomadpy.jobspec.template.functions.lookups import Lookups
 from nomadpy.jobspec.template.functions.scratch import METHODS, in_parentheses
@@ -20,18 +19,6 @@ from nomadpy.jobspec.template.functions.text import to_bytes
 from nomadpy.jobspec.template.inputs import TemplateFaultError
 
 _PUBLIC_NAMES = ("node.", "attr.", "meta.")
-
-
-class _Nothing(str):
-    """The data that templates begin with: false, and without fields."""
-
-    __slots__ = ()
-
-    def __str__(self) -> str:
-        return "<no value>"
-
-    def __gotemplate_lookup__(self, name: str) -> Any:
-        raise KeyError(name)
 
 
 def render(request: RenderRequest) -> Rendered:
@@ -44,7 +31,7 @@ def render(request: RenderRequest) -> Rendered:
     )
     output, error, call = "", "", failures.FailedCall()
     try:
-        output = _template(request, lookups, call).render(_Nothing())
+        output = _template(request, lookups, call).render(NoData())
     except TemplateSyntaxError as cause:
         error = failures.syntax_error(cause)
     except (TemplateExecutionError, TemplateFaultError, RecursionError) as cause:

@@ -13,6 +13,18 @@ from nomadpy.jobspec.template.functions.values import StringMap, is_nil
 from nomadpy.jobspec.template.inputs import TemplateFaultError
 
 
+class NoData(str):
+    """The data that templates begin with: false, and without fields."""
+
+    __slots__ = ()
+
+    def __str__(self) -> str:
+        return "<no value>"
+
+    def __gotemplate_lookup__(self, name: str) -> Any:
+        raise KeyError(name)
+
+
 def equal(first: Any, second: Any, *others: Any) -> bool:
     """A missing value equals only another missing value, and comparing with one is not an error."""
     return any(_equal(first, other) for other in (second, *others))
@@ -45,9 +57,9 @@ def index(container: Any, *keys: Any) -> Any:
 
 
 def printf(layout: Any, *values: Any) -> str:
-    return sprintf(layout, *(UNTYPED_NIL if is_nil(one) else one for one in values)).replace(
-        "(<nil>=<nil>)", "(<nil>)"
-    )
+    return sprintf(
+        layout, *(UNTYPED_NIL if is_nil(one) or isinstance(one, NoData) else one for one in values)
+    ).replace("(<nil>=<nil>)", "(<nil>)")
 
 
 def print_values(*values: Any) -> str:
