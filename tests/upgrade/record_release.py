@@ -165,7 +165,12 @@ def share(api: ApiClient) -> None:
     """What several people need who share a cluster: a namespace with a quota, and everything about tokens."""
     region = {"Region": "global", "RegionLimit": {"CPU": 500, "MemoryMB": 256}}
     api.put("/v1/quota", {"Name": "small", "Description": "for tests", "Limits": [region]})
-    api.put("/v1/namespace/team", {"Name": "team", "Quota": "small", "Meta": {"owner": "ann"}})
+    claims = {
+        "PortConfiguration": {"Allowed": ["5432", "8000-8999"], "Denied": ["8500"]},
+        "HostNameConfiguration": {"Allowed": ["*.team.example.org"]},
+    }
+    team = {"Name": "team", "Quota": "small", "Meta": {"owner": "ann"}, **claims}
+    api.put("/v1/namespace/team", team)
     api.put("/v1/jobs?namespace=team", {"Job": _job("theirs", "true", "batch", Namespace="team")})
     rules = 'namespace "team" {\n  policy = "write"\n}\n'
     api.put("/v1/acl/policy/team", {"Name": "team", "Description": "all", "Rules": rules})
