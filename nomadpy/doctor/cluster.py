@@ -62,7 +62,7 @@ def check_quorum(health: Mapping[str, Any]) -> list[Finding]:
     """Interpret autopilot's health report."""
     servers, tolerance = health["Servers"], health["FailureTolerance"]
     if unhealthy := [server["Name"] for server in servers if not server["Healthy"]]:
-        fix = "Check their logs. Remove a server that is gone for good with `nomadpy operator raft remove-peer`."
+        fix = "Check their logs. Remove a server that will not return with `nomadpy operator raft remove-peer`."
         return [Finding("quorum", "warn", f"Unhealthy servers: {_names(unhealthy)}", fix)]
     if not tolerance:
         message = f"The cluster cannot survive the loss of a server (it has {len(servers)})"

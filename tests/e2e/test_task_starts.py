@@ -1,4 +1,4 @@
-"""Many tasks start at once, and none fails for a reason of the agent's own. NOMADPY_LONG=1 starts 200."""
+"""Many tasks start concurrently, and none fails for a reason of the agent's own. NOMADPY_LONG=1 starts 200."""
 
 from collections import Counter
 
