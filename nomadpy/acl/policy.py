@@ -59,6 +59,7 @@ NAMESPACE_POLICIES: dict[str, tuple[str, ...]] = {
         "read-job-scaling",
         "scale-job",
         "read-job",
+        "submit-recommendation",
     ),
 }
 """What each level of a namespace's policy stands for."""
@@ -88,7 +89,12 @@ INSTEAD_OF_SUBMIT = frozenset(
 """Parts of submit-job that can be granted alone."""
 
 _WITH: dict[str, tuple[str, ...]] = {
-    "host-volume-write": ("host-volume-register", "host-volume-create", "host-volume-read"),
+    "host-volume-write": (
+        "host-volume-register",
+        "host-volume-create",
+        "host-volume-delete",
+        "host-volume-read",
+    ),
     "host-volume-register": ("host-volume-create", "host-volume-read"),
     "host-volume-create": ("host-volume-read",),
 }
@@ -123,13 +129,22 @@ HOST_VOLUME_POLICIES = {
 HOST_VOLUME_CAPABILITIES = frozenset((DENY, "mount-readonly", "mount-readwrite"))
 OPERATOR_POLICIES = {
     DENY: (DENY,),
-    "read": ("keyring-read",),
-    "write": ("keyring-read", "keyring-rotate", "keyring-delete", "snapshot-save"),
+    "read": ("keyring-read", "license-read"),
+    "write": ("keyring-read", "keyring-rotate", "keyring-delete", "license-read", "snapshot-save"),
 }
 OPERATOR_CAPABILITIES = frozenset(
     # No level brings inject-faults with it: it is not Nomad's, and whoever may write should not thereby break things.
-    (DENY, *OPERATOR_POLICIES["write"], "license-read", "inject-faults")
+    (DENY, *OPERATOR_POLICIES["write"], "inject-faults")
 )
+SENTINEL_POLICIES = {
+    DENY: (DENY,),
+    "read": ("sentinel-read",),
+    "write": ("sentinel-read", "sentinel-submit", "sentinel-delete"),
+}
+_WITH_CAPABILITIES = {
+    "operator": (OPERATOR_POLICIES, OPERATOR_CAPABILITIES),
+    "sentinel": (SENTINEL_POLICIES, frozenset((DENY, *SENTINEL_POLICIES["write"]))),
+}
 
 Levels = Mapping[str, tuple[str, ...]]
 Known = frozenset[str]
@@ -196,7 +211,7 @@ class Rules(Wire, frozen=True, kw_only=True):
     operator: OperatorRules | None = None
     quota: LevelRules | None = None
     plugin: LevelRules | None = None
-    sentinel: LevelRules | None = None
+    sentinel: OperatorRules | None = None
     raw: str = ""
     extra_keys_hcl: list[str] | None = msgspec.field(default=None, name="ExtraKeysHCL")
 
@@ -323,13 +338,11 @@ class _Reader:
         )
 
     def _once(self, name: str, part: Part) -> LevelRules | OperatorRules:
-        if name == "operator":
+        if name in _WITH_CAPABILITIES:
             said = self._said(part, ("policy", "capabilities"))
             return OperatorRules(
                 policy=said.policy,
-                capabilities=self._capabilities(
-                    said, name, OPERATOR_POLICIES, OPERATOR_CAPABILITIES
-                ),
+                capabilities=self._capabilities(said, name, *_WITH_CAPABILITIES[name]),
             )
         said = self._said(part, ("policy",))
         self._check_level(said, name, _ONCE[name])
@@ -372,7 +385,7 @@ class _Reader:
                     self._fault(entry, f'Invalid variable path "{path}": it begins with "/"')
                 said = self._said(inner, ("capabilities",))
                 self._check_capabilities(said, "variable", VARIABLE_CAPABILITIES)
-                yield VariablePath(path_spec=path, capabilities=said.capabilities)
+                yield VariablePath(path_spec=path, capabilities=_of_variables(said.capabilities))
 
     def _said(self, part: Part, known: tuple[str, ...], *, namespace: str = "") -> _Said:
         said = _Said(part)
@@ -392,8 +405,9 @@ class _Reader:
                     said.variables = VariableRules(paths=paths or None)
             elif name == "capabilities":
                 if isinstance(value, ast.Items):
-                    said.capabilities = [self._text(one, DENY) for one in value.items]
-                    said.capability_places = list(value.items)
+                    named = [self._text(one, DENY) for one in value.items]
+                    said.capabilities = [*(said.capabilities or ()), *named]
+                    said.capability_places += value.items
                 else:
                     self._fault(value, "capabilities must be a list of text")
             else:
@@ -436,6 +450,13 @@ class _Reader:
 
     def _found(self, place: Place, what: str, hint: str) -> Found:
         return self._document.text, Fault(place.start, place.end, what, hint)
+
+
+def _of_variables(named: list[str] | None) -> list[str] | None:
+    """The capabilities for variables in effect: deny cancels the others, and read includes list."""
+    if named and DENY in named:
+        return [DENY]
+    return [*named, "list"] if named and "read" in named and "list" not in named else named
 
 
 def _one_of(words: Iterable[str]) -> str:

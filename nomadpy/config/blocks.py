@@ -363,6 +363,7 @@ class Client(ConfigBlock, frozen=True, kw_only=True):
     device: dict[str, Device] = {}
     device_plugin: dict[str, DevicePlugin] = {}
     default_ineligible: bool = False
+    stats: dict[str, Any] = {}
 
 
 class Acl(ConfigBlock, frozen=True, kw_only=True):

@@ -308,6 +308,8 @@ def _client(config: Config) -> list[str]:
         refuse("pressure", "needs disk and memory from 0 to 100 percent; 0 is off")
     if pressure.relief < 0 or pressure.interval < 1_000_000_000:
         refuse("pressure", "needs a relief of at least 0 and an interval of at least 1s")
+    if client.artifact.decompression_file_count_limit < 0:
+        refuse("artifact.decompression_file_count_limit", "must not be negative")
     if client.gc_parallel_destroys < 1:
         refuse("gc_parallel_destroys", "must be at least 1")
     for label, volume in client.host_volume.items():

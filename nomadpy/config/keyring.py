@@ -11,7 +11,7 @@ from nomadpy.hcl.suggest import did_you_mean
 PROVIDERS = ("aead", "file")
 ELSEWHERE = ("awskms", "azurekeyvault", "gcpckms", "transit")
 """Key stores that Nomad knows and this version does not."""
-_FIELDS = {"aead": ("active",), "file": ("active", "path")}
+_FIELDS = {"aead": ("active", "name"), "file": ("active", "path")}
 
 
 class KeyringSettings(msgspec.Struct, frozen=True, kw_only=True):

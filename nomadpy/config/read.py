@@ -14,12 +14,13 @@ from typing import Any, Union, get_args, get_origin
 
 import msgspec
 
+from nomadpy.config.blocks import Plugin
 from nomadpy.config.model import Settings
 from nomadpy.errors import ConfigError
 from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.durations import parse_duration
 from nomadpy.hcl.faults import HclFaultsError
-from nomadpy.hcl.lenient import Document, Entry, Part
+from nomadpy.hcl.lenient import Document, Entry, Part, integer
 from nomadpy.hcl.suggest import did_you_mean
 
 Layer = dict[str, Any]
@@ -35,6 +36,16 @@ APPENDED = frozenset(
     )
 )
 """Lists to which later layers add, where all other values are replaced."""
+
+ZERO_IS_UNSET = frozenset(
+    """
+    client.cpu_total_compute client.disk_free_mb client.disk_total_mb client.gc_parallel_destroys client.max_dynamic_port
+    client.memory_total_mb client.min_dynamic_port client.network_speed ports.http ports.rpc ports.serf server.bootstrap_expect server.failover_heartbeat_ttl
+    server.heartbeat_grace server.max_heartbeats_per_second server.min_heartbeat_ttl
+    server.plan_rejection_tracker.node_threshold server.plan_rejection_tracker.node_window
+    """.split()
+)
+"""Settings for which 0 keeps the default or the value of an earlier file, as in Nomad."""
 
 
 @dataclass
@@ -90,6 +101,11 @@ class _Reader:
         fields, text = _fields(kind), self._document.text
         for entry in part.entries:
             known = fields.get(entry.name.lower())
+            origin = f"{text.name}:{text.place(entry.start)[0]}"
+            if known is None and kind is Plugin:
+                # Nomad ignores driver settings outside of `config`; unused.py warns about them.
+                self._said.origins[f"{path}.{entry.name}"] = origin
+                continue
             if known is None:
                 where = f" in {path}" if path else ""
                 hint = did_you_mean(entry.name, fields)
@@ -100,7 +116,7 @@ class _Reader:
                 )
             wire, hint_type = known
             inner = f"{path}.{wire}" if path else wire
-            self._said.origins[inner] = f"{text.name}:{text.place(entry.start)[0]}"
+            self._said.origins[inner] = origin
             self._setting(hint_type, wire, entry, inner, out)
 
     def _setting(self, hint: Any, name: str, entry: Entry, path: str, out: Layer) -> None:
@@ -116,8 +132,11 @@ class _Reader:
             raise self._document.error(
                 entry, f"{path} is a setting, not a block", f"Write {name} = value."
             )
-        else:
-            out[name] = self._value(kind, entry.value, path)
+        elif _is_unset(entry.value, kind):
+            # Generated files write null or "" for what is not set; the default or an earlier value stays.
+            return
+        elif (value := self._value(kind, entry.value, path)) != 0 or path not in ZERO_IS_UNSET:
+            out[name] = value
 
     def _map(self, value_kind: Any, name: str, entry: Entry, path: str, out: Layer) -> None:
         """A map: of text, of anything, or of blocks by their label."""
@@ -135,11 +154,24 @@ class _Reader:
             for part in parts:
                 _deep(out.setdefault("default", {}), self._free(part))
         else:
-            for label, part in self._document.labelled_blocks(entry):
+            for label, part in self._labeled(entry, value_kind):
                 if isinstance(value_kind, type) and issubclass(value_kind, msgspec.Struct):
                     self.block(value_kind, part, f"{path}.{label}", out.setdefault(label, {}))
                 else:
                     _deep(out.setdefault(label, {}), self._free(part))
+
+    def _labeled(self, entry: Entry, kind: Any) -> list[tuple[str, Part]]:
+        """Blocks by label. HCL 1 also takes the label as a key inside: `host_volume { "a" = { ... } }`."""
+        inner = [one for part in self._document.blocks(entry) for one in part.entries]
+        settings = getattr(kind, "__struct_fields__", ())
+        nested = [
+            (one.name, one.value)
+            for one in inner
+            if isinstance(one.value, Part) and not one.labels and one.name not in settings
+        ]
+        if nested and len(nested) == len(inner) and not entry.labels:
+            return nested
+        return self._document.labelled_blocks(entry)
 
     def _free(self, part: Part) -> Layer:
         """A free map as plain values; blocks of the same name are merged, labels nest."""
@@ -193,14 +225,25 @@ class _Reader:
         )
 
 
+def _is_unset(value: ast.Node, kind: Any) -> bool:
+    if not isinstance(value, ast.Literal):
+        return False
+    return value.value is None or (value.value == "" and kind in (str, "duration"))
+
+
 def _holds_labels(parts: list[Part]) -> bool:
     """Whether these are labeled blocks in their JSON form, where the labels are keys one level further in."""
     entries = [entry for part in parts for entry in part.entries]
     return (
         bool(entries)
         and not any(part.is_block for part in parts)
-        and all(isinstance(entry.value, Part | ast.Items) for entry in entries)
+        and all(_is_block(entry.value) for entry in entries)
     )
+
+
+def _is_block(value: ast.Node) -> bool:
+    items = value.items if isinstance(value, ast.Items) else [value]
+    return all(isinstance(item, Part) for item in items)
 
 
 def _deep(under: Layer, over: Layer) -> None:
@@ -239,8 +282,8 @@ def _text(value: Any) -> str:
 def _flag(value: Any) -> bool:
     if isinstance(value, bool):
         return value
-    if isinstance(value, str) and value.lower() in ("true", "1", "false", "0"):
-        return value.lower() in ("true", "1")
+    if (word := str(value).lower()) in ("true", "t", "1", "false", "f", "0"):
+        return word in ("true", "t", "1")
     raise ValueError
 
 
@@ -248,7 +291,7 @@ def _whole(value: Any) -> int:
     if isinstance(value, int) and not isinstance(value, bool):
         return value
     if isinstance(value, str):
-        return int(value) if value.strip("+-").isdecimal() else _refuse()
+        return integer(value)
     if isinstance(value, float) and value.is_integer():
         return int(value)
     raise ValueError
@@ -265,11 +308,9 @@ def _decimal(value: Any) -> float:
 def _span_ns(value: Any) -> int:
     if isinstance(value, str):
         return parse_duration(value)
+    if value == 0 and not isinstance(value, bool):
+        return 0
     raise ValueError('a unit is missing, as in "10s"')
-
-
-def _refuse() -> int:
-    raise ValueError
 
 
 _READERS: dict[Any, tuple[Callable[[Any], Any], str]] = {

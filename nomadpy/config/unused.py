@@ -60,6 +60,7 @@ REASONS: dict[str, str] = {
     "client.preferred_address_family": _TUNING,
     "client.server_join.retry_interval": _JOIN,
     "client.server_join.retry_max": _JOIN,
+    "client.stats": "Nomad has retired it",
     "client.template.consul_retry": _CONSUL,
     "client.template.max_stale": "templates read the newest value",
     "client.template.nomad_retry.attempts": "reads are tried again for as long as a task needs them",
@@ -162,6 +163,8 @@ def unused_settings(config: Config) -> list[str]:
 
 def _reason(path: str) -> str | None:
     names = path.split(".")
+    if names[0] == "plugin" and len(names) > 2 and names[-1] not in ("args", "config"):
+        return "a driver's settings belong in its config block"
     for count in range(len(names), 0, -1):
         reason = REASONS.get(".".join(names[:count]))
         if reason is not None:

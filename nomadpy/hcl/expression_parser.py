@@ -18,7 +18,7 @@ from nomadpy.hcl.scanner import (
     Token,
     scan,
 )
-from nomadpy.hcl.template_parser import JSON_LETTERS, LETTERS, template
+from nomadpy.hcl.template_parser import HCL1_LETTERS, JSON_LETTERS, LETTERS, template
 
 _LEVELS: tuple[frozenset[str], ...] = (
     frozenset(("||",)),
@@ -39,7 +39,7 @@ class ExpressionParser:
     def __init__(self, text: str, *, is_json: bool = False, lenient: bool = False) -> None:
         self.text = text
         self.is_json = is_json
-        self.letters = JSON_LETTERS if is_json or lenient else LETTERS
+        self.letters = HCL1_LETTERS if lenient else JSON_LETTERS if is_json else LETTERS
         self.tokens = [one for one in scan(text, lenient=lenient) if one.kind != COMMENT]
         self.at = 0
         self._depth = 0

@@ -6,6 +6,7 @@ a block may be assigned (`server = { ... }`), lists and blocks may end with a co
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -16,6 +17,8 @@ from nomadpy.hcl.scanner import END, HEREDOC, MAX_NESTING, NAME, NEWLINE, NUMBER
 from nomadpy.hcl.template_parser import template
 
 _WORDS: dict[str, bool | None] = {"true": True, "false": False, "null": None}
+_VALUE_STARTS = (QUOTE, HEREDOC, NUMBER, "{", "[")
+_INTEGERS = ((r"[-+]?0[xX][0-9a-fA-F]+", 16), (r"[-+]?0[0-7]+", 8), (r"[-+]?[0-9]+", 10))
 
 
 class Place(Protocol):
@@ -168,15 +171,15 @@ class _Parser(ExpressionParser):
             found = self._called(name)
             raise self.fault(name, f"expected the name of a setting or block, found {found}", "")
         text = self._text(name)
-        end, token, labels = self._last_end(), self.next(), []
+        end, token, labels = self._last_end(), self._next_or_opening(), []
         if token.kind in ("=", ":"):
-            if self.peek().kind in (NEWLINE, END):
+            if self.peek().kind in (NEWLINE, END) and not self._skip_lines_before(_VALUE_STARTS):
                 found = self._called(self.peek())
                 raise self.fault(token, f'expected a value after "{token.kind}", found {found}', "")
             return Entry(text, name.start, end, (), self._value())
         while token.kind in (NAME, QUOTE):
             labels.append(self._text(token))
-            token = self.next()
+            token = self._next_or_opening()
         if token.kind != "{":
             raise self.fault(
                 token,
@@ -184,6 +187,20 @@ class _Parser(ExpressionParser):
                 f"A setting is written {text} = value, a block {text} {{ ... }}.",
             )
         return Entry(text, name.start, end, tuple(labels), self.body(token))
+
+    def _next_or_opening(self) -> Token:
+        """The next token. The "=" or "{" of an entry may be on a later line."""
+        self._skip_lines_before(("=", "{"))
+        return self.next()
+
+    def _skip_lines_before(self, kinds: tuple[str, ...]) -> bool:
+        """Move past line ends if a token of one of these kinds follows them; return whether one does."""
+        at = self.at
+        while self.tokens[at].kind == NEWLINE:
+            at += 1
+        if self.tokens[at].kind in kinds:
+            self.at = at
+        return self.tokens[at].kind in kinds
 
     def _value(self) -> ast.Node:
         token = self.next()
@@ -256,11 +273,17 @@ class _Parser(ExpressionParser):
         return names.get(token.kind) or f'"{self.word(token)}"'
 
 
+def integer(text: str) -> int:
+    """Return an integer as HCL 1 reads it: 0x10 is hexadecimal and 010 is octal. Raises ValueError without a message."""
+    for pattern, base in _INTEGERS:
+        if re.fullmatch(pattern, text):
+            return int(text, base)
+    raise ValueError
+
+
 def _number(text: str) -> int | float:
-    if text[:2] in ("0x", "0X"):
-        return int(text, 16)
     try:
-        return int(text)
+        return integer(text)
     except ValueError:
         value = float(text)
         return int(value) if value.is_integer() and "." not in text else value

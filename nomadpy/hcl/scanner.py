@@ -51,7 +51,7 @@ _STRICT = _tokens(r"(?:[ \t]|\r(?=\n))+", r"[^\W\d][\w-]*", _NUMBER)
 _LENIENT = _tokens(
     r"[ \t\r\ufeff]+",
     r"[^\W\d][\w.-]*",
-    rf"0[xX][0-9a-fA-F]+|{_NUMBER}|\.[0-9]+(?:[eE][+-]?[0-9]+)?",
+    rf"0[xX][0-9a-fA-F]+|[0-9]+\.(?![\w.])|{_NUMBER}|\.[0-9]+(?:[eE][+-]?[0-9]+)?",
 )
 _INSIDE = re.compile(r'"(?:[^"\\\n]|\\.)*"|[{}]|[^"{}]+')
 """What a `${` may hold: text in quotes, a brace, or anything else."""

@@ -19,9 +19,22 @@ from nomadpy.hcl.scanner import (
     Token,
 )
 
-_ESCAPE = re.compile(r"\\(u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}|.)|\$\$\{|%%\{", re.DOTALL)
+_ESCAPE = re.compile(
+    r"\\(u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}|x[0-9a-fA-F]{2}|[0-7]{3}|.)|\$\$\{|%%\{", re.DOTALL
+)
 LETTERS = {"n": "\n", "r": "\r", "t": "\t", '"': '"', "\\": "\\"}
 JSON_LETTERS = {**LETTERS, "/": "/", "b": "\b", "f": "\f"}
+HCL1_LETTERS = {
+    **JSON_LETTERS,
+    "a": "\a",
+    "v": "\v",
+    **{
+        form.format(code): chr(code)
+        for code in range(128)
+        for form in ("x{:02x}", "x{:02X}", "{:03o}")
+    },
+}
+"""HCL 1 has Go's escapes. Of those for single bytes, the ones that are a whole character are read."""
 
 
 class Parser(Protocol):
@@ -226,7 +239,7 @@ def unescaped(text: str, start: int, letters: Mapping[str, str]) -> str:
         code = found.group(1)
         if code is None:
             return found.group()[1:]
-        if len(code) > 1:
+        if len(code) > 3:
             number = int(code[1:], 16)
             # Halves of a pair are joined below.
             return chr(number) if number <= 0x10FFFF else "\ufffd"

@@ -141,7 +141,7 @@ def _group(raw: Block, job: Block, shared: dict[str, Any]) -> Block:
     if "Disconnect" in group:
         group["Disconnect"] = _disconnect(group)
     if "Consul" in group:
-        group["Consul"] = filled(defaults.CONSUL, group["Consul"])
+        group["Consul"] = defaults.consul(group["Consul"])
     weigh(group)
     if "Volumes" in group:
         group["Volumes"] = {
@@ -162,6 +162,7 @@ def _group(raw: Block, job: Block, shared: dict[str, Any]) -> Block:
 def _disconnect(group: Block) -> Block:
     """The disconnect block; the old PreventRescheduleOnLost takes the place of a default for Replace."""
     strategy = filled(defaults.DISCONNECT, group["Disconnect"])
+    strategy["Reconcile"] = strategy["Reconcile"] or defaults.DISCONNECT["Reconcile"]
     if group.get("PreventRescheduleOnLost") and "Replace" not in group["Disconnect"]:
         del strategy["Replace"]
     return strategy

@@ -52,7 +52,7 @@ def task(raw: Block, job: Block, group: Block) -> Block:
     if "Vault" in one:
         one["Vault"] = _vault(one["Vault"])
     if "Consul" in one:
-        one["Consul"] = filled(defaults.CONSUL, one["Consul"])
+        one["Consul"] = defaults.consul(one["Consul"])
     if "VolumeMounts" in one:
         one["VolumeMounts"] = [
             filled(defaults.VOLUME_MOUNT, mount) for mount in one["VolumeMounts"]
@@ -121,19 +121,18 @@ def services(raw: list[Block], job: Block, group: Block, one: Block | None) -> l
 def _service(raw: Block, job: Block, group: Block, one: Block | None) -> Block:
     service = without_empty(raw)
     parts = {"JOB": str(job["Name"]), "TASKGROUP": str(group["Name"]), "GROUP": str(group["Name"])}
-    base = f"{parts['JOB']}-{parts['TASKGROUP']}"
-    if one is not None:
-        parts["TASK"] = str(one["Name"])
-        base = f"{base}-{parts['TASK']}"
-    parts["BASE"] = base
-    name = service.get("Name") or base
-    # What is not known here (${TASK} of a group's service) stays for the client.
-    service["Name"] = _INTERPOLATED.sub(lambda found: parts.get(found[1], found[0]), str(name))
+    of_group = f"{parts['JOB']}-{parts['TASKGROUP']}"
+    parts["TASK"] = "group" if one is None else str(one["Name"])
+    parts["BASE"] = f"{of_group}-{parts['TASK']}"
+    name = service.get("Name") or (of_group if one is None else parts["BASE"])
+    service["Name"] = _INTERPOLATED.sub(lambda found: parts[found[1]], str(name))
     service["AddressMode"] = service.get("AddressMode") or "auto"
     service["OnUpdate"] = service.get("OnUpdate") or "require_healthy"
     service["Provider"] = service.get("Provider") or defaults.service_provider(service)
     service["Cluster"] = service.get("Cluster") or "default"
     service["Namespace"] = job["Namespace"] if service["Provider"] == "nomad" else ""
+    if "Weights" in service:
+        service["Weights"] = defaults.service_weights(service["Weights"])
     # What the service says of restarts is stored with each check only.
     inherited = service.pop("CheckRestart", None)
     if "Checks" in service:
@@ -148,16 +147,12 @@ def _check(raw: Block, service: Block, inherited: Block | None) -> Block:
     if not check.get("Name"):
         check["Name"] = f'service: "{service["Name"]}" check'
     check["OnUpdate"] = check.get("OnUpdate") or service["OnUpdate"]
-    if "InitialStatus" in check:
-        check["InitialStatus"] = str(check["InitialStatus"]).lower()
+    for key in check.keys() & {"InitialStatus", "Type", "Protocol"}:
+        check[key] = str(check[key]).lower()
     restart = check.get("CheckRestart")
     if restart is not None or inherited is not None:
-        check["CheckRestart"] = _check_restart({**(inherited or {}), **(restart or {})})
+        check["CheckRestart"] = defaults.check_restart(inherited, restart)
     return check
-
-
-def _check_restart(raw: Block) -> Block:
-    return {"Limit": 0, "Grace": 10**9, "IgnoreWarnings": False, **raw}
 
 
 def _connect(raw: Block) -> Block:
@@ -200,10 +195,6 @@ def _template(raw: Block) -> Block:
     script = template.get("ChangeScript")
     if script is not None:
         template["ChangeScript"] = filled(defaults.CHANGE_SCRIPT, script)
-    wait = template.get("Wait")
-    if wait is not None:
-        minimum = wait.get("Min", 5 * 10**9)
-        template["Wait"] = {"Min": minimum, "Max": wait.get("Max", 4 * minimum)}
     return template
 
 

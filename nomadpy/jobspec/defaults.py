@@ -133,3 +133,24 @@ def reschedule_policy(job_type: str) -> Block:
 def service_provider(service: Block) -> str:
     """The provider of a service that names none. There is no Consul to register with, but `connect` requires that provider."""
     return "consul" if service.get("Connect") else "nomad"
+
+
+def service_weights(weights: Block) -> Block:
+    """The `weights` block of a service with its defaults."""
+    return {name: max(weights.get(name) or 0, 1) for name in ("Passing", "Warning")}
+
+
+def consul(block: Block) -> Block:
+    """A `consul` block with its defaults."""
+    return {name: block.get(name) or value for name, value in CONSUL.items()}
+
+
+def check_restart(of_service: Block | None, of_check: Block | None) -> Block:
+    """The `check_restart` block of a check over that of its service. A limit of 0 is what a block without one has."""
+    merged: Block = {"Limit": 0, "Grace": SECOND, "IgnoreWarnings": False}
+    for block in (of_service or {}, of_check or {}):
+        merged["Limit"] = block.get("Limit") or merged["Limit"]
+        merged["IgnoreWarnings"] = block.get("IgnoreWarnings") or merged["IgnoreWarnings"]
+        if block.get("Grace") is not None:
+            merged["Grace"] = block["Grace"]
+    return merged

@@ -26,5 +26,7 @@ def valid_label(text: str) -> bool:
 
 
 def valid_hostname(text: str) -> bool:
-    """Whether `text` is a DNS name."""
-    return len(text) <= 253 and all(_LABEL.fullmatch(part) for part in text.split("."))
+    """Whether `text` is a DNS name, which may contain underscores."""
+    return len(text) <= 253 and all(
+        _LABEL.fullmatch(part) for part in text.replace("_", "a").split(".")
+    )

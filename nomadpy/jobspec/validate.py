@@ -201,7 +201,7 @@ def _periodic(periodic: PeriodicConfig, job_type: str) -> list[str]:
     if job_type not in ("batch", "sysbatch"):
         faults.append('Periodic can only be used with "batch" or "sysbatch" scheduler')
     inner: list[str] = []
-    if not periodic.spec and not periodic.specs:
+    if not periodic.spec and not any(periodic.specs or ()):
         inner.append("Must specify a spec")
     if periodic.spec and periodic.specs:
         inner.append("Only cron or crons may be used")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 
 from nomadpy.jobspec.durations import SECOND, format_duration, go_quote
@@ -16,6 +17,7 @@ ADDRESS_MODES = ("auto", "alloc", "auto_advertise", "driver", "host")
 PROVIDERS = ("consul", "nomad")
 CHECK_TYPES = ("http", "tcp", "script", "grpc")
 ON_UPDATE = ("require_healthy", "ignore_warnings", "ignore")
+_ABSOLUTE_URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
 MIN_CHECK_INTERVAL = SECOND
 MIN_CHECK_TIMEOUT = SECOND
 
@@ -148,12 +150,20 @@ def _check_faults(check: ServiceCheck, service: Service, labels: set[str]) -> li
         )
     if check.type == "http" and not check.path:
         faults.append("http type must have http path")
-    if check.type == "http" and "://" in check.path:
+    if check.type == "http" and _ABSOLUTE_URL.match(check.path):
         faults.append("relative http path is required, not a URL")
     if check.type == "script" and not check.command:
         faults.append("script type must have a valid script path")
     if check.type == "http" and check.protocol not in ("", "http", "https"):
         faults.append(f"check protocol must be http or https; not {go_quote(check.protocol)}")
+    if check.address_mode not in ("", *ADDRESS_MODES):
+        faults.append(
+            f"address_mode must be alloc, driver or host; not {go_quote(check.address_mode)}"
+        )
+    if check.on_update not in ("", *ON_UPDATE):
+        faults.append(
+            f"on_update must be one of {', '.join(ON_UPDATE)}; not {go_quote(check.on_update)}"
+        )
     if check.initial_status not in ("", "passing", "warning", "critical"):
         faults.append(
             f"invalid initial check state ({check.initial_status}), must be one of critical, warning, passing or empty"

@@ -197,10 +197,17 @@ def _blocks(task: Task) -> list[str]:
         )
         faults.append(f"Lifecycle validation failed: {what}")
     for number, mount in enumerate(task.volume_mounts or []):
+        if mount.volume and mount.destination is None:
+            faults.append(f"Volume Mount ({number}) has no destination")
         if mount.propagation_mode not in (None, "", *PROPAGATION):
             faults.append(
                 f"Volume Mount ({number}) has an invalid propagation mode: {go_quote(mount.propagation_mode or '')}"
             )
+    faults += [
+        f"Secret {go_quote(secret.name)} must have a provider and a path"
+        for secret in task.secrets or []
+        if not (secret.provider and secret.path)
+    ]
     names: set[str] = set()
     for action in task.actions or []:
         if not action.name or not action.command:
@@ -275,14 +282,12 @@ def _template_faults(template: Template) -> list[str]:
             )
         elif not template.change_script.command:
             faults.append("must specify script path value when change mode is script")
-        if template.envvars:
-            faults.append("cannot use scripts with env var templates")
     elif template.change_mode not in ("noop", "restart", "deploy"):
         faults.append("invalid change mode: must be one of noop, restart, signal, script")
     if (template.splay or 0) < 0:
         faults.append("Must specify positive splay value")
     perms = template.perms or ""
-    if perms and (len(perms) > 5 or set(perms) - set("01234567")):
+    if len(perms.lstrip("0")) > 4 or set(perms) - set("01234567"):
         faults.append(
             f"Failed to parse {go_quote(perms)} as octal: strconv.ParseUint: parsing {go_quote(perms)}: invalid syntax"
         )
@@ -300,6 +305,8 @@ def _template_faults(template: Template) -> list[str]:
 def _identity_faults(task: Task) -> list[str]:
     faults: list[str] = []
     seen: set[str] = {"default"}
+    if task.identity is not None:
+        faults += nested("Default identity is invalid", _identity_change_faults(task.identity))
     for identity in task.identities or []:
         if identity.name in seen:
             faults.append(f"Identity {go_quote(identity.name)} is defined twice")
@@ -323,6 +330,14 @@ def _one_identity_faults(identity: WorkloadIdentity) -> list[str]:
     for number, audience in enumerate(identity.audience or [], 1):
         if not audience:
             faults.append(f"an empty string is an invalid audience ({number})")
+    faults += _identity_change_faults(identity)
+    if identity.filepath and escapes(identity.filepath):
+        faults.append("filepath escapes allocation directory")
+    return faults
+
+
+def _identity_change_faults(identity: WorkloadIdentity) -> list[str]:
+    faults: list[str] = []
     if identity.change_mode not in IDENTITY_CHANGE_MODES:
         faults.append(
             f"invalid change_mode {go_quote(identity.change_mode)}; must be one of noop, restart, signal"
@@ -331,8 +346,6 @@ def _one_identity_faults(identity: WorkloadIdentity) -> list[str]:
         faults.append('change_signal must be specified when using change_mode "signal"')
     if identity.ttl < 0:
         faults.append(f"ttl must be >= 0: {format_duration(identity.ttl)}")
-    if identity.filepath and escapes(identity.filepath):
-        faults.append("filepath escapes allocation directory")
     return faults
 
 

@@ -224,7 +224,6 @@ def test_settings_without_effect_are_listed_with_place_and_reason() -> None:
     ("setting", "fault"),
     [
         ('bridge_network_subnet = "172.26.64.1/20"', "must be a range of addresses"),
-        ('bridge_network_subnet = ""', "must be a range of addresses"),
         ('bridge_network_subnet = "fd00::/64"', "must be a range of IPv4 addresses"),
         ('bridge_network_subnet_ipv6 = "10.0.0.0/8"', "must be a range of IPv6 addresses"),
         ('bridge_network_name = "much-too-long-a-name"', "at most 15 characters"),
@@ -357,3 +356,9 @@ def test_a_configuration_that_windows_saved_is_read(tmp_path: pathlib.Path) -> N
     file.write_bytes('name = "café"\r\nregion = "eu"\r\n'.encode("utf-16"))
     config = load([str(file)], {}, dev=True)
     assert (config.name, config.region) == ("café", "eu")
+
+
+def test_a_driver_setting_outside_of_config_is_reported_as_unused():
+    config = load_text(SERVER + 'plugin "docker" { pull_activity_timeout = "15m" }')
+    (warning,) = unused_settings(config)
+    assert "plugin.docker.pull_activity_timeout has no effect" in warning

@@ -31,10 +31,11 @@ async def parse(api: Api, request: Request) -> Reply:
     body = await body_of(api, request, bodies.JobsParseRequest)
     if not body.job_hcl.strip():
         raise InvalidRequestError("Job spec is empty")
-    return await json_response(request, await asyncio.to_thread(_parsed, body))
+    return await json_response(request, await asyncio.to_thread(parsed, body))
 
 
-def _parsed(body: bodies.JobsParseRequest) -> dict[str, Any]:
+def parsed(body: bodies.JobsParseRequest) -> dict[str, Any]:
+    """Return the job of the request. Raises InvalidRequestError."""
     variables = [NamedText(_FILE, body.variables)] if body.variables else []
     try:
         job = parse_job(NamedText(_FILE, body.job_hcl), _functions(), files=variables, strict=False)

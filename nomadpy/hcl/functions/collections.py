@@ -117,7 +117,13 @@ def _concat(*values: Any) -> tuple[Any, ...]:
         raise FunctionError("at least one argument is required")
     lists = [_listed(value, at, "seqs") for at, value in enumerate(values)]
     found = tuple(itertools.chain(*lists))
-    return ListOf(found) if all(isinstance(one, ListOf) for one in lists) else found
+    return _as_list(found) if all(isinstance(one, ListOf) for one in lists) else found
+
+
+def _as_list(items: tuple[Any, ...]) -> tuple[Any, ...]:
+    """The items converted to their common type; unchanged if they have none."""
+    common = unified([type_of(item) for item in items])
+    return items if common is None else ListOf(convert(item, common) for item in items)
 
 
 def _flatten(value: Any) -> tuple[Any, ...]:
@@ -178,6 +184,8 @@ def _zipmap(keys: tuple[str, ...], values: Any) -> dict[str, Any]:
         raise FunctionError(
             f"number of keys ({len(keys)}) does not match number of values ({len(values)})"
         )
+    if None in keys:
+        raise FunctionError("a key must not be null")
     merged = dict(zip(keys, values, strict=True))
     return MapOf(merged) if isinstance(values, ListOf) else merged
 
@@ -223,7 +231,7 @@ def _set_product(*values: Any, limit: int) -> tuple[Any, ...]:
     lists = [_listed(value, at, "sets") for at, value in enumerate(values)]
     if math.prod(map(len, lists)) * len(lists) > limit // 64:
         raise FunctionError("the result is too long")
-    product = itertools.product(*lists)
+    product = itertools.product(*map(_as_list, lists))
     if all(isinstance(one, SetOf) for one in lists):
         return set_of(list(product))
     return ListOf(product)

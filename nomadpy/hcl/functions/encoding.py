@@ -25,7 +25,8 @@ _NAMESPACES = {
 
 def _base64_decode(value: str) -> str:
     try:
-        data = base64.b64decode(value, validate=True)
+        # Line breaks are ignored, as in the output of `base64` and in heredocs.
+        data = base64.b64decode(value.replace("\n", "").replace("\r", ""), validate=True)
     except (binascii.Error, ValueError) as cause:
         raise FunctionError("failed to decode base64 data") from cause
     try:

@@ -14,17 +14,15 @@ from nomadpy.hcl.functions.signature import (
     FunctionError,
     Parameter,
     text,
-    whole,
 )
 from nomadpy.hcl.values import (
     BOOL,
     NUMBER,
+    NUMBERS,
     STRING,
     ConversionError,
     ListOf,
-    SetOf,
     convert,
-    kind_of,
     to_text,
 )
 
@@ -71,7 +69,9 @@ def _format(pattern: str, *values: Any, limit: int) -> str:
 
 def _verb(verb: str, value: Any, flags: str, digits: int | None, found: re.Match[str]) -> str:
     if verb == "v":
-        if "#" not in flags and isinstance(value, (str, bool, Decimal)):
+        if "#" not in flags and isinstance(value, Decimal):
+            return _shortest(value)
+        if "#" not in flags and isinstance(value, (str, bool)):
             return to_text(value)
         return json_text(value)
     if value is None:
@@ -93,11 +93,14 @@ def _verb(verb: str, value: Any, flags: str, digits: int | None, found: re.Match
         return to_text(value)
     sign = "+" if "+" in flags else " " if " " in flags else ""
     if verb in "dboxX":
-        if value != value.to_integral_value():
+        if not value.is_finite() or value != value.to_integral_value():
             raise FunctionError(
                 f'unsupported value for "{found.group()}" at {found.start()}: an integer is required'
             )
-        return format(whole(value), f"{sign}{verb}")
+        prefix = f"0{verb}" if "#" in flags and verb in "bxX" else ""
+        # Through Decimal for base 10, where Python limits the digits of an int.
+        shown = to_text(value.copy_abs()) if verb == "d" else format(abs(int(value)), verb)
+        return ("-" if value < 0 else sign) + prefix + shown.zfill(digits or 0)
     if verb in "eEfFgG":
         return sign_of(value, sign) + _real(verb, value, digits)
     raise FunctionError(f'unsupported format verb "{verb}" at {found.start()}')
@@ -116,10 +119,14 @@ def _real(verb: str, value: Decimal, digits: int | None) -> str:
         return format(number, f".{6 if digits is None else digits}{verb}")
     if digits is not None:
         return format(number, f".{digits}{verb}")
-    if number == 0 or 1e-4 <= abs(number) < 1e21:
-        return to_text(Decimal(repr(number)))
-    shown = repr(number)
-    return shown if verb == "g" else shown.upper()
+    return _shortest(value) if verb == "g" else _shortest(value).upper()
+
+
+def _shortest(value: Decimal) -> str:
+    """Go's %g of a big number: all its digits, with an exponent below 1e-4 and from 1e6 on."""
+    if not value.is_finite() or value == 0 or -4 <= value.adjusted() < 6:
+        return to_text(value)
+    return f"{to_text(value.scaleb(-value.adjusted(), NUMBERS))}e{value.adjusted():+03d}"
 
 
 def _padded(shown: str, flags: str, width: int, *, numeric: bool) -> str:
@@ -131,16 +138,12 @@ def _padded(shown: str, flags: str, width: int, *, numeric: bool) -> str:
     if "0" in flags and numeric:
         signed = shown[:1] in ("-", "+", " ")
         return shown[:signed] + "0" * missing + shown[signed:]
-    return " " * missing + shown
+    return ("0" if "0" in flags else " ") * missing + shown
 
 
 def _format_list(pattern: str, *values: Any, limit: int) -> ListOf:
     length, first = -1, 0
     for position, value in enumerate(values, 1):
-        if isinstance(value, SetOf):
-            raise ArgumentError(
-                f'Invalid value for "args" parameter: {kind_of(value)} has no order.', position
-            )
         if not isinstance(value, tuple):
             continue
         if length >= 0 and len(value) != length:

@@ -25,7 +25,10 @@ def bcrypt(random_bytes: Callable[[int], bytes]) -> Function:
         if len(costs) > 1:
             raise FunctionError("bcrypt() takes no more than two arguments")
         cost = whole(costs[0], "cost") if costs else _COST
-        if not 4 <= cost <= _MAX_COST:
+        if cost < 4:
+            # As in Go's bcrypt, a cost below the minimum means the default.
+            cost = _COST
+        if cost > _MAX_COST:
             raise FunctionError(f"the cost must be between 4 and {_MAX_COST}")
         if len(password.encode()) > 72:
             raise FunctionError("a password has at most 72 bytes")

@@ -46,7 +46,9 @@ def _substr(value: str, offset: Decimal, length: Decimal) -> str:
 
 def _indent(spaces: Decimal, value: str, *, limit: int) -> str:
     width = whole(spaces, "spaces")
-    _bounded(len(value) + max(0, width) * value.count("\n"), limit)
+    if width < 0:
+        raise FunctionError("the number of spaces must not be negative")
+    _bounded(len(value) + width * value.count("\n"), limit)
     return value.replace("\n", "\n" + " " * width)
 
 

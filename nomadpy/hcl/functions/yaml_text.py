@@ -82,7 +82,8 @@ def _is_marked(node: Any, word: str) -> bool:
 
 def _encode(value: Any) -> str:
     shown = _shown(value, 0)
-    return shown.removeprefix("\n") + "\n"
+    # A document that is one unquoted scalar gets an end marker.
+    return shown.removeprefix("\n") + ("\n" if isinstance(value, str | tuple | dict) else "\n...\n")
 
 
 def _shown(value: Any, indent: int) -> str:

@@ -72,7 +72,7 @@ class BlockReader:
                 wire = its.blocks[attribute.name].wire
                 found[wire] = self.guarded(None, map_attribute, attribute, evaluator)
         self._blocks(its, blocks, found)
-        self.faults += missing_fields(name, its, body, block.opened)
+        self.faults += missing_fields(name, its, body, block)
         normalize = NORMALIZE.get(name)
         if normalize is not None:
             self.guarded(None, normalize, found, block)
@@ -189,6 +189,11 @@ class BlockReader:
                 self.faults.append(unsupported_block(block, its.blocks, its.attributes).fault)
             elif field.is_block:
                 self.faults += label_faults(block, label_of(field))
+            elif (name, block.type) in _ALSO_ATTRIBUTES and block.type in body.attributes:
+                said = f"{block.type} is also set as an argument. Keep only one of them."
+                self.faults.append(
+                    Fault(block.start, block.end, f"Duplicate {block.type} block", said)
+                )
 
     def _blocks(
         self, its: Schema, blocks: list[tuple[ast.Block, Evaluator]], found: dict[str, Any]

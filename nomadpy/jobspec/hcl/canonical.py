@@ -93,7 +93,7 @@ def _group(group: _Block, job: _Block, kind: str) -> None:
     _fill(group, {"Count": 1})
     _fill(group, {"EphemeralDisk": {}})
     _fill(group["EphemeralDisk"], defaults.EPHEMERAL_DISK)
-    _fill(group["Consul"], defaults.CONSUL)
+    group["Consul"] = group["Consul"] and defaults.consul(group["Consul"])
     _fill(group["Disconnect"], defaults.DISCONNECT)
     if job["Update"] or group["Update"]:
         _merge(group, "Update", job["Update"], defaults.UPDATE)
@@ -125,7 +125,7 @@ def _task(task: _Block, group: _Block, job: _Block) -> None:
     if task["Vault"]:
         _fill(task["Vault"], defaults.VAULT | {"ChangeSignal": "SIGHUP"})
         task["Vault"]["Cluster"] = task["Vault"]["Cluster"] or "default"
-    _fill(task["Consul"], defaults.CONSUL)
+    task["Consul"] = task["Consul"] and defaults.consul(task["Consul"])
     if plugin := task.get("CSIPluginConfig"):
         plugin |= {name: plugin[name] or value for name, value in defaults.CSI_PLUGIN.items()}
     _weigh(task)
@@ -138,13 +138,8 @@ def _task(task: _Block, group: _Block, job: _Block) -> None:
         _fill(template, defaults.TEMPLATE)
         template["ChangeSignal"] = template["ChangeSignal"].upper()
         _fill(template["ChangeScript"], defaults.CHANGE_SCRIPT)
-        if wait := template["Wait"]:
-            _fill(wait, {"Min": 5 * SECOND})
-            _fill(wait, {"Max": 4 * wait["Min"]})
     for mount in _each(task, "VolumeMounts"):
         _fill(mount, defaults.VOLUME_MOUNT)
-    for policy in _each(task, "ScalingPolicies"):
-        _fill(policy, {"Min": 0, "Enabled": True})
     for service in _each(task, "Services"):
         _service(service, f"{job['Name']}-{group['Name']}-{task['Name']}")
 
@@ -188,10 +183,13 @@ def _service(service: _Block, name: str) -> None:
         ("Cluster", "default"),
     ):
         service[field] = service[field] or value
-    _fill(service["CheckRestart"], {"Grace": SECOND})
+    service["Weights"] = service["Weights"] and defaults.service_weights(service["Weights"])
     for check in _each(service, "Checks"):
         check["OnUpdate"] = check["OnUpdate"] or service["OnUpdate"]
-        _fill(check["CheckRestart"], {"Grace": SECOND})
+        if check["CheckRestart"] or service["CheckRestart"]:
+            check["CheckRestart"] = defaults.check_restart(
+                service["CheckRestart"], check["CheckRestart"]
+            )
     if service["Connect"]:
         _connect(service["Connect"])
 

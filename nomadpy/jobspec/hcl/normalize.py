@@ -16,15 +16,16 @@ CONSTRAINTS = ("version", "semver", "regexp", "set_contains", "distinct_hosts", 
 """Operators that may be written as an attribute of their own: `version = ">= 1.2"`."""
 
 
-def missing_fields(name: str, its: Schema, body: ast.Body, opened: int) -> list[Fault]:
+def missing_fields(name: str, its: Schema, body: ast.Body, block: ast.Block) -> list[Fault]:
     """The required arguments that a block does not have."""
     wanted = [field.name for field in its.attributes.values() if field.required]
-    if name == "ScalingPolicy":
+    # The labeled ones are those of tasks.
+    if name == "ScalingPolicy" and not block.labels:
         wanted.append("max")
     return [
         Fault(
-            opened,
-            opened,
+            block.opened,
+            block.opened,
             "Missing required argument",
             f'The argument "{one}" is required, but no definition was found.',
         )
@@ -41,9 +42,6 @@ def _constraint(found: _Block, _block: ast.Block) -> None:
         if name == "distinct_property":
             found["LTarget"] = value
             found["Operand"] = name
-        elif name == "distinct_hosts":
-            if value == "true":
-                found["Operand"] = name
         else:
             found["Operand"], found["RTarget"] = name, value
     found["Operand"] = found["Operand"] or "="

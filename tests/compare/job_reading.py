@@ -1,0 +1,59 @@
+"""Parse and register jobs, thousands of times.
+
+Nomad answers over HTTP. For nomadpy, the functions behind those routes are called directly, which keeps `./run test` short.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import threading
+
+import msgspec
+
+from compare.agent import ApiError
+from compare.programs import NOMADPY
+from nomadpy.api.bodies import JobsParseRequest
+from nomadpy.api.routes.job_parsing import parsed
+from nomadpy.errors import InvalidRequestError, ValidationError
+from nomadpy.jobspec.decode import decode
+from nomadpy.models.job import Job
+from nomadpy.server.admission import admit
+from nomadpy.server.settings import ServerSettings
+from nomadpy.state.store import StateStore
+
+IN_PROCESS = threading.Lock()
+"""Held while a probe calls into nomadpy: msgspec can crash when two threads use a type for the first time."""
+_NUMBERS = itertools.count()
+# Nomad's handlers panic on a few inputs and close the connection.
+_REJECTIONS = (ApiError, ConnectionResetError, InvalidRequestError, ValidationError)
+_SETTINGS = ServerSettings(id="id", name="name", rpc_address="127.0.0.1:4647")
+_EMPTY = StateStore().snapshot()
+
+
+def parse(agent, text, *, canonicalize=False):
+    """Return the job of a file, or None if it is rejected."""
+    try:
+        if agent.program == NOMADPY:
+            with IN_PROCESS:
+                job = parsed(JobsParseRequest(job_hcl=text, canonicalize=canonicalize))
+            return msgspec.to_builtins(job)
+        return agent.call("/v1/jobs/parse", {"JobHCL": text, "Canonicalize": canonicalize})
+    except _REJECTIONS:
+        return None
+
+
+def stored(agent, job):
+    """Register the job as stopped and return it as the server stores it, or None if it is rejected."""
+    name = f"job-file-{next(_NUMBERS)}"
+    job = job | {"ID": name, "Stop": True}
+    try:
+        if agent.program == NOMADPY:
+            with IN_PROCESS:
+                text = msgspec.json.encode(admit(decode(job, Job), _SETTINGS, _EMPTY).job).decode()
+        else:
+            agent.call("/v1/jobs", {"Job": job})
+            text = agent.text(f"/v1/job/{name}")
+    except _REJECTIONS:
+        return None
+    return json.loads(text.replace(name, "j"))

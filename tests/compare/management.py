@@ -1,0 +1,16 @@
+"""Bootstrap ACLs once for the probes that share an agent."""
+
+from __future__ import annotations
+
+import threading
+
+from compare.agent import Agent
+
+_LOCK = threading.Lock()
+
+
+def management(agent: Agent) -> Agent:
+    """Return the agent, which from now on sends a management token."""
+    with _LOCK:
+        agent.token = agent.token or agent.call("/v1/acl/bootstrap", {})["SecretID"]
+    return agent

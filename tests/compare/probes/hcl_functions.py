@@ -1,0 +1,33 @@
+"""The functions and operators of job files, with arguments of every type."""
+
+from __future__ import annotations
+
+from compare.cases import cases, lines
+from compare.job_reading import parse
+from compare.registry import probe
+
+VALUES = ("null", '""', "0", "-1", "1.5", '"2"', '"x"', "true", "[]", "{}")
+
+
+def evaluate(agent, expression):
+    job = parse(agent, f'job "j" {{\nname = jsonencode([{expression}])\n}}\n')
+    return job["Name"][1:-1] if job else "error"
+
+
+@probe
+def arguments(agent):
+    seen = {}
+    for call in lines("functions.txt"):
+        name, _, rest = call.partition("(")
+        given = rest[:-1].split(" , ")
+        seen[f"{name}/valid"] = evaluate(agent, call)
+        for at in range(len(given)):
+            for value in VALUES:
+                changed = ", ".join([*given[:at], value, *given[at + 1 :]])
+                seen[f"{name}/{at + 1}/{value}"] = evaluate(agent, f"{name}({changed})")
+    return seen
+
+
+@probe
+def expressions(agent):
+    return {name: evaluate(agent, text) for name, text in cases("expressions.txt").items()}
