@@ -102,7 +102,13 @@ class Jobs(Kind):
         if faults := [fault for fault in faults if not fault.endswith(expected)]:
             raise NotTakenError("; ".join(faults))
         lines = map(str.strip, found["Warnings"].splitlines())
-        item.notes += [line[2:] for line in lines if line.startswith("* ")]
+        planned = self.setting.planned
+        coming = [
+            *(f'host volume "{name.rpartition(" on ")[0]}"' for name in planned["volume"]),
+            *(f'variable "{name}" does not exist' for name in planned["variable"]),
+        ]
+        notes = [line[2:] for line in lines if line.startswith("* ")]
+        item.notes += [note for note in notes if not any(text in note for text in coming)]
 
     def _without_consul(self, group: Json) -> list[str]:
         """Hand the group's services of Consul to this cluster, and return notes of that."""
