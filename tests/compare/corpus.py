@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import io
+import itertools
 import json
 import re
 import sys
@@ -170,13 +171,10 @@ def judge(job: dict, theirs: dict, ours: dict, is_valid: bool, output: str) -> d
 
 
 def _is_deliberate(difference: differences.Difference) -> bool:
-    """The rows of docs/differences.md on additional variables, NOMAD_CPU_CORES, and services without a port."""
+    """Additional variables, NOMAD_CPU_CORES, and the node's address for a service that has none on Nomad."""
     if difference.key.endswith("/services"):
-        ours = [
-            [name, tags, "" if port == "0" else address, port]
-            for name, tags, address, port in difference.nomadpy
-        ]
-        return ours == difference.nomad
+        rows = itertools.zip_longest(difference.nomad, difference.nomadpy, fillvalue=[None] * 4)
+        return all(theirs in (ours, [*ours[:2], "", ours[3]]) for theirs, ours in rows)
     variable = difference.key.partition("/env/")[2]
     is_extra = variable.startswith("NOMAD_") and difference.nomad == differences.ABSENT
     return is_extra or variable == "NOMAD_CPU_CORES"

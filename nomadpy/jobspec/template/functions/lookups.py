@@ -246,7 +246,8 @@ class Lookups:
 
 
 def by_tag(rows: Any) -> dict[str, list[Any]]:
-    found: dict[str, list[Any]] = {}
+    found = StringMap()
+    found.zero = []
     for row in _rows("byTag", rows):
         for tag in row["Tags"]:
             found.setdefault(tag, []).append(row)
