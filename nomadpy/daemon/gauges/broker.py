@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import collections
+
 from nomadpy.metrics import Registry
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.evaluation import Evaluation
@@ -12,6 +14,8 @@ from nomadpy.server.settings import SCHEDULER_TYPES
 from nomadpy.state.snapshot import Snapshot
 
 _RESCHEDULE = ("attempted", "limit", "wait_until")
+RETAIN_S = 60.0
+"""How long a reschedule is still reported after it ran: most delays are shorter than a scrape interval."""
 
 
 class BrokerGauges:
@@ -23,6 +27,7 @@ class BrokerGauges:
         self._reschedules = registry.table(
             *(f"nomad.scheduler.allocs.reschedule.{name}" for name in _RESCHEDULE)
         )
+        self._ran: collections.deque[tuple[float, Evaluation]] = collections.deque(maxlen=1000)
         broker.on_ack = self._observe
 
     def update(self, snapshot: Snapshot) -> None:
@@ -32,6 +37,8 @@ class BrokerGauges:
             self._registry.gauge(f"nomad.nomad.broker.{kind}_ready", ready)
             self._registry.gauge(f"nomad.nomad.broker.{kind}_unacked", unacked)
         delayed = {one.id: one for one in self._broker.delayed()}
+        since_s = self._registry.monotonic() - RETAIN_S
+        delayed |= {one.id: one for ran_s, one in self._ran if ran_s > since_s}
         waiting = set()
         for namespace, job_id in sorted({(one.namespace, one.job_id) for one in delayed.values()}):
             for alloc in snapshot.allocs_by_job(namespace, job_id):
@@ -51,6 +58,8 @@ class BrokerGauges:
         self._reschedules.keep(waiting)
 
     def _observe(self, evaluation: Evaluation, wait_s: float, process_s: float) -> None:
+        if to_ns(evaluation.wait_until) > 0:
+            self._ran.append((self._registry.monotonic(), evaluation))
         # No job label: timers never expire, so dispatched jobs would use up all series.
         labels = {"eval_type": evaluation.type, "triggered_by": evaluation.triggered_by}
         times = {"wait": wait_s, "process": process_s, "response": wait_s + process_s}

@@ -86,7 +86,7 @@ class RootKeys:
             commands.RootKeyDelete(key_id=request.id, force=truth(request.flags, "force")),
             request_id=request.options.request_id,
         )
-        return written({"Index": applied.index}, applied.index)
+        return Answer(index=applied.index)
 
 
 def key_meta(key: RootKey) -> RootKeyMeta:
