@@ -43,6 +43,13 @@ def names_and_addresses(agent):
 
 
 @probe
+def without_a_network(agent):
+    whole = group(daemon(Services=[service("bare-task")]), Services=[service("bare-group")])
+    found = registered(run(agent, "no-network", whole), 2)
+    return {name: row["Address"] for name, row in found.items()}
+
+
+@probe
 def address_modes(agent):
     modes = [
         service(f"mode-{mode}", PortLabel="web", AddressMode=mode)
