@@ -29,8 +29,7 @@ def git(*words: str) -> str:
 def test_the_table_of_formats_names_the_commits_of_the_recorded_data() -> None:
     manual = "".join(page.read_text("utf-8") for page in DOCUMENTS)
     table = dict(re.findall(r"^\| (\d+) \| `([0-9a-f]{7})` \|", manual, re.MULTILINE))
-    released = HIGHEST - 1 if f"\n| {HIGHEST} | not released yet |" in manual else HIGHEST
-    assert list(map(int, table)) == list(range(FIRST_RELEASED_FORMAT, released + 1))
+    assert list(map(int, table)) == list(range(FIRST_RELEASED_FORMAT, HIGHEST + 1))
     recorded = (ROOT / "tests/upgrade/recorded").glob("*.tar.xz")
     assert set(table.values()) == {file.name.partition(".")[0] for file in recorded}
     # An archive or a shallow clone has no history to compare with.
