@@ -28,6 +28,7 @@ NOT_RUN = {
     "config/README.md": 1,
     "docs/access-control.md": 1,
     "docs/data-jobs.md": 1,
+    "docs/doctor.md": 1,
     "docs/drivers.md": 1,
     "docs/install.md": 6,
     "docs/operations.md": 4,

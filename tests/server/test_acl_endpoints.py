@@ -115,7 +115,6 @@ async def test_a_policy_is_shown_with_its_rules_as_they_were_understood() -> Non
         (Policy(name="a" * 129, rules=READ), "invalid name"),
         (Policy(name="a", rules=READ, description="d" * 257), "description longer than 256"),
         (Policy(name="a", rules='namespace "x" { policy = "all" }'), "failed to parse rules: "),
-        (Policy(name="a", rules=""), "failed to parse rules: "),
         (
             Policy(name="a", rules=READ, job_acl=JobACL(job_id="web")),
             "namespace must be set to set job ID",

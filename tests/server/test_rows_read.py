@@ -191,7 +191,8 @@ async def test_a_full_key_rotation_does_not_read_all_variables_for_each_batch(
         assert reads["variables"] <= 2 * MANY
 
 
-@pytest.mark.parametrize(("groups", "beside"), [(1, 0), (MANY, 1)])
+# Two steps are handed over: admission, and the search for what will not work here.
+@pytest.mark.parametrize(("groups", "beside"), [(1, 0), (MANY, 2)])
 async def test_only_a_large_job_is_admitted_beside_the_event_loop(
     groups: int, beside: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -26,7 +26,7 @@ PURE = """
     mergeMap mergeMapWithOverride minimum modulo multiply parseBool parseFloat parseInt parseJSON parseUint
     parseYAML regexMatch regexReplaceAll replaceAll scratch sha256Hex spew_dump spew_sdump split splitToMap subtract
     timestamp toJSON toJSONPretty toLower toTOML toTitle toUnescapedJSON toUnescapedJSONPretty toUpper toYAML trim
-    trimPrefix trimSpace trimSuffix
+    trimPrefix trimSpace trimSuffix eq index ne print printf println spew_sprintf
 """.split()
 PURE += [
     f"sprig_{name}"
@@ -53,7 +53,7 @@ REJECTED = """
     byKey byMeta caLeaf caRoots connect datacenters explode exportedServices key keyExists keyOrDefault ls node
     nodes partitions peerings pkiCert plugin safeLs safeTree secret secrets sockaddr sprig_genCA sprig_genCAWithKey
     sprig_genPrivateKey sprig_genSelfSignedCert sprig_genSelfSignedCertWithKey sprig_genSignedCert
-    sprig_genSignedCertWithKey tree writeToFile
+    sprig_genSignedCertWithKey tree writeToFile importedServices spew_printf
 """.split()
 # Read the task's environment, never the agent's.
 ENVIRONMENT = ["env", "mustEnv", "envOrDefault"]
