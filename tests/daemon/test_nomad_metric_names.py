@@ -60,6 +60,9 @@ def test_an_agent_reports_the_series_of_nomad_each_with_help(tmp_path):
             return text if "reschedule_limit" in text and "blocked_evals_cpu" in text else None
 
         text = agent.until(scrape, "a failed and a blocked allocation")
+        # An orderly exit unmounts the task's secrets.
+        agent.process.terminate()
+        agent.process.wait(60)
     assert [one for one in EXPECTED if not re.search(f"^{one}", text, re.MULTILINE)] == []
     typed = re.findall(r"^# TYPE (\S+)", text, re.MULTILINE)
     assert re.findall(r"^# HELP (\S+) \S", text, re.MULTILINE) == typed
