@@ -173,6 +173,7 @@ async def test_a_task_keeps_its_user_over_restarts_even_if_the_setting_changes(t
         await servers.until(lambda: servers.status(alloc.id) == "running" and node.output(alloc))
     async with node.running(dynamic=not dynamic) as agent:
         await servers.until(lambda: alloc.id in agent.sync.runners)
+        await servers.until(lambda: agent.sync.runners[alloc.id].task("task").is_running)
         await agent.sync.runners[alloc.id].restart("task")
         await servers.until(lambda: len(node.output(alloc)) == 2)
         servers.change(alloc.id, desired_status="stop")
