@@ -50,7 +50,7 @@ Example:
 )
 def doctor(call: Call) -> int:
     """Run all checks."""
-    findings = list(_findings(call))
+    findings = list(dict.fromkeys(_findings(call)))
     report = [{key.title(): value for key, value in one._asdict().items()} for one in findings]
     counts = Counter(finding.status for finding in findings)
     if not call.formatted(report):

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Protocol
 
-from nomadpy.doctor.findings import Finding
+from nomadpy.doctor.findings import NO_BACKUPS, Finding
 
 MAX_CLOCK_SKEW_S = 10.0
 _MAX_NAMES = 5
@@ -94,10 +94,10 @@ def check_nodes(nodes: Sequence[Mapping[str, Any]]) -> list[Finding]:
 
 
 def check_backups(agent: Mapping[str, Any], now_s: float) -> list[Finding]:
-    """Interpret /v1/agent/self. Only a server with scheduled snapshots has something to report."""
+    """Interpret /v1/agent/self. Only a server has something to report."""
     stats = agent["stats"].get("snapshot_agent")
     if stats is None:
-        return []
+        return [NO_BACKUPS] if "nomad" in agent["stats"] else []
     if stats["last_error"]:
         fix = f"Make sure that the server can write to {stats['path']}."
         return [Finding("backups", "fail", f"The last snapshot failed: {stats['last_error']}", fix)]

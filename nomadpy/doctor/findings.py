@@ -23,3 +23,13 @@ class Finding(NamedTuple):
     def is_problem(self) -> bool:
         """Whether the operator should act on it."""
         return self.status in ("warn", "fail")
+
+
+NO_BACKUPS = Finding(
+    "backups",
+    "warn",
+    "This server takes no scheduled snapshots",
+    'Add `snapshot_agent { local_storage { path = "/var/lib/nomadpy-snapshots" } }` to the configuration of every '
+    "server and restart them. Copy the snapshots off the host.",
+)
+"""Reported from the configuration and from the running server, which may not have loaded it yet."""

@@ -8,7 +8,7 @@ from cryptography import x509
 
 from nomadpy.config.cluster_defaults import unsafe_settings
 from nomadpy.config.model import Config
-from nomadpy.doctor.findings import Finding
+from nomadpy.doctor.findings import NO_BACKUPS, Finding
 from nomadpy.pki.pem import plain_pem
 
 _DAY_S = 86_400
@@ -19,15 +19,7 @@ def check_settings(config: Config, *, now_s: float) -> list[Finding]:
     """Run the checks of this module."""
     findings = check_certificates(config, now_s=now_s)
     if config.server.enabled and not config.snapshot_agent.local_storage.path:
-        findings.append(
-            Finding(
-                "backups",
-                "warn",
-                "This server takes no scheduled snapshots",
-                'Set `snapshot_agent { local_storage { path = "/var/lib/nomadpy-snapshots" } }` on every server, '
-                "and copy the snapshots off the host.",
-            )
-        )
+        findings.append(NO_BACKUPS)
     return findings + check_security(config)
 
 
@@ -89,7 +81,10 @@ def check_security(config: Config) -> list[Finding]:
             if enabled:
                 snippet = f'plugin "{plugin}" {{ config {{ {safe} }} }}'
                 risks.append((f"plugin.{plugin}.config.{risk}", snippet))
-    findings = [Finding("security", "warn", risk, f"Set `{snippet}`.") for risk, snippet in risks]
+    findings = [
+        Finding("security", "warn", risk, f"Set `{snippet}`, then restart the agent.")
+        for risk, snippet in risks
+    ]
     return findings or [Finding("security", "ok", "No unsafe settings")]
 
 

@@ -42,7 +42,7 @@ def _refused_of(service: Service) -> list[str]:
     sidecar = connect.sidecar_service
     proxy = sidecar.proxy if sidecar is not None else None
     parts = {
-        "native": connect.native or sidecar is None,
+        "native": connect.native or (sidecar is None and connect.gateway is None),
         "gateway": connect.gateway is not None,
         "transparent_proxy": proxy is not None and proxy.transparent_proxy is not None,
         "expose": proxy is not None and proxy.expose is not None,

@@ -144,6 +144,11 @@ def test_failed_and_overdue_backups_are_reported(stats, status):
     assert cluster.check_backups(agent, NOW_S)[0].status == status
 
 
+def test_a_server_that_has_not_loaded_its_snapshot_settings_still_has_no_backups():
+    assert cluster.check_backups({"stats": {"nomad": {}}}, NOW_S)[0].status == "warn"
+    assert cluster.check_backups({"stats": {"client": {}}}, NOW_S) == []
+
+
 def test_a_broken_configuration_fails_with_its_file_and_line(capsys, tmp_path):
     (tmp_path / "a.hcl").write_text("servr {}\n")
     words = ("-json", "-config", str(tmp_path), "-address", f"unix://{tmp_path}/none")

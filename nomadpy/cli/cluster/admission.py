@@ -26,7 +26,7 @@ def enter(machine: Machine, said: JoinText, *, now: float, as_service: bool) -> 
     authority = find_authority(said, now=now).certificate
     make_folders(machine)
     addresses = Addresses(machine, configuration(machine))
-    preflight(addresses.network)
+    preflight(addresses.network, machine.config_dir)
     request = signing_request(key_of(machine), addresses.names)
     admission = ask_admission(said, authority, role=machine.role, signing_request=request)
     machine = machine._replace(dc=machine.dc or _unusual(admission["Datacenter"]))

@@ -37,7 +37,7 @@ def found(machine: Machine, *, as_service: bool) -> None:
     make_folders(machine)
     text = configuration(machine)
     addresses = Addresses(machine, text)
-    preflight(addresses.network)
+    preflight(addresses.network, machine.config_dir)
     secret = _admin_secret(machine) or SystemEntropy().uuid()
     if not running(machine):
         write(machine.first_start, FIRST_START_TEXT)

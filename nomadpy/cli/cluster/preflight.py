@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from nomadpy.cli.doctor import describe
 from nomadpy.cli.output import say, warn
 from nomadpy.config.addresses import split_host_port
@@ -9,7 +11,7 @@ from nomadpy.config.interfaces import HostNetwork
 from nomadpy.doctor.host import check_host
 
 
-def preflight(network: HostNetwork) -> None:
+def preflight(network: HostNetwork, config_dir: Path) -> None:
     """Print the advertised address and any problems. None stops the command: a host can run jobs without Docker or CNI."""
     address = network.advertise("rpc")
     interface = network.interface_of(address)
@@ -19,4 +21,6 @@ def preflight(network: HostNetwork) -> None:
         f"Advertising {split_host_port(address)[0]}{where}. Use -advertise to choose another address."
     )
     if problems := [one for one in check_host(network) if one.is_problem]:
-        warn(f"\n{describe(problems)}\n\nRun `nomadpy doctor` to repeat these checks.\n")
+        warn(
+            f"\n{describe(problems)}\n\nRun `nomadpy doctor -config {config_dir}` to repeat these checks.\n"
+        )
