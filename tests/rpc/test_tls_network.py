@@ -192,12 +192,16 @@ async def test_nobody_there_is_unreachable(network: TLSNetwork) -> None:
 
 
 async def test_who_does_not_answer_is_unreachable_after_the_timeout(material: TLSMaterial) -> None:
-    server = await asyncio.start_server(lambda r, w: None, "127.0.0.1", 0)
+    # A writer closes its connection when it is garbage collected.
+    writers: list[asyncio.StreamWriter] = []
+    server = await asyncio.start_server(lambda _, writer: writers.append(writer), "127.0.0.1", 0)
     address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
     for tls in (material, None):
         network = TLSNetwork(tls, handshake_timeout_s=0.2)
         with pytest.raises(UnreachableError, match="within"):
             await network.dial(address, role="server")
+    for writer in writers:
+        writer.close()
     server.close()
 
 
