@@ -98,6 +98,9 @@ def machines() -> Iterator[Machines]:
         assert (config / "nomad-agent-ca.pem").read_bytes() == authority
         assert not (config / "first-start.hcl").exists()
         assert printed.startswith("Advertising 127.0.0.61")
+        # Host warnings follow on stderr, and their number depends on the host.
+        instructions, last_line, _ = printed.partition("To add a server:")
+        assert len((instructions + last_line).splitlines()) <= 15, printed
         made.token = (config / "admin.env").read_text().split("NOMAD_TOKEN=")[1].strip()
         made.api("one").put(
             "/v1/operator/autopilot/configuration",
