@@ -32,7 +32,7 @@ JOBS = "openb_pod_list_default.csv"
 MARKS = (0.8, 0.9, 1.0, 1.1, 1.2, 1.3)
 """GPUs that have been asked for, as a share of those that there are."""
 SEEDS = "1-10"
-"""Of the table in docs/benchmarks.md. What was tuned was tuned on seeds from 101."""
+"""Of the table in docs/reference/benchmarks.md. What was tuned was tuned on seeds from 101."""
 
 
 class Ask(NamedTuple):

@@ -49,7 +49,7 @@ MIX = (
 MOST_TASKS = 8
 MARKS = (0.3, 0.5, 0.7, 0.8)
 SEEDS = (11, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30)
-"""Of the tables in docs/benchmarks.md. What was tuned was tuned on seeds from 101."""
+"""Of the tables in docs/reference/benchmarks.md. What was tuned was tuned on seeds from 101."""
 
 Used = dict[str, tuple[int, int]]
 """By node: MHz and MiB that allocations take."""

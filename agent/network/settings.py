@@ -9,7 +9,7 @@ PACKAGED = "/usr/lib/cni"
 
 
 class NetworkSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """See the `client` block in docs/configuration.md.
+    """See the `client` block in docs/reference/configuration.md.
 
     plugin_dirs: searched in order for CNI plugins. config_dir: the operator's CNI networks. bridge: name of the interface and of
     the CNI network. subnet, subnet_ipv6: CIDR; "" for no IPv6. hairpin: whether tasks reach themselves by a mapped port.

@@ -1,6 +1,6 @@
 """TLS between the proxies of two nodes, read and written where epoll reports it.
 
-asyncio's streams need several times the processor time for each message. `docs/benchmarks.md` has the figures.
+asyncio's streams need several times the processor time for each message. `docs/reference/benchmarks.md` has the figures.
 """
 
 from __future__ import annotations

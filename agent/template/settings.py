@@ -15,7 +15,7 @@ class Wait(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TemplateSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """See the `client` block in docs/configuration.md.
+    """See the `client` block in docs/reference/configuration.md.
 
     wait: of templates that say nothing about it. bounds: the least and the most that a template may ask for, None for any.
     denied: functions that are refused. host_files: whether `file` reads outside the task's directories. query_s: how long a

@@ -1,6 +1,6 @@
 """Limits on the size of a job. They are checked before any other work on it, so a refusal costs little.
 
-docs/limits.md lists them. Jobs that an earlier release stored are not checked again.
+docs/reference/limits.md lists them. Jobs that an earlier release stored are not checked again.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Issue short-lived certificates to tasks, from an authority that is stored in the cluster's state.
 
 The name is a URI, `spiffe://REGION.nomad/ns/NS/job/JOB/group/GROUP/task/TASK`. SPIFFE allows letters, digits, `.`, `-` and `_`
-in it, and 2048 bytes. Other characters are written as `_xHEX_`, the uppercase hexadecimal digits of their UTF-8 bytes; docs/certificates.md
+in it, and 2048 bytes. Other characters are written as `_xHEX_`, the uppercase hexadecimal digits of their UTF-8 bytes; docs/how-to/certificates.md
 has the whole rule. Of a signing request only the public key is used: a task cannot ask for another's name.
 """
 

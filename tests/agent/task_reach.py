@@ -11,7 +11,7 @@ import msgspec
 from nomadpy.config.load import load_text
 from nomadpy.config.model import Config
 
-_MANUAL = Path(__file__).parents[2] / "docs/security.md"
+_MANUAL = Path(__file__).parents[2] / "docs/concepts/security.md"
 
 
 def hardened() -> Config:

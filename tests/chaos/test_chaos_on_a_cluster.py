@@ -101,7 +101,7 @@ def started(
         operator.run(first_block("README.md", "A cluster"))
         refused = operator.run(f"{CHAOS} -schedule kill-leader@1s 2>&1", 2)
         assert "lacks chaos { enabled = true }" in refused
-        operator.run(first_block("docs/resilience.md", "Break nodes of a cluster"))
+        operator.run(first_block("docs/how-to/resilience.md", "Break nodes of a cluster"))
         operator.run(f"nomadpy job run {ROOT}/docs/examples/hello.hcl")
         yield operator
         operator.run(

@@ -1,4 +1,4 @@
-"""Build agents on demand, by the requests of Jenkins' Nomad plugin, with the policy and the template of docs/builds.md.
+"""Build agents on demand, by the requests of Jenkins' Nomad plugin, with the policy and the template of docs/how-to/builds.md.
 
 Methods, parameters, headers and the fields that are read are those of the plugin's classes NomadApi and NomadCloud.
 """
@@ -24,7 +24,7 @@ from nomadpy.demo.client import ApiClient, until
 
 pytestmark = pytest.mark.real_time
 
-POLICY, TEMPLATE = (block.text for block in blocks_of(ROOT / "docs" / "builds.md"))
+POLICY, TEMPLATE = (block.text for block in blocks_of(ROOT / "docs/how-to/builds.md"))
 AGENT = """
 import os, signal, subprocess, urllib.request
 url = "{JENKINS_URL}/{JENKINS_AGENT_NAME}/{JENKINS_SECRET}".format(**os.environ)

@@ -12,7 +12,7 @@ from typing import Any
 from compare.registry import Observations
 
 RECORDINGS = Path(__file__).parent / "recordings"
-MANUAL = Path(__file__).parents[2] / "docs" / "differences.md"
+MANUAL = Path(__file__).parents[2] / "docs/reference/differences.md"
 ABSENT = "<absent>"
 
 

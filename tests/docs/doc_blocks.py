@@ -31,7 +31,7 @@ class Block:
 
     @property
     def place(self) -> str:
-        """`docs/operations.md:12`."""
+        """`docs/how-to/operations.md:12`."""
         return f"{name_of(self.document)}:{self.line}"
 
 

@@ -42,7 +42,7 @@ written for Nomad work, and has no effect. NAME is any name.
 
 
 def command_reference() -> str:
-    """docs/command-reference.md."""
+    """docs/reference/command-reference.md."""
     short: dict[str, list[str]] = {}
     for alias, name in ALIASES.items():
         short.setdefault(name, []).append(alias)
@@ -83,7 +83,7 @@ def _cell(text: str) -> str:
 
 
 def settings_reference() -> str:
-    """docs/settings-reference.md."""
+    """docs/reference/settings-reference.md."""
     groups: dict[str, list[str]] = {}
     for path, default in _settings(Settings, ""):
         group = path.partition(".")[0] if "." in path else ""
@@ -144,8 +144,8 @@ def _no_effect(path: str) -> str:
 
 
 PAGES = {
-    ROOT / "docs" / "command-reference.md": command_reference,
-    ROOT / "docs" / "settings-reference.md": settings_reference,
+    ROOT / "docs/reference/command-reference.md": command_reference,
+    ROOT / "docs/reference/settings-reference.md": settings_reference,
 }
 
 

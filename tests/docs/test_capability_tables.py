@@ -1,4 +1,4 @@
-"""The tables of docs/access-control.md name the capabilities that policies know."""
+"""The tables of docs/how-to/access-control.md name the capabilities that policies know."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from doc_blocks import ROOT
 
 from nomadpy.acl import policy
 
-TEXT = (ROOT / "docs" / "access-control.md").read_text(encoding="utf-8")
+TEXT = (ROOT / "docs/how-to/access-control.md").read_text(encoding="utf-8")
 SECTION = TEXT[TEXT.index("## Write a policy") : TEXT.index("## Hand out tokens")]
 WORD = re.compile(r"`([a-z-]+)`")
 

@@ -26,13 +26,13 @@ NOT_RUN = {
     "README.md": 1,
     "CONTRIBUTING.md": 1,
     "config/README.md": 1,
-    "docs/access-control.md": 1,
-    "docs/data-jobs.md": 1,
-    "docs/doctor.md": 1,
-    "docs/drivers.md": 1,
-    "docs/install.md": 6,
-    "docs/operations.md": 4,
-    "docs/ui.md": 2,
+    "docs/how-to/access-control.md": 1,
+    "docs/how-to/data-jobs.md": 1,
+    "docs/how-to/doctor.md": 1,
+    "docs/reference/drivers.md": 1,
+    "docs/how-to/install.md": 6,
+    "docs/how-to/operations.md": 4,
+    "docs/how-to/ui.md": 2,
 }
 
 AT_ONCE = 3

@@ -63,7 +63,7 @@ def test_targets_of_run_and_commands_exist(document: Path) -> None:
 
 def test_the_readme_links_to_every_page_of_the_manual() -> None:
     linked = {link.partition("#")[0] for link in links_of(ROOT / "README.md")}
-    assert {name_of(page) for page in ROOT.glob("docs/*.md")} - linked == set()
+    assert {name_of(page) for page in ROOT.glob("docs/**/*.md")} - linked == set()
 
 
 def test_the_map_is_short_and_every_name_in_it_exists() -> None:
@@ -78,7 +78,7 @@ def test_the_map_is_short_and_every_name_in_it_exists() -> None:
 
 
 def test_every_error_of_the_troubleshooting_table_is_one_we_print() -> None:
-    text = (ROOT / "docs" / "troubleshooting.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs/how-to/troubleshooting.md").read_text(encoding="utf-8")
     table = text.partition("## Error messages")[2].partition("\n## ")[0]
     rows = re.findall(r"^\| `([^`]+)` \|", table, re.MULTILINE)
     assert len(rows) > 15

@@ -20,7 +20,7 @@ from nomadpy.demo.leftovers import end_processes_of, remove_folder
 LIMIT_S = 600
 END = "everything was pasted"
 
-TUTORIAL = ROOT / "docs" / "getting-started.md"
+TUTORIAL = ROOT / "docs/tutorial/getting-started.md"
 # Where a reader leaves the README for the tutorial, and comes back.
 AFTER = "Five minutes"
 # Links that packages make when they are installed, and curl, which the tutorial asks for.

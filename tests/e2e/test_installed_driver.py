@@ -1,4 +1,4 @@
-"""The example package of docs/drivers.md, installed beside a real agent."""
+"""The example package of docs/reference/drivers.md, installed beside a real agent."""
 
 from __future__ import annotations
 

@@ -105,7 +105,7 @@ class Site:
 
 def documented() -> dict[str, Any]:
     """The configuration that the manual shows."""
-    text = (ROOT / "docs" / "access-control.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs/how-to/access-control.md").read_text(encoding="utf-8")
     shown: dict[str, Any] = json.loads(
         text.partition("sso.json <<'END'\n")[2].partition("END\n")[0]
     )

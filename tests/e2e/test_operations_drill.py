@@ -1,4 +1,4 @@
-"""An operator's bad week on real servers over mutual TLS, with the commands that docs/recovery.md names.
+"""An operator's bad week on real servers over mutual TLS, with the commands that docs/how-to/recovery.md names.
 
 Three servers grow to five, two die and are replaced, a snapshot goes into another cluster, the majority is lost for good
 and the rest goes on by peers.json. Three servers of an earlier version are upgraded one by one, and one that goes back is

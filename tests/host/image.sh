@@ -1,7 +1,7 @@
 #!/bin/bash
 # Builds the Debian 13 guest of `./run test-host`. Run as root.
 # Usage: unshare -m image.sh CACHE CHECKOUT
-# CACHE/base holds Debian and is reused. CACHE/disk.img is rebuilt, with CHECKOUT installed as docs/install.md describes.
+# CACHE/base holds Debian and is reused. CACHE/disk.img is rebuilt, with CHECKOUT installed as docs/how-to/install.md describes.
 set -euo pipefail
 cache=$(realpath -m "$1")
 checkout=$(realpath "$2")

@@ -463,7 +463,7 @@ TRICKY = st.one_of(st.text(min_size=1, max_size=8), st.text("_xAF2 5.é", min_si
 
 @given(TRICKY)
 def test_the_name_of_a_job_can_be_read_back_from_its_uri(name: str) -> None:
-    """By the rule of docs/certificates.md."""
+    """By the rule of docs/how-to/certificates.md."""
     segment = spiffe_id("global", "default", name, "g", "t").split("/")[6]
     assert SEGMENT.fullmatch(segment)
     assert segment.strip(".")

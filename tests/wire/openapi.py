@@ -225,7 +225,7 @@ def openapi() -> dict[str, Any]:
         "info": {
             "title": "nomadpy",
             "version": "1",
-            "description": "The HTTP API of nomadpy, which is Nomad's. docs/api.md says what all routes have in common.",
+            "description": "The HTTP API of nomadpy, which is Nomad's. docs/reference/api.md says what all routes have in common.",
         },
         "servers": [{"url": "http://127.0.0.1:4646"}],
         "security": [{}, {"token": []}, {"bearer": []}],

@@ -1,4 +1,4 @@
-"""docs/openapi.json and docs/api.md are what the routes and structs say, and what a real Nomad answers fits them."""
+"""docs/openapi.json and docs/reference/api.md are what the routes and structs say, and what a real Nomad answers fits them."""
 
 from __future__ import annotations
 

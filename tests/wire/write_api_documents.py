@@ -1,4 +1,4 @@
-"""Write docs/openapi.json, and the table of routes in docs/api.md: `./run apidocs`."""
+"""Write docs/openapi.json, and the table of routes in docs/reference/api.md: `./run apidocs`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from route_table import MISSING, read_routes
 
 ROOT = Path(__file__).parent.parent.parent
 OPENAPI = ROOT / "docs" / "openapi.json"
-PAGE = ROOT / "docs" / "api.md"
+PAGE = ROOT / "docs/reference/api.md"
 BEGIN = "| Method | Path | Needs | What it does |\n|---|---|---|---|\n"
 
 

@@ -1,4 +1,4 @@
-"""What an operator does with servers, as docs/operations.md has it: list, remove, hand over, empty a directory and join anew."""
+"""What an operator does with servers, as docs/how-to/operations.md has it: list, remove, hand over, empty a directory and join anew."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a template may use; docs/limits.md lists it."""
+"""What a template may use; docs/reference/limits.md lists it."""
 
 from __future__ import annotations
 
