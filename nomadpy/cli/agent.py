@@ -53,6 +53,7 @@ FLAGS = (
     "Run an agent until it is stopped. To try things out: nomadpy agent -dev",
     flags=FLAGS,
     general=False,
+    examples=("nomadpy agent -dev", "nomadpy agent -config /etc/nomadpy"),
 )
 def agent(call: Call) -> int:
     """Run the daemon with the flags that were given: a dict by flag name with `_` for `-`.

@@ -100,7 +100,10 @@ def by_template(template: str, value: Any, flag: str) -> str:
 
 
 class Command(NamedTuple):
-    """One command. operands: (least, most), most None is any number."""
+    """A command definition.
+
+    `operands` is the minimum and maximum argument count (None for no maximum). `examples` are complete command lines.
+    """
 
     usage: str
     help: str
@@ -110,6 +113,7 @@ class Command(NamedTuple):
     general: bool = True
     flags_end_after: int | None = None
     error_status: int = 1
+    examples: tuple[str, ...] = ()
 
     def run(self, line: list[str]) -> int:
         """Parse the line and run. Raises CliError with the command's own error status."""
@@ -154,6 +158,8 @@ class Command(NamedTuple):
     def help_text(self) -> str:
         """What -help prints."""
         lines = [f"Usage: nomadpy {self.usage}", "", *_indented(self.help), ""]
+        if self.examples:
+            lines += ["Examples:", "", *(f"  {example}" for example in self.examples), ""]
         if self.flags:
             shown = (*self.flags, TEMPLATE) if JSON in self.flags else self.flags
             lines += ["Options:", "", *help_lines(shown)]

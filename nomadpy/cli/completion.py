@@ -72,6 +72,7 @@ _MARK = "# nomadpy completion"
     "To install it for all shells that you use: nomadpy -autocomplete-install",
     operands=(1, 1),
     general=False,
+    examples=("nomadpy completion bash",),
 )
 def completion(call: Call) -> int:
     """Print."""

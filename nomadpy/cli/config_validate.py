@@ -30,6 +30,7 @@ class Kind(NamedTuple):
     "control, and specifications of namespaces, node pools, quotas, variables and volumes.",
     operands=(1, None),
     general=False,
+    examples=("nomadpy config validate server.hcl",),
 )
 def validate(call: Call) -> int:
     """Check each; all faults are told."""

@@ -51,6 +51,7 @@ def list_(call: Call) -> int:
         text("wait", "Accepted: changes are shown as they happen.", "duration"),
     ),
     operands=(0, 1),
+    examples=("nomadpy deployment status -monitor 8c2d41b7",),
 )
 def status(call: Call) -> int:
     """Show or follow."""
@@ -128,6 +129,7 @@ def of_job(call: Call) -> int:
     "Mark a deployment as failed; a group with auto_revert goes back to the last stable version.",
     flags=(DETACH, VERBOSE),
     operands=(1, 1),
+    examples=("nomadpy deployment fail 8c2d41b7",),
 )
 def fail(call: Call) -> int:
     """Fail and follow."""
@@ -159,6 +161,7 @@ def pause(call: Call) -> int:
     "Let healthy canaries take the place of the old version.",
     flags=_PROMOTE,
     operands=(1, 1),
+    examples=("nomadpy deployment promote 8c2d41b7",),
 )
 def promote(call: Call) -> int:
     """Promote and follow."""
@@ -170,6 +173,7 @@ def promote(call: Call) -> int:
     "Let the healthy canaries of a job's latest deployment take the place of the old version.",
     flags=_PROMOTE,
     operands=(1, 1),
+    examples=("nomadpy job promote web",),
 )
 def promote_job(call: Call) -> int:
     """Promote and follow."""

@@ -47,6 +47,7 @@ Example:
         ),
         JSON,
     ),
+    examples=("nomadpy doctor", "nomadpy doctor -config /etc/nomadpy"),
 )
 def doctor(call: Call) -> int:
     """Run all checks."""

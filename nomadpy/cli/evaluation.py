@@ -19,6 +19,7 @@ from nomadpy.cli.web import UI, open_page
     "Show an evaluation, and why it could not place what it could not.",
     flags=(JSON, Flag("monitor", "Follow it to its end."), UI, VERBOSE),
     operands=(1, 1),
+    examples=("nomadpy eval status 2b7e90d4",),
 )
 def status(call: Call) -> int:
     """Show or follow."""

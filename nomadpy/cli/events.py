@@ -30,6 +30,7 @@ Row = dict[str, Any]
         number("index", "Begin with the changes at this index.", "index"),
     ),
     operands=(0, None),
+    examples=("nomadpy event stream Job:web Deployment",),
 )
 def stream(call: Call) -> int:
     """Follow; a connection that breaks is made again, and goes on behind the last event."""

@@ -24,6 +24,7 @@ from nomadpy.importers.export.registry import TARGETS, export
 A report on standard error names each setting that is not taken. Variables are never exported.""",
     flags=(STRICT, *VARIABLES),
     operands=(2, None),
+    examples=("nomadpy export compose web",),
 )
 def export_(call: Call) -> int:
     """Read, convert, print."""

@@ -45,6 +45,7 @@ A report on standard error names each field that is not taken, or has another ef
         *APPLYING,
     ),
     operands=(2, None),
+    examples=("nomadpy import compose compose.yaml",),
 )
 def import_(call: Call) -> int:
     """Convert, then print, write or apply."""

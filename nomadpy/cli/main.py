@@ -13,9 +13,8 @@ from collections.abc import Sequence
 from nomadpy.cli.errors import CliError
 from nomadpy.cli.not_offered import reason
 from nomadpy.cli.output import say, warn
+from nomadpy.cli.overview import overview
 from nomadpy.cli.registry import ALIASES, COMMANDS, find
-
-_COMMON = ("run", "plan", "status", "stop", "logs", "agent")
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -105,31 +104,6 @@ def _command_first(line: list[str]) -> list[str]:
         place += 2 if takes_value[name] and not equals else 1
     name, rest = find(line[place:])
     return [*name.split(), *line[:place], *rest] if name else line
-
-
-def overview(group: str = "") -> str:
-    """The list of commands, or of those below a word such as `job`."""
-    if group:
-        below = {n: e for n, e in COMMANDS.items() if n.startswith(group + " ")}
-        lines = [f"Usage: nomadpy {group} <subcommand> [options] [args]", "", "Subcommands:"]
-        width = max(map(len, below))
-        return "\n".join(
-            [*lines, *(f"    {n.ljust(width)}    {e.summary}" for n, e in below.items())]
-        )
-    entries = {n: COMMANDS[ALIASES.get(n, n)].summary for n in _COMMON}
-    lines = ["Usage: nomadpy [-version] [-help] <command> [args]", "", "Common commands:"]
-    lines += [f"    {n.ljust(14)}{summary}" for n, summary in entries.items()]
-    groups: dict[str, str] = {}
-    for name, entry in COMMANDS.items():
-        first = name.split()[0]
-        if first not in entries:
-            several = sum(n.startswith(first + " ") for n in COMMANDS)
-            plural = "" if several == 1 else "s"
-            groups[first] = (
-                f"{several} subcommand{plural}: nomadpy {first}" if several else entry.summary
-            )
-    lines += ["", "Other commands:", *(f"    {n.ljust(14)}{text}" for n, text in groups.items())]
-    return "\n".join(lines)
 
 
 def _longest_group(words: list[str]) -> list[str]:

@@ -70,6 +70,7 @@ quota the flags set; all else of it stays.""",
         Flag("json", "The file is JSON (also found out without the flag)."),
     ),
     operands=(1, 1),
+    examples=('nomadpy namespace apply -description "Staging environment" staging',),
 )
 def apply(call: Call) -> int:
     """Write it."""

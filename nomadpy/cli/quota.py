@@ -95,6 +95,7 @@ EXAMPLE_JSON: Row = {
     "Namespaces get it by `nomadpy namespace apply -quota=QUOTA NAMESPACE`.",
     flags=(Flag("json", "The file is JSON (also found out without the flag)."),),
     operands=(1, 1),
+    examples=("nomadpy quota apply quota.hcl",),
 )
 def apply(call: Call) -> int:
     """Write it."""

@@ -22,6 +22,7 @@ from nomadpy.cli.output import say, section, short, table
         JSON,
         VERBOSE,
     ),
+    examples=("nomadpy rebalance", "nomadpy rebalance -run -max-moves 5"),
 )
 def rebalance(call: Call) -> int:
     """Ask, show, and say how to go on."""

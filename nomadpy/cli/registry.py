@@ -1,4 +1,4 @@
-"""Every command of the command line: its name, where it is, and what it does in a few words. None is imported here."""
+"""The command registry: every command's name, location, and summary. It imports no command modules."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 
 class Entry(NamedTuple):
-    """Where a command is: module below nomadpy.cli, attribute, and one line for the overview."""
+    """A command's module (relative to nomadpy.cli), attribute name, and one-line summary."""
 
     module: str
     attribute: str
@@ -17,247 +17,255 @@ COMMANDS: dict[str, Entry] = {
     "acl auth-method create": Entry("acl.auth_method", "create", "Create an auth method"),
     "acl auth-method delete": Entry("acl.auth_method", "delete", "Delete an auth method"),
     "acl auth-method info": Entry("acl.auth_method", "info", "Show an auth method"),
-    "acl auth-method list": Entry("acl.auth_method", "list_", "List the auth methods"),
-    "acl auth-method update": Entry("acl.auth_method", "update", "Change an auth method"),
+    "acl auth-method list": Entry("acl.auth_method", "list_", "List auth methods"),
+    "acl auth-method update": Entry("acl.auth_method", "update", "Update an auth method"),
     "acl binding-rule create": Entry("acl.binding_rule", "create", "Create a binding rule"),
     "acl binding-rule delete": Entry("acl.binding_rule", "delete", "Delete a binding rule"),
     "acl binding-rule info": Entry("acl.binding_rule", "info", "Show a binding rule"),
-    "acl binding-rule list": Entry("acl.binding_rule", "list_", "List the binding rules"),
-    "acl binding-rule update": Entry("acl.binding_rule", "update", "Change a binding rule"),
-    "acl bootstrap": Entry("acl.token", "bootstrap", "Make the first management token"),
+    "acl binding-rule list": Entry("acl.binding_rule", "list_", "List binding rules"),
+    "acl binding-rule update": Entry("acl.binding_rule", "update", "Update a binding rule"),
+    "acl bootstrap": Entry("acl.token", "bootstrap", "Create the initial management token"),
     "acl policy apply": Entry("acl.policy", "apply", "Create or replace a policy"),
     "acl policy delete": Entry("acl.policy", "delete", "Delete a policy"),
     "acl policy info": Entry("acl.policy", "info", "Show a policy"),
     "acl policy list": Entry("acl.policy", "list_", "List policies"),
-    "acl policy self": Entry("acl.policy", "self_", "List the policies of your token"),
+    "acl policy self": Entry("acl.policy", "self_", "List the policies attached to your token"),
     "acl role create": Entry("acl.role", "create", "Create a role"),
     "acl role delete": Entry("acl.role", "delete", "Delete a role"),
     "acl role info": Entry("acl.role", "info", "Show a role"),
     "acl role list": Entry("acl.role", "list_", "List roles"),
-    "acl role update": Entry("acl.role", "update", "Change a role"),
+    "acl role update": Entry("acl.role", "update", "Update a role"),
     "acl token create": Entry("acl.token", "create", "Create a token"),
     "acl token delete": Entry("acl.token", "delete", "Delete a token"),
     "acl token info": Entry("acl.token", "info", "Show a token"),
     "acl token list": Entry("acl.token", "list_", "List tokens"),
     "acl token self": Entry("acl.token", "self_", "Show your token"),
-    "acl token update": Entry("acl.token", "update", "Change a token"),
-    "agent": Entry("agent", "agent", "Run an agent: server, client, or both"),
-    "agent-info": Entry("status", "agent_info", "Show what the agent says about itself"),
-    "alloc checks": Entry("service", "checks", "Show the health checks of an allocation"),
+    "acl token update": Entry("acl.token", "update", "Update a token"),
+    "agent": Entry("agent", "agent", "Run an agent as a server, a client, or both"),
+    "agent-info": Entry("status", "agent_info", "Show the local agent's status"),
+    "alloc checks": Entry("service", "checks", "Show an allocation's health checks"),
     "alloc exec": Entry("alloc.exec", "exec_", "Run a command in a task"),
-    "alloc fs": Entry("alloc.files", "fs", "Look at an allocation's files"),
-    "alloc logs": Entry("alloc.files", "logs", "Show the output of a task"),
-    "alloc pause": Entry("alloc.commands", "pause", "Override the schedule of a task"),
-    "alloc restart": Entry("alloc.commands", "restart", "Restart the tasks of an allocation"),
-    "alloc signal": Entry(
-        "alloc.commands", "signal", "Send a signal to the tasks of an allocation"
+    "alloc fs": Entry("alloc.files", "fs", "Browse an allocation's files"),
+    "alloc logs": Entry("alloc.files", "logs", "Show a task's logs"),
+    "alloc pause": Entry("alloc.commands", "pause", "Override a task's schedule"),
+    "alloc restart": Entry("alloc.commands", "restart", "Restart an allocation's tasks"),
+    "alloc signal": Entry("alloc.commands", "signal", "Send a signal to an allocation's tasks"),
+    "alloc stats": Entry("alloc.commands", "stats", "Show an allocation's resource usage"),
+    "alloc status": Entry("alloc.commands", "status", "Show an allocation's status"),
+    "alloc stop": Entry("alloc.commands", "stop", "Stop and reschedule an allocation"),
+    "chaos": Entry("chaos", "chaos", "Inject faults to test a service's resilience"),
+    "completion": Entry("completion", "completion", "Print a shell completion script"),
+    "config validate": Entry(
+        "config_validate", "validate", "Validate configuration and specification files"
     ),
-    "alloc stats": Entry("alloc.commands", "stats", "Show what an allocation uses"),
-    "alloc status": Entry("alloc.commands", "status", "Show an allocation"),
-    "alloc stop": Entry("alloc.commands", "stop", "Stop an allocation and place it anew"),
-    "chaos": Entry("chaos", "chaos", "Break things on purpose, and see how your service stands it"),
-    "completion": Entry("completion", "completion", "Print a script for your shell's completion"),
-    "config validate": Entry("config_validate", "validate", "Check files of any kind"),
-    "demo": Entry("demo", "demo", "Run a cluster on this machine, to look at"),
-    "cluster init": Entry("cluster.commands", "init", "Make this machine the first of a cluster"),
-    "cluster join": Entry("cluster.commands", "join", "Make this machine a member of a cluster"),
-    "cluster token create": Entry("cluster.tokens", "create", "Let machines join the cluster"),
+    "demo": Entry("demo", "demo", "Run a demo cluster on this machine"),
+    "cluster init": Entry("cluster.commands", "init", "Create a cluster on this machine"),
+    "cluster join": Entry("cluster.commands", "join", "Join this machine to a cluster"),
+    "cluster token create": Entry("cluster.tokens", "create", "Create a join token"),
     "cluster token delete": Entry("cluster.tokens", "delete", "Delete a join token"),
-    "cluster token list": Entry("cluster.tokens", "list_", "List the join tokens"),
+    "cluster token list": Entry("cluster.tokens", "list_", "List join tokens"),
     "deployment fail": Entry("deployment", "fail", "Mark a deployment as failed"),
     "deployment list": Entry("deployment", "list_", "List deployments"),
-    "deployment pause": Entry("deployment", "pause", "Hold a deployment"),
+    "deployment pause": Entry("deployment", "pause", "Pause a deployment"),
     "deployment promote": Entry("deployment", "promote", "Promote a deployment's canaries"),
-    "deployment resume": Entry("deployment", "resume", "Let a held deployment go on"),
-    "deployment status": Entry("deployment", "status", "Show a deployment"),
-    "deployment unblock": Entry("deployment", "unblock", "Unblock a deployment over regions"),
+    "deployment resume": Entry("deployment", "resume", "Resume a paused deployment"),
+    "deployment status": Entry("deployment", "status", "Show a deployment's status"),
+    "deployment unblock": Entry("deployment", "unblock", "Unblock a multiregion deployment"),
     "doctor": Entry("doctor", "doctor", "Check this host and its cluster for problems"),
     "eval delete": Entry("evaluation", "delete", "Delete evaluations"),
-    "eval explain": Entry("job.explain", "evaluation", "Say what keeps a job from being placed"),
+    "eval explain": Entry(
+        "job.explain", "evaluation", "Explain an evaluation's placement failures"
+    ),
     "eval list": Entry("evaluation", "list_", "List evaluations"),
-    "eval status": Entry("evaluation", "status", "Show an evaluation"),
-    "event stream": Entry("events", "stream", "Show what changes in the cluster, as it happens"),
-    "export": Entry("exporting", "export_", "Write jobs for Compose or Kubernetes"),
+    "eval status": Entry("evaluation", "status", "Show an evaluation's status"),
+    "event stream": Entry("events", "stream", "Stream cluster events"),
+    "export": Entry("exporting", "export_", "Convert jobs to Compose or Kubernetes files"),
     "fmt": Entry("job.source", "format_files", "Format HCL files"),
     "framework list": Entry("framework", "list_", "List frameworks"),
     "framework role apply": Entry(
-        "framework", "role_apply", "Set the weight and the reservations of a role"
+        "framework", "role_apply", "Set a role's weight and reservations"
     ),
     "framework role delete": Entry("framework", "role_delete", "Delete a role"),
     "framework role list": Entry("framework", "role_list", "List roles and their shares"),
     "framework status": Entry("framework", "status", "Show a framework and its tasks"),
     "framework teardown": Entry("framework", "teardown", "Remove a framework and stop its tasks"),
-    "import": Entry("importing", "import_", "Turn files of another orchestrator into jobs"),
-    "job action": Entry("alloc.exec", "action", "Run an action of a job's task"),
+    "import": Entry("importing", "import_", "Convert another orchestrator's files to jobs"),
+    "job action": Entry("alloc.exec", "action", "Run an action defined in a job"),
     "job allocs": Entry("job.status", "allocs", "List a job's allocations"),
     "job deployments": Entry("deployment", "of_job", "List a job's deployments"),
-    "job dispatch": Entry("job.children", "dispatch", "Run a parameterized job"),
-    "job eval": Entry("job.commands", "evaluate", "Have a job evaluated again"),
-    "job explain": Entry("job.explain", "job", "Say why a job is placed as it is, or is not"),
-    "job graph": Entry("job.graph", "graph", "Show which jobs wait for which"),
-    "job history": Entry("job.history", "history", "List a job's versions, and how they differ"),
-    "job init": Entry("job.source", "init", "Write an example of a job file"),
+    "job dispatch": Entry("job.children", "dispatch", "Dispatch a parameterized job"),
+    "job eval": Entry("job.commands", "evaluate", "Force a new evaluation of a job"),
+    "job explain": Entry("job.explain", "job", "Explain a job's placement decisions"),
+    "job graph": Entry("job.graph", "graph", "Show dependencies between jobs"),
+    "job history": Entry("job.history", "history", "Show a job's version history"),
+    "job init": Entry("job.source", "init", "Create an example job file"),
     "job inspect": Entry("job.status", "inspect", "Print a job as JSON"),
     "job periodic force": Entry("job.children", "force", "Launch a periodic job now"),
-    "job plan": Entry("job.plan", "plan", "Show what running a job file would change"),
+    "job plan": Entry("job.plan", "plan", "Preview the changes a job file would make"),
     "job promote": Entry("deployment", "promote_job", "Promote a job's canaries"),
-    "job restart": Entry("job.restart", "restart", "Restart the allocations of a job"),
-    "job revert": Entry("job.commands", "revert", "Go back to an earlier version of a job"),
-    "job run": Entry("job.commands", "run", "Run a job, or change one that runs"),
-    "job scale": Entry("job.commands", "scale", "Change the count of a task group"),
-    "job scaling-events": Entry("scaling", "events", "List how a job was scaled"),
-    "job start": Entry("job.versions", "start", "Run a stopped job again"),
-    "job status": Entry("job.status", "status", "Show jobs, or one job"),
+    "job restart": Entry("job.restart", "restart", "Restart a job's allocations"),
+    "job revert": Entry("job.commands", "revert", "Revert a job to an earlier version"),
+    "job run": Entry("job.commands", "run", "Run a new job or update an existing one"),
+    "job scale": Entry("job.commands", "scale", "Change a task group's count"),
+    "job scaling-events": Entry("scaling", "events", "List a job's scaling events"),
+    "job start": Entry("job.versions", "start", "Start a stopped job"),
+    "job status": Entry("job.status", "status", "List jobs or show a job's status"),
     "job stop": Entry("job.commands", "stop", "Stop a job"),
-    "job tag apply": Entry("job.versions", "tag", "Name a version of a job"),
-    "job tag unset": Entry("job.versions", "untag", "Take the name off a version of a job"),
-    "job validate": Entry("job.plan", "validate", "Check a job file"),
+    "job tag apply": Entry("job.versions", "tag", "Tag a job version"),
+    "job tag unset": Entry("job.versions", "untag", "Remove a tag from a job version"),
+    "job validate": Entry("job.plan", "validate", "Validate a job file"),
     "login": Entry("acl.login", "login", "Log in with an identity provider"),
-    "mapreduce": Entry("mapreduce.command", "mapreduce", "Run a mapper and a reducer over files"),
-    "migrate-from": Entry("migrate.command", "migrate_from", "Copy jobs and more from a Nomad"),
-    "monitor": Entry("status", "monitor", "Follow the agent's log"),
+    "mapreduce": Entry("mapreduce.command", "mapreduce", "Run a MapReduce job over a set of files"),
+    "migrate-from": Entry(
+        "migrate.command", "migrate_from", "Copy jobs and other objects from a Nomad cluster"
+    ),
+    "monitor": Entry("status", "monitor", "Stream an agent's logs"),
     "monitor export": Entry("monitor_export", "export", "Print an agent's log file"),
-    "namespace apply": Entry("namespace", "apply", "Create a namespace, or change one"),
+    "namespace apply": Entry("namespace", "apply", "Create or update a namespace"),
     "namespace delete": Entry("namespace", "delete", "Delete a namespace"),
     "namespace inspect": Entry("namespace", "inspect", "Print a namespace as JSON"),
     "namespace list": Entry("namespace", "list_", "List namespaces"),
     "namespace status": Entry("namespace", "status", "Show a namespace"),
     "node cleanup": Entry(
-        "node.cleanup", "cleanup", "Remove what a stopped client left on this host"
+        "node.cleanup", "cleanup", "Clean up after a stopped client on this host"
     ),
-    "node config": Entry("node.config", "config", "Show or replace the servers of an agent"),
-    "node drain": Entry("node.commands", "drain", "Move all work off a node"),
-    "node eligibility": Entry("node.commands", "eligibility", "Allow or forbid new work on a node"),
-    "node identity get": Entry("node.identity", "get", "Show what a node's identity says"),
-    "node identity renew": Entry("node.identity", "renew", "Have a node renew its identity"),
-    "node intro create": Entry("node.identity", "introduce", "Make a token for a new node"),
-    "node meta apply": Entry("node.config", "apply", "Change the metadata of a node"),
-    "node meta read": Entry("node.config", "read", "Show the metadata of a node"),
-    "node pool apply": Entry("node.pool", "apply", "Create a node pool, or change one"),
+    "node config": Entry("node.config", "config", "Show or update a client's server list"),
+    "node drain": Entry("node.commands", "drain", "Migrate all allocations off a node"),
+    "node eligibility": Entry(
+        "node.commands", "eligibility", "Enable or disable scheduling on a node"
+    ),
+    "node identity get": Entry("node.identity", "get", "Show a node's identity claims"),
+    "node identity renew": Entry("node.identity", "renew", "Renew a node's identity"),
+    "node intro create": Entry(
+        "node.identity", "introduce", "Create an introduction token for a new node"
+    ),
+    "node meta apply": Entry("node.config", "apply", "Update a node's metadata"),
+    "node meta read": Entry("node.config", "read", "Show a node's metadata"),
+    "node pool apply": Entry("node.pool", "apply", "Create or update a node pool"),
     "node pool delete": Entry("node.pool", "delete", "Delete a node pool"),
     "node pool info": Entry("node.pool", "info", "Show a node pool"),
-    "node pool init": Entry("node.pool", "init", "Write an example specification of a node pool"),
-    "node pool jobs": Entry("node.pool", "jobs", "List the jobs of a node pool"),
+    "node pool init": Entry("node.pool", "init", "Create an example node pool specification"),
+    "node pool jobs": Entry("node.pool", "jobs", "List the jobs in a node pool"),
     "node pool list": Entry("node.pool", "list_", "List node pools"),
-    "node pool nodes": Entry("node.pool", "nodes", "List the nodes of a node pool"),
-    "node pool scaling": Entry("node.pool", "scaling", "Show how nodes are added and removed"),
-    "node status": Entry("node.status", "status", "Show nodes, or one node"),
-    "operator api": Entry("operator.commands", "api", "Send any request to the API"),
+    "node pool nodes": Entry("node.pool", "nodes", "List the nodes in a node pool"),
+    "node pool scaling": Entry("node.pool", "scaling", "Show a node pool's autoscaling status"),
+    "node status": Entry("node.status", "status", "List nodes or show a node's status"),
+    "operator api": Entry("operator.commands", "api", "Send a raw HTTP API request"),
     "operator autopilot get-config": Entry(
-        "operator.commands", "autopilot", "Show autopilot's settings"
+        "operator.commands", "autopilot", "Show the autopilot configuration"
     ),
     "operator autopilot set-config": Entry(
-        "operator.raft", "set_autopilot", "Change autopilot's settings"
+        "operator.raft", "set_autopilot", "Update the autopilot configuration"
     ),
-    "operator autopilot health": Entry(
-        "operator.commands", "health", "Show the health of the servers"
-    ),
+    "operator autopilot health": Entry("operator.commands", "health", "Show server health"),
     "operator capacity": Entry(
-        "operator.commands", "capacity", "Show what the cluster has, and what is taken of it"
+        "operator.commands", "capacity", "Show cluster capacity and utilization"
     ),
-    "operator debug": Entry("operator.debug", "debug", "Gather what a report needs"),
-    "operator fault": Entry(
-        "operator.fault", "fault", "Have a node of the cluster break itself for a time"
-    ),
-    "operator fault list": Entry("operator.fault", "list_faults", "List the running faults"),
-    "operator fault stop": Entry("operator.fault", "stop", "Stop a running fault"),
+    "operator debug": Entry("operator.debug", "debug", "Collect a debug archive"),
+    "operator fault": Entry("operator.fault", "fault", "Inject a temporary fault on a node"),
+    "operator fault list": Entry("operator.fault", "list_faults", "List active faults"),
+    "operator fault stop": Entry("operator.fault", "stop", "Stop an active fault"),
     "operator gossip keyring generate": Entry(
-        "operator.gossip", "generate", "Make a key for gossip"
+        "operator.gossip", "generate", "Generate a gossip encryption key"
     ),
     "operator gossip keyring install": Entry("operator.gossip", "install", "Install a gossip key"),
-    "operator gossip keyring list": Entry("operator.gossip", "list_", "List the gossip keys"),
+    "operator gossip keyring list": Entry("operator.gossip", "list_", "List gossip keys"),
     "operator gossip keyring remove": Entry("operator.gossip", "remove", "Remove a gossip key"),
-    "operator gossip keyring use": Entry("operator.gossip", "use", "Use a gossip key"),
+    "operator gossip keyring use": Entry("operator.gossip", "use", "Change the primary gossip key"),
     "operator loops": Entry(
-        "operator.commands", "loops", "Show what the duties of the leader did last"
+        "operator.commands", "loops", "Show the status of the leader's control loops"
     ),
     "operator metrics": Entry("operator.commands", "metrics", "Print the agent's metrics"),
-    "operator raft list-peers": Entry("operator.commands", "raft_peers", "List the raft servers"),
+    "operator raft list-peers": Entry("operator.commands", "raft_peers", "List Raft peers"),
     "operator raft remove-peer": Entry(
-        "operator.raft", "remove_peer", "Remove a server from the raft configuration"
+        "operator.raft", "remove_peer", "Remove a server from the Raft configuration"
     ),
     "operator raft transfer-leadership": Entry(
-        "operator.raft", "transfer", "Hand leadership to another server"
+        "operator.raft", "transfer", "Transfer leadership to another server"
     ),
-    "operator root keyring list": Entry("operator.keyring", "list_", "List the root keys"),
+    "operator root keyring list": Entry("operator.keyring", "list_", "List root keys"),
     "operator root keyring remove": Entry("operator.keyring", "remove", "Remove a root key"),
-    "operator root keyring rotate": Entry("operator.keyring", "rotate", "Make a new root key"),
-    "operator snapshot inspect": Entry("operator.snapshot", "inspect", "Check and show a snapshot"),
+    "operator root keyring rotate": Entry("operator.keyring", "rotate", "Rotate the root key"),
+    "operator snapshot inspect": Entry(
+        "operator.snapshot", "inspect", "Verify and summarize a snapshot"
+    ),
     "operator snapshot redact": Entry(
-        "operator.snapshot", "redact", "Take the keys out of a snapshot"
+        "operator.snapshot", "redact", "Remove key material from a snapshot"
     ),
     "operator snapshot restore": Entry(
-        "operator.snapshot", "restore", "Replace the state by a snapshot"
+        "operator.snapshot", "restore", "Restore cluster state from a snapshot"
     ),
-    "operator snapshot save": Entry("operator.snapshot", "save", "Save the state into a file"),
+    "operator snapshot save": Entry(
+        "operator.snapshot", "save", "Save a snapshot of cluster state"
+    ),
     "operator snapshot state": Entry("operator.snapshot", "state", "Print a snapshot as JSON"),
     "operator scheduler get-config": Entry(
-        "operator.commands", "scheduler", "Show the scheduler's settings"
+        "operator.commands", "scheduler", "Show the scheduler configuration"
     ),
     "operator scheduler set-config": Entry(
-        "operator.commands", "set_scheduler", "Change the scheduler's settings"
+        "operator.commands", "set_scheduler", "Update the scheduler configuration"
     ),
-    "quota apply": Entry("quota", "apply", "Create a quota, or change one"),
+    "quota apply": Entry("quota", "apply", "Create or update a quota"),
     "quota delete": Entry("quota", "delete", "Delete a quota"),
-    "quota init": Entry("quota", "init", "Write an example specification of a quota"),
-    "quota inspect": Entry("quota", "inspect", "Print a quota and its use as JSON"),
+    "quota init": Entry("quota", "init", "Create an example quota specification"),
+    "quota inspect": Entry("quota", "inspect", "Print a quota and its usage as JSON"),
     "quota list": Entry("quota", "list_", "List quotas"),
-    "quota status": Entry(
-        "quota", "status", "Show the limits of a quota, and what is used of them"
-    ),
-    "recommendation apply": Entry(
-        "recommendation", "apply", "Give tasks the recommended resources"
-    ),
+    "quota status": Entry("quota", "status", "Show a quota's limits and usage"),
+    "recommendation apply": Entry("recommendation", "apply", "Apply resource recommendations"),
     "recommendation dismiss": Entry("recommendation", "dismiss", "Dismiss recommendations"),
     "recommendation info": Entry("recommendation", "info", "Show a recommendation"),
-    "recommendation list": Entry("recommendation", "list_", "List recommended resources of tasks"),
+    "recommendation list": Entry("recommendation", "list_", "List resource recommendations"),
     "scaling policy info": Entry("scaling", "info", "Show a scaling policy"),
     "scaling policy list": Entry("scaling", "list_", "List scaling policies"),
-    "sentinel apply": Entry("sentinel", "apply", "Write a policy that jobs must meet"),
-    "sentinel delete": Entry("sentinel", "delete", "Delete a policy for jobs"),
-    "sentinel list": Entry("sentinel", "list_", "List policies for jobs"),
-    "sentinel read": Entry("sentinel", "read", "Show a policy for jobs"),
-    "server force-leave": Entry("status", "force_leave", "Treat a failed server as gone"),
-    "server join": Entry("status", "join", "Join this server to others"),
-    "server members": Entry("status", "members", "List the servers"),
-    "service delete": Entry("service", "delete", "Remove a registration that was left behind"),
-    "service info": Entry("service", "info", "List where a service is reached"),
+    "sentinel apply": Entry("sentinel", "apply", "Create or update a job admission policy"),
+    "sentinel delete": Entry("sentinel", "delete", "Delete a job admission policy"),
+    "sentinel list": Entry("sentinel", "list_", "List job admission policies"),
+    "sentinel read": Entry("sentinel", "read", "Show a job admission policy"),
+    "server force-leave": Entry(
+        "status", "force_leave", "Force a failed server to leave the cluster"
+    ),
+    "server join": Entry("status", "join", "Join this server to other servers"),
+    "server members": Entry("status", "members", "List servers"),
+    "service delete": Entry("service", "delete", "Delete a stale service registration"),
+    "service info": Entry("service", "info", "List a service's instances"),
     "service list": Entry("service", "list_", "List services"),
-    "rebalance": Entry("rebalance", "rebalance", "Move allocations for the cluster's good"),
-    "setup vault": Entry("setup", "vault", "List the jobs that lack an identity for Vault"),
-    "simulate change": Entry("simulate_change", "change", "Say what would move if things changed"),
+    "rebalance": Entry("rebalance", "rebalance", "Rebalance allocations across nodes"),
+    "setup vault": Entry("setup", "vault", "List jobs that have no Vault workload identity"),
+    "simulate change": Entry(
+        "simulate_change", "change", "Preview the effect of a node or job change"
+    ),
     "simulate nodes": Entry(
-        "simulate", "nodes", "Register nodes that run nothing, to measure servers"
+        "simulate", "nodes", "Register simulated nodes to load test the servers"
     ),
-    "stack deploy": Entry("stack", "deploy", "Run or update the services of a Compose file"),
+    "stack deploy": Entry("stack", "deploy", "Deploy or update a Compose stack"),
     "stack ls": Entry("stack", "list_", "List stacks"),
-    "stack ps": Entry("stack", "ps", "List the allocations of a stack"),
+    "stack ps": Entry("stack", "ps", "List a stack's allocations"),
     "stack rm": Entry("stack", "rm", "Remove stacks"),
-    "status": Entry("status", "status", "Show whatever has this id, or all jobs"),
-    "system gc": Entry("status", "gc", "Collect garbage now"),
-    "system reconcile summaries": Entry("status", "reconcile", "Count the job summaries anew"),
-    "tls ca create": Entry("tls", "ca_create", "Make the cluster's certificate authority"),
+    "status": Entry("status", "status", "List jobs or show any object by ID"),
+    "system gc": Entry("status", "gc", "Run garbage collection"),
+    "system reconcile summaries": Entry("status", "reconcile", "Recalculate job summaries"),
+    "tls ca create": Entry("tls", "ca_create", "Create a certificate authority (CA)"),
     "tls ca info": Entry("tls", "ca_info", "Show a CA certificate"),
-    "tls cert create": Entry(
-        "tls", "cert_create", "Issue a certificate for a server, client or the CLI"
-    ),
+    "tls cert create": Entry("tls", "cert_create", "Issue a server, client, or CLI certificate"),
     "tls cert info": Entry("tls", "cert_info", "Show a certificate"),
-    "ui": Entry("ui", "ui", "Open the web interface"),
-    "top": Entry("top.commands", "top", "Show what uses the most CPU and memory, live"),
+    "ui": Entry("ui", "ui", "Open the web UI"),
+    "top": Entry("top.commands", "top", "Show live CPU and memory usage"),
     "var get": Entry("variable", "get", "Show a variable"),
-    "var init": Entry("variable", "init", "Write an example specification of a variable"),
+    "var init": Entry("variable", "init", "Create an example variable specification"),
     "var list": Entry("variable", "list_", "List variables"),
     "var lock": Entry("variable_lock", "lock", "Run a command while holding a variable's lock"),
-    "var purge": Entry("variable", "purge", "Remove a variable"),
-    "var put": Entry("variable", "put", "Create a variable, or write it anew"),
+    "var purge": Entry("variable", "purge", "Permanently delete a variable"),
+    "var put": Entry("variable", "put", "Create or update a variable"),
     "version": Entry("status", "version", "Print the version"),
-    "volume claim delete": Entry("volume", "claim_delete", "Forget which volume a group holds"),
-    "volume claim list": Entry("volume", "claim_list", "List which groups hold which volumes"),
-    "volume create": Entry("volume", "create", "Make a host volume on a node"),
+    "volume claim delete": Entry("volume", "claim_delete", "Delete a task group's volume claim"),
+    "volume claim list": Entry("volume", "claim_list", "List task group volume claims"),
+    "volume create": Entry("volume", "create", "Create a host volume on a node"),
     "volume delete": Entry("volume", "delete", "Delete a host volume"),
-    "volume init": Entry("volume", "init", "Write an example specification of a host volume"),
-    "volume register": Entry("volume", "register", "Make a directory known as a host volume"),
-    "volume status": Entry("volume", "status", "Show host volumes, or one of them"),
+    "volume init": Entry("volume", "init", "Create an example host volume specification"),
+    "volume register": Entry(
+        "volume", "register", "Register an existing directory as a host volume"
+    ),
+    "volume status": Entry("volume", "status", "List host volumes or show a volume's status"),
 }
 
 ALIASES = {
@@ -288,7 +296,7 @@ ALIASES = {
 
 
 def find(line: list[str]) -> tuple[str, list[str]]:
-    """The longest command a line begins with, and the rest of it; ("", line) when there is none."""
+    """Return the longest command that the line starts with and its arguments, or ("", line) if none matches."""
     if line[:1] == ["init"] and _makes_cluster(line[1:]):
         return "cluster init", line[1:]
     for length in range(min(4, len(line)), 0, -1):
@@ -300,5 +308,5 @@ def find(line: list[str]) -> tuple[str, list[str]]:
 
 
 def _makes_cluster(rest: list[str]) -> bool:
-    """Whether `init` is that of a cluster. Without -server it is Nomad's short name of `job init`."""
+    """Return whether `init` means `cluster init`. Without -server, it is Nomad's alias for `job init`."""
     return any(word.lstrip("-").partition("=")[0] == "server" for word in rest if word[:1] == "-")

@@ -19,6 +19,7 @@ Row = dict[str, Any]
     "service list [options]",
     "List the services of a namespace, or of all with -namespace='*'.",
     flags=(JSON, text("name", "Only the service of this name.", "name")),
+    examples=("nomadpy service list",),
 )
 def list_(call: Call) -> int:
     """List."""
@@ -52,6 +53,7 @@ def list_(call: Call) -> int:
         VERBOSE,
     ),
     operands=(1, 1),
+    examples=("nomadpy service info web",),
 )
 def info(call: Call) -> int:
     """Show."""
@@ -101,6 +103,7 @@ def delete(call: Call) -> int:
     "Show the newest result of each health check of an allocation's services.",
     flags=(JSON, VERBOSE),
     operands=(1, 1),
+    examples=("nomadpy alloc checks 5f3a9c1e",),
 )
 def checks(call: Call) -> int:
     """Show."""

@@ -30,6 +30,7 @@ Row = dict[str, Any]
         JSON,
         VERBOSE,
     ),
+    examples=("nomadpy simulate change -node-down 9d1f6a20",),
 )
 def change(call: Call) -> int:
     """Ask and show."""

@@ -28,6 +28,7 @@ The path of a file may stand in the place of the name.""",
         *APPLYING,
     ),
     operands=(0, 1),
+    examples=("nomadpy stack deploy -c compose.yaml shop",),
 )
 def deploy(call: Call) -> int:
     """Import and apply."""

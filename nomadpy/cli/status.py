@@ -29,6 +29,7 @@ _KINDS = {
     "Show whatever has this id: job, allocation, node, evaluation or deployment. Without one: the jobs.",
     flags=(UI, VERBOSE),
     operands=(0, 1),
+    examples=("nomadpy status", "nomadpy status web"),
 )
 def status(call: Call) -> int:
     """Find out what it is and show that."""
@@ -84,6 +85,7 @@ def version(call: Call) -> int:
     "server members [options]",
     "List the servers.",
     flags=(Flag("detailed", "With every tag."), JSON, UI, VERBOSE),
+    examples=("nomadpy server members",),
 )
 def members(call: Call) -> int:
     """List."""
@@ -136,7 +138,12 @@ def _leader(call: Call, region: str | None) -> str:
         return ""
 
 
-@command("server join [options] <addr>...", "Join the asked server to others.", operands=(1, None))
+@command(
+    "server join [options] <addr>...",
+    "Join the asked server to others.",
+    operands=(1, None),
+    examples=("nomadpy server join 10.0.0.2:4648",),
+)
 def join(call: Call) -> int:
     """Join."""
     from urllib.parse import urlencode
@@ -188,6 +195,7 @@ def reconcile(call: Call) -> int:
         text("server-id", 'The server whose log is wanted: its name, or "leader".', "server-id"),
         Flag("json", "Show lines of JSON."),
     ),
+    examples=("nomadpy monitor -log-level debug",),
 )
 def monitor(call: Call) -> int:
     """Follow."""

@@ -21,6 +21,7 @@ _PAGES = {"allocs": "allocations", "nodes": "clients"}
         Flag("show-url", "Print the address instead of opening it."),
     ),
     operands=(0, 1),
+    examples=("nomadpy ui", "nomadpy ui web"),
 )
 def ui(call: Call) -> int:
     """Open."""

@@ -63,6 +63,7 @@ def init(call: Call) -> int:
         UI,
     ),
     operands=(1, 1),
+    examples=("nomadpy var get nomad/jobs/web", "nomadpy var get -item password nomad/jobs/web"),
 )
 def get(call: Call) -> int:
     """Show."""
@@ -112,6 +113,7 @@ right: that of -check-index, or the ModifyIndex of the specification.""",
         Flag("verbose", "Say what is done, on standard error."),
     ),
     operands=(1, None),
+    examples=("nomadpy var put nomad/jobs/web user=app password=example",),
 )
 def put(call: Call) -> int:
     """Write, with a check unless forced."""
@@ -157,6 +159,7 @@ def put(call: Call) -> int:
         UI,
     ),
     operands=(0, 1),
+    examples=("nomadpy var list nomad/jobs",),
 )
 def list_(call: Call) -> int:
     """List."""
@@ -199,6 +202,7 @@ def list_(call: Call) -> int:
     "Remove a variable for good.",
     flags=(_CHECK_INDEX,),
     operands=(1, 1),
+    examples=("nomadpy var purge nomad/jobs/web",),
 )
 def purge(call: Call) -> int:
     """Remove."""

@@ -75,6 +75,7 @@ holder: give it along with each write to a store that can refuse older ones.""",
     ),
     operands=(2, None),
     flags_end_after=1,
+    examples=("nomadpy var lock locks/backup ./backup.sh",),
 )
 def lock(call: Call) -> int:
     """Acquire, run, release."""

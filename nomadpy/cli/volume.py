@@ -54,6 +54,7 @@ change it.""",
         VERBOSE,
     ),
     operands=(1, 1),
+    examples=("nomadpy volume create data.volume.hcl",),
 )
 def create(call: Call) -> int:
     """Create and monitor."""
@@ -91,6 +92,7 @@ def register(call: Call) -> int:
         VERBOSE,
     ),
     operands=(0, 1),
+    examples=("nomadpy volume status",),
 )
 def status(call: Call) -> int:
     """List or show."""

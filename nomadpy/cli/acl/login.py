@@ -35,6 +35,7 @@ given you, such as the one of a CI job, is exchanged at once.""",
         ),
         JSON,
     ),
+    examples=("nomadpy login -method okta",),
 )
 def login(call: Call) -> int:
     """Log in."""

@@ -24,6 +24,7 @@ With -job, or with -namespace alone, the tasks of that job or namespace have the
         text("task", "Only this task of the group.", "name"),
     ),
     operands=(2, 2),
+    examples=('nomadpy acl policy apply -description "Read-only access" readonly readonly.hcl',),
 )
 def apply(call: Call) -> int:
     """Write."""

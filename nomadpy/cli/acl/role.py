@@ -19,6 +19,7 @@ _POLICY = many("policy", "A policy that the role has; may be given several times
     "acl role create [options]",
     "Make a role. Its policies must exist.",
     flags=(_NAME, _DESCRIPTION, _POLICY, JSON),
+    examples=("nomadpy acl role create -name developers -policy readonly",),
 )
 def create(call: Call) -> int:
     """Make."""

@@ -27,6 +27,7 @@ _ROLE_NAME = many("role-name", "A role that the token has, by its name.", "name"
 The secret of the token may come from a file, or from standard input (-): a UUID.""",
     flags=(JSON,),
     operands=(0, 1),
+    examples=("nomadpy acl bootstrap",),
 )
 def bootstrap(call: Call) -> int:
     """Make the first token."""
@@ -58,6 +59,7 @@ With -accessor a client token that was lost is made again as it was; its secret 
         JSON,
     ),
     operands=(0, 1),
+    examples=("nomadpy acl token create -name ci -policy deploy -ttl 8h",),
 )
 def create(call: Call) -> int:
     """Make."""

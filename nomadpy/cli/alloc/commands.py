@@ -42,6 +42,7 @@ TASK = text("task", "The task; may be left out when there is only one.", "task-n
         VERBOSE,
     ),
     operands=(1, 1),
+    examples=("nomadpy alloc status 5f3a9c1e",),
 )
 def status(call: Call) -> int:
     """Show."""
@@ -74,6 +75,7 @@ def status(call: Call) -> int:
     "Stop an allocation; the scheduler places a new one.",
     flags=(DETACH, Flag("no-shutdown-delay", "Do not wait for shutdown delays."), VERBOSE),
     operands=(1, 1),
+    examples=("nomadpy alloc stop 5f3a9c1e",),
 )
 def stop(call: Call) -> int:
     """Stop and follow."""
@@ -97,6 +99,7 @@ def stop(call: Call) -> int:
         VERBOSE,
     ),
     operands=(1, 2),
+    examples=("nomadpy alloc restart 5f3a9c1e",),
 )
 def restart(call: Call) -> int:
     """Restart."""
@@ -116,6 +119,7 @@ def restart(call: Call) -> int:
     "Send a signal to all tasks of an allocation, or to one.",
     flags=(text("s", "The signal, SIGKILL without the flag.", "signal"), TASK, VERBOSE),
     operands=(1, 2),
+    examples=("nomadpy alloc signal -s SIGHUP 5f3a9c1e app",),
 )
 def signal(call: Call) -> int:
     """Signal."""

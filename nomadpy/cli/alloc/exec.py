@@ -53,6 +53,7 @@ _SESSION = (
     ),
     operands=(1, None),
     flags_end_after=1,
+    examples=("nomadpy alloc exec 5f3a9c1e /bin/sh", "nomadpy alloc exec -task app -job web env"),
 )
 def exec_(call: Call) -> int:
     """Run and connect."""
@@ -74,6 +75,7 @@ def exec_(call: Call) -> int:
         *_SESSION,
     ),
     operands=(1, 1),
+    examples=("nomadpy job action -job web -group app -task app migrate",),
 )
 def action(call: Call) -> int:
     """Find the task, run and connect."""

@@ -43,6 +43,7 @@ _GROUP = text("group", "With -job: an allocation of this group.", "group-name")
         VERBOSE,
     ),
     operands=(0, 2),
+    examples=("nomadpy alloc logs 5f3a9c1e", "nomadpy alloc logs -f -stderr -job web"),
 )
 def logs(call: Call) -> int:
     """Show or follow."""
@@ -80,6 +81,7 @@ def logs(call: Call) -> int:
         VERBOSE,
     ),
     operands=(0, 2),
+    examples=("nomadpy alloc fs 5f3a9c1e alloc/logs",),
 )
 def fs(call: Call) -> int:
     """List or print."""

@@ -38,6 +38,7 @@ MAX_PAYLOAD = 16 * 1024
         VERBOSE,
     ),
     operands=(1, 2),
+    examples=("nomadpy job dispatch -meta customer=acme report payload.json",),
 )
 def dispatch(call: Call) -> int:
     """Dispatch and follow."""
@@ -73,6 +74,7 @@ def dispatch(call: Call) -> int:
     "Launch a periodic job now, whatever its schedule says.",
     flags=(DETACH, VERBOSE),
     operands=(1, 1),
+    examples=("nomadpy job periodic force backup",),
 )
 def force(call: Call) -> int:
     """Launch and follow."""

@@ -49,6 +49,10 @@ _YES = Flag("yes", "Do not ask.")
         VERBOSE,
     ),
     operands=(1, 1),
+    examples=(
+        "nomadpy job run web.nomad.hcl",
+        "nomadpy job run -detach -var image=web:1.2 web.nomad.hcl",
+    ),
 )
 def run(call: Call) -> int:
     """Register and follow."""
@@ -111,6 +115,7 @@ def run(call: Call) -> int:
         VERBOSE,
     ),
     operands=(1, None),
+    examples=("nomadpy job stop web", "nomadpy job stop -purge web"),
 )
 def stop(call: Call) -> int:
     """Deregister and follow."""
@@ -157,6 +162,7 @@ def _stop_one(call: Call, name: str) -> int:
         VERBOSE,
     ),
     operands=(2, 3),
+    examples=("nomadpy job scale web 5", "nomadpy job scale web frontend 5"),
 )
 def scale(call: Call) -> int:
     """Scale and follow."""
@@ -190,6 +196,7 @@ def scale(call: Call) -> int:
     "Run an earlier version of a job again, as a new version. `job history` lists them.",
     flags=(DETACH, VERBOSE),
     operands=(2, 2),
+    examples=("nomadpy job revert web 3",),
 )
 def revert(call: Call) -> int:
     """Revert and follow."""

@@ -28,6 +28,7 @@ UNPLACED = 2
     "Exit code 0: everything is placed, or would be; 2: something is missing.",
     flags=(JSON, _NODES, VERBOSE),
     operands=(1, 1),
+    examples=("nomadpy job explain web",),
 )
 def job(call: Call) -> int:
     """Explain a job that is registered, or a file."""

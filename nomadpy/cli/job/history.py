@@ -29,6 +29,7 @@ Row = dict[str, Any]
         VERBOSE,
     ),
     operands=(1, 1),
+    examples=("nomadpy job history -p web",),
 )
 def history(call: Call) -> int:
     """List versions."""

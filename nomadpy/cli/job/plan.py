@@ -40,6 +40,7 @@ CHANGES = 1
     ),
     operands=(1, 1),
     error_status=255,
+    examples=("nomadpy job plan web.nomad.hcl",),
 )
 def plan(call: Call) -> int:
     """Ask for a dry run and show it."""
@@ -130,6 +131,7 @@ def _show(call: Call, plan: dict[str, Any], file: job_file.JobFile, query: dict[
     "Without a reachable agent, the checks that need the cluster are skipped.",
     flags=(Flag("json", "The file is JSON (also found out without the flag)."), *VARIABLES),
     operands=(1, 1),
+    examples=("nomadpy job validate web.nomad.hcl",),
 )
 def validate(call: Call) -> int:
     """Validate."""

@@ -43,6 +43,7 @@ _WAIT = "10s"
         Flag("yes", "Do not ask. An error ends nothing unless -on-error=fail is given."),
     ),
     operands=(1, 1),
+    examples=("nomadpy job restart -batch-size 2 -batch-wait 30s web",),
 )
 def restart(call: Call) -> int:
     """Restart in batches."""

@@ -28,6 +28,7 @@ _SUFFIXES = (".hcl", ".nomad")
         text("template", "Write this template of the cluster instead.", "name"),
     ),
     operands=(0, 1),
+    examples=("nomadpy job init web.nomad.hcl",),
 )
 def init(call: Call) -> int:
     """Write a file that does not exist yet."""
@@ -83,6 +84,7 @@ def _template(call: Call, name: str) -> str:
     ),
     operands=(0, None),
     general=False,
+    examples=("nomadpy fmt -check -recursive jobs",),
 )
 def format_files(call: Call) -> int:
     """Format."""

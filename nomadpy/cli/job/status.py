@@ -52,6 +52,7 @@ _SUMMARY = ("Queued", "Starting", "Running", "Failed", "Complete", "Lost", "Unkn
         VERBOSE,
     ),
     operands=(0, 1),
+    examples=("nomadpy job status", "nomadpy job status web"),
 )
 def status(call: Call) -> int:
     """Show."""
@@ -173,6 +174,7 @@ def _all_with_parts(call: Call, rows: list[Row]) -> list[Row]:
     "List a job's allocations.",
     flags=(Flag("all", "Also those of earlier jobs with the same id."), JSON, VERBOSE),
     operands=(1, 1),
+    examples=("nomadpy job allocs web",),
 )
 def allocs(call: Call) -> int:
     """List."""
@@ -198,6 +200,7 @@ def allocs(call: Call) -> int:
         TEMPLATE,
     ),
     operands=(1, 1),
+    examples=("nomadpy job inspect web",),
 )
 def inspect(call: Call) -> int:
     """Print JSON."""

@@ -20,6 +20,7 @@ Row = dict[str, Any]
     "Run stopped jobs again, as they were when they were stopped.",
     flags=(DETACH, Flag("policy-override", "Override soft policies."), VERBOSE),
     operands=(1, None),
+    examples=("nomadpy job start web",),
 )
 def start(call: Call) -> int:
     """Register and follow."""
@@ -74,6 +75,7 @@ def _submission(client: Client, path: str, place: Row, job: Row) -> Row | None:
         number("version", "This version instead of the newest.", "version"),
     ),
     operands=(1, 1),
+    examples=("nomadpy job tag apply -name stable -version 3 web",),
 )
 def tag(call: Call) -> int:
     """Write the tag."""

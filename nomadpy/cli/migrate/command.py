@@ -53,6 +53,7 @@ _ADVICE_FOR_SOURCE = {
         JSON,
     ),
     operands=(1, 1),
+    examples=("nomadpy migrate-from -dry-run https://nomad.example.com:4646",),
 )
 def migrate_from(call: Call) -> int:
     """Copy, and report also when a cluster stops answering."""

@@ -23,6 +23,7 @@ _SELF = Flag("self", "The node of the agent that is asked.")
     "Allow a node new work, or forbid it. What runs there stays.",
     flags=(Flag("enable", "Allow."), Flag("disable", "Forbid."), _SELF),
     operands=(0, 1),
+    examples=("nomadpy node eligibility -disable 9d1f6a20",),
 )
 def eligibility(call: Call) -> int:
     """Change it."""
@@ -61,6 +62,10 @@ def eligibility(call: Call) -> int:
         VERBOSE,
     ),
     operands=(0, 1),
+    examples=(
+        "nomadpy node drain -enable -deadline 30m 9d1f6a20",
+        "nomadpy node drain -disable 9d1f6a20",
+    ),
 )
 def drain(call: Call) -> int:
     """Drain and follow."""

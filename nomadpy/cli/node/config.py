@@ -64,6 +64,7 @@ def read(call: Call) -> int:
     "Change the metadata of a node while it runs. Changes outlive its restarts; jobs are placed by them at once.",
     flags=(_NODE, many("unset", "Keys to remove, with commas between them.", "keys")),
     operands=(0, None),
+    examples=("nomadpy node meta apply -node-id 9d1f6a20 rack=r12",),
 )
 def apply(call: Call) -> int:
     """Apply."""

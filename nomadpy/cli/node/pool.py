@@ -73,6 +73,7 @@ EXAMPLE_JSON: Row = {
     "Create a node pool, or change one. The specification is HCL or JSON; - reads it from standard input.",
     flags=(Flag("json", "The file is JSON (also found out without the flag)."),),
     operands=(1, 1),
+    examples=("nomadpy node pool apply gpu.hcl",),
 )
 def apply(call: Call) -> int:
     """Write it."""

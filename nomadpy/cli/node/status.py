@@ -39,6 +39,7 @@ Row = dict[str, Any]
         VERBOSE,
     ),
     operands=(0, 1),
+    examples=("nomadpy node status", "nomadpy node status -verbose 9d1f6a20"),
 )
 def status(call: Call) -> int:
     """Show."""

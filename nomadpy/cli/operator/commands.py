@@ -26,6 +26,7 @@ _PREEMPTION = {
     "operator raft list-peers [options]",
     "List the raft servers.",
     flags=(Flag("stale", "Ask any server, also without a leader."), JSON),
+    examples=("nomadpy operator raft list-peers -stale",),
 )
 def raft_peers(call: Call) -> int:
     """List."""
@@ -173,6 +174,7 @@ def scheduler(call: Call) -> int:
         text("scheduler-algorithm", "binpack, spread, balanced or gpu-aware.", "algorithm"),
         *(text(name, "true or false.", "true|false") for name in (*_SWITCHES, *_PREEMPTION)),
     ),
+    examples=("nomadpy operator scheduler set-config -scheduler-algorithm spread",),
 )
 def set_scheduler(call: Call) -> int:
     """Read, change, write back if nobody else did meanwhile."""
@@ -231,6 +233,7 @@ def metrics(call: Call) -> int:
         text("X", "The method: GET, or PUT when there is a body.", "method"),
     ),
     operands=(1, 1),
+    examples=("nomadpy operator api /v1/jobs",),
 )
 def api(call: Call) -> int:
     """Ask."""

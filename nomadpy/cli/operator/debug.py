@@ -82,6 +82,7 @@ jobs, variables or tokens in it. What cannot be had is listed in its file errors
         text("output", "Write into this directory, and make no archive.", "path"),
         VERBOSE,
     ),
+    examples=("nomadpy operator debug -duration 5m",),
 )
 def debug(call: Call) -> int:
     """Gather."""

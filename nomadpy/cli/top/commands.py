@@ -46,6 +46,7 @@ _BETWEEN_S = 1.0
         text("sort", "cpu (the default), memory or name.", "order"),
     ),
     operands=(0, 1),
+    examples=("nomadpy top", "nomadpy top -once nodes"),
 )
 def top(call: Call) -> int:
     """Show once or live."""

@@ -1,0 +1,78 @@
+"""The command lists printed by plain `nomadpy` and by command groups such as `nomadpy job`."""
+
+from __future__ import annotations
+
+from nomadpy.cli.registry import ALIASES, COMMANDS
+
+COMMON = ("run", "plan", "status", "stop", "logs", "exec", "agent", "ui")
+
+# A top-level command that no section names is listed under "Other commands".
+SECTIONS = {
+    "Workloads": "job alloc deployment eval service var volume stack scaling recommendation",
+    "Cluster management": "cluster node server namespace quota rebalance operator system",
+    "Security": "acl login tls sentinel setup",
+    "Monitoring and troubleshooting": "top doctor monitor event agent-info",
+    "Files and migration": "config fmt import export migrate-from",
+    "Batch frameworks": "mapreduce framework",
+    "Testing": "demo simulate chaos",
+}
+
+# Descriptions of the top-level words that only group subcommands.
+GROUPS = {
+    "acl": "Manage ACL policies, roles, tokens, and auth methods",
+    "alloc": "Inspect and control allocations",
+    "cluster": "Create a cluster and add machines to it",
+    "config": "Validate configuration and specification files",
+    "deployment": "Monitor, promote, and pause deployments",
+    "eval": "Inspect scheduler evaluations",
+    "event": "Stream cluster events",
+    "framework": "Manage scheduling frameworks and their roles",
+    "job": "Run, inspect, scale, and revert jobs",
+    "namespace": "Manage namespaces",
+    "node": "Inspect and drain nodes, and manage node pools",
+    "operator": "Manage snapshots, Raft, keyrings, and the scheduler",
+    "quota": "Manage resource quotas",
+    "recommendation": "Review and apply resource recommendations",
+    "scaling": "Inspect scaling policies",
+    "sentinel": "Manage job admission policies",
+    "server": "List, join, and remove servers",
+    "service": "Inspect registered services",
+    "setup": "Check that jobs are ready for Vault workload identity",
+    "simulate": "Preview cluster changes or simulate nodes",
+    "stack": "Deploy and manage Docker Compose stacks",
+    "system": "Run garbage collection and other maintenance",
+    "tls": "Create and inspect TLS certificates",
+    "var": "Manage variables and secrets",
+    "volume": "Manage host volumes",
+}
+
+
+def overview(group: str = "") -> str:
+    """Return the list of top-level commands, or the subcommands of a group such as `job`."""
+    return _subcommands(group) if group else _top_level()
+
+
+def _top_level() -> str:
+    sections = {"Common commands": list(COMMON)}
+    sections |= {title: names.split() for title, names in SECTIONS.items()}
+    listed = {name for names in sections.values() for name in names}
+    sections["Other commands"] = sorted({name.split()[0] for name in COMMANDS} - listed)
+    width = max(len(name) for names in sections.values() for name in names)
+    lines = ["Usage: nomadpy [-version] [-help] <command> [args]"]
+    for title, names in sections.items():
+        lines += ["", f"{title}:", *(f"    {name:{width}}  {_summary(name)}" for name in names)]
+    return "\n".join([*lines, "", "Run 'nomadpy <command> -help' for details and examples."])
+
+
+def _subcommands(group: str) -> str:
+    names = sorted(name for name in COMMANDS if name.startswith(group + " "))
+    width = max(map(len, names))
+    lines = [f"Usage: nomadpy {group} <subcommand> [options] [args]", ""]
+    if group in GROUPS:
+        lines += [f"  {GROUPS[group]}.", ""]
+    lines += ["Subcommands:", *(f"    {name:{width}}  {_summary(name)}" for name in names)]
+    return "\n".join(lines)
+
+
+def _summary(name: str) -> str:
+    return GROUPS.get(name) or COMMANDS[ALIASES.get(name, name)].summary
