@@ -40,8 +40,11 @@ def name_of(document: Path) -> str:
     return document.relative_to(ROOT).as_posix()
 
 
-def blocks_of(document: Path) -> list[Block]:
-    """Every fenced block, in order. Raises ValueError for one that does not end."""
+def blocks_of(document: Path, *, hidden: bool = False) -> list[Block]:
+    """Return every fenced block, in order. Raises ValueError for one that is not closed.
+
+    With `hidden`, each `<!-- test: COMMAND -->` comment is returned as a shell block too.
+    """
     found: list[Block] = []
     inside: list[str] | None = None
     fence, language, begins, mark, heading = "", "", 0, "", ""
@@ -57,6 +60,9 @@ def blocks_of(document: Path) -> list[Block]:
             fence, language, begins, inside = opened[1], opened[2], number, []
         elif comment := _COMMENT.match(line.strip()):
             mark = comment[1]
+            if hidden and mark.startswith("test:"):
+                command = mark.removeprefix("test:").strip()
+                found.append(Block(document, number, "sh", command, "", heading))
         elif line.strip():
             mark = ""
             if line.startswith("#"):

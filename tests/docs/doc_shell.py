@@ -1,123 +1,153 @@
-"""Run a document's commands as a reader would: one shell, one folder, and a network of their own.
+"""Run a page's commands as its reader would: in one shell and one directory, waiting where a person would wait.
 
-The shell runs in new network and process namespaces, so the default ports are free whatever else this machine runs, and nothing
-outlives the document. Where namespaces are not allowed it runs on the machine itself.
+The shell has its own network and PID namespaces, so the default ports are free and nothing outlives the page. Where namespaces
+are not permitted, it runs directly on the host. To see a page's transcript: `python tests/docs/doc_shell.py PAGE`.
 """
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import os
 import re
+import select
 import signal
 import subprocess
 import sys
 import tempfile
+import time
+from collections.abc import Iterator
 from pathlib import Path
 
-from doc_blocks import DOCUMENTS, ROOT, Block, blocks_of, comments_of
+import doc_output
+from doc_blocks import ROOT
+from doc_steps import Step, steps_of
 
 from nomadpy.demo.leftovers import processes_of, remove_folder
 
-SHELL_LANGUAGES = ("sh", "console")
-TIMEOUT_S = 400.0
+COMMAND_TIMEOUT_S = 300.0
+PATIENCE_S = 120.0
+"""How long a reader repeats a read-only command until it shows what the page promises."""
+
 _NAMESPACES = ("unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc")
+_FUNCTIONS = Path(__file__).with_name("functions.sh")
 
-# A reader waits until the cluster answers; so does the script, before the first command that needs it. A refusal is an answer.
-_WAIT = """await_cluster() {
-    for _ in $(seq 150); do
-        nomadpy node status 2>&1 | grep -q -e ' ready$' -e 'Permission denied' && return 0
-        sleep 0.5
-    done
-    echo "the cluster did not get ready"; tail -n 20 ./*.log; return 1
-}
-"""
-_PRELUDE = f"""set -eu
-exec 2>&1
-ip link set lo up 2>/dev/null || true
-{_WAIT}"""
+_AGENT = re.compile(r"nomadpy agent [^\n&]*")
+_WEB_SERVER = re.compile(r"python3 -m http\.server (\d+)[^\n&]*")
+_FOLLOWS = re.compile(r"nomadpy (event stream|monitor)\b[^\n|]*|curl -sN [^\n]*")
+_READ_ONLY = re.compile(
+    r"(?:\w+=\S* )*(?:curl|cat|ls|grep|nomadpy (?:[\w-]+ ){0,3}"
+    r"(?:status|list|info|logs|fs|get|history|members|allocs|checks|graph|explain|ps|metrics"
+    r"|scaling-events|scaling|self|bootstrap|exec)|nomadpy server join)(?: |$)"
+)
 
 
-def script_of(document: Path, *, section: str = "") -> str:
-    """The shell script that a document's blocks are, files that it shows included."""
-    parts: list[str] = []
-    for comment in comments_of(document):
-        if comment.startswith("begins after:") and not section:
-            name, _, heading = comment.removeprefix("begins after:").strip().partition("#")
-            parts.append(script_of(ROOT / name, section=heading))
-    waiting = False
-    for block in blocks_of(document):
-        if section and block.heading != section:
-            continue
-        if block.language in SHELL_LANGUAGES and not block.mark.startswith("not run:"):
-            text = commands_of(block)
-            own = "nomadpy agent " in text
-            if waiting and not own and re.search(r"^(NOMAD_\w+=\S+ )?nomadpy (?!tls )", text, re.M):
-                exports = "\n".join(re.findall(r"^export .*$", text, re.MULTILINE))
-                parts.append(f"{exports}\nawait_cluster\n")
-                waiting = False
-            parts.append(_told(block, text))
-            waiting = waiting or own
-        elif block.language == "hcl" and (named := re.match(r"# ([\w.-]+\.hcl)\n", block.text)):
-            parts.append(f"cat > {named[1]} <<'END_OF_FILE'\n{block.text}END_OF_FILE\n")
-    if not section:
-        parts += [script_of(other) for other in DOCUMENTS if runs_after(other) == document]
-    return "\n".join(parts)
+class StepError(Exception):
+    """A command did not do what the page says."""
 
 
-def runs_after(document: Path) -> Path | None:
-    """The document whose shell and cluster this one shares; None if it has its own."""
-    for comment in comments_of(document):
-        if comment.startswith("runs after:"):
-            return ROOT / comment.removeprefix("runs after:").strip()
-    return None
+class Shell:
+    """A Bash process that runs one command at a time."""
+
+    def __init__(self, process: subprocess.Popen[bytes], scratch: Path) -> None:
+        self._process = process
+        self._scratch = scratch
+        self._count = 0
+        self._values: dict[str, str] = {}
+        self.transcript: list[str] = []
+
+    def execute(self, command: str) -> tuple[int, str]:
+        """Return the exit code and output. The first failure within a command ends it."""
+        self._count += 1
+        script, output = (self._scratch / f"{self._count}.{kind}" for kind in ("sh", "out"))
+        script.write_text(f"trap 'code=$?; trap - ERR; return $code' ERR\n{command}\n")
+        # The output goes to a file, because a daemon that keeps running would hold a pipe open.
+        line = f"set -E; . {script} < /dev/null > {output} 2>&1; echo $?; trap - ERR\n"
+        self._process.stdin.write(line.encode())
+        finished = select.select([self._process.stdout], [], [], COMMAND_TIMEOUT_S)[0]
+        status = self._process.stdout.readline() if finished else b""
+        text = output.read_text(errors="replace")
+        if not status:
+            self.transcript.append(f"$ {command}\n{text}")
+            raise StepError("the command timed out or exited the shell")
+        return int(status), text
+
+    def take(self, step: Step) -> None:
+        command = doc_output.with_real_values(step.command, self._values)
+        repeatable = "\n" not in command.replace("\\\n", "") and _READ_ONLY.match(command)
+        deadline = time.monotonic() + (PATIENCE_S if repeatable else 0)
+        follow_s = 3
+        while True:
+            status, output = self.execute(_as_run(command, step.keeps_running, follow_s))
+            missing, values = doc_output.match(step.shown, output)
+            if status == step.exit_code and not missing:
+                break
+            if _FOLLOWS.fullmatch(command) and follow_s < 30:
+                follow_s *= 3
+            elif time.monotonic() >= deadline:
+                break
+            time.sleep(0.5)
+        self._values |= values
+        self.transcript.append(f"### {step.place}\n$ {command}\n{output}")
+        if status != step.exit_code:
+            raise StepError(f"{step.place}: exit code {status}, expected {step.exit_code}")
+        if missing:
+            raise StepError(f"{step.place}: the output lacks these lines:\n" + "\n".join(missing))
 
 
-def commands_of(block: Block) -> str:
-    """What a reader types."""
-    if block.language == "sh":
-        return block.text
-    typed = [line[2:] for line in block.text.splitlines() if line.startswith("$ ")]
-    return "\n".join(typed) + "\n"
+def _as_run(command: str, keeps_running: bool, follow_s: int) -> str:
+    """Add what a person does by hand: open another terminal for a daemon, or press Ctrl-C."""
+    if _AGENT.fullmatch(command):
+        return f"in_background {command}\nawait_cluster"
+    if server := _WEB_SERVER.fullmatch(command):
+        return f"in_background {command}\nawait_port {server[1]}"
+    if keeps_running:
+        return f"in_background {command}"
+    if _FOLLOWS.fullmatch(command):
+        return f"timeout {follow_s} {command} || test $? = 124"
+    return command
 
 
-def _told(block: Block, text: str) -> str:
-    if block.mark == "keeps running":
-        return f"echo '### {block.place}'\n{{ {text.rstrip()} > kept-running.log 2>&1 & }}\n"
-    return f"echo '### {block.place}'\n{text}"
-
-
-def run(script: str, folder: Path) -> tuple[int, str]:
-    """Run in `folder`, which gets links to what a checkout has. Returns the exit code and all output."""
+@contextlib.contextmanager
+def shell_in(folder: Path) -> Iterator[Shell]:
+    """Start a shell in `folder`, which gets links to the directories of a checkout."""
     for name in ("docs", "config", "nomadpy", "agent"):
         (folder / name).symlink_to(ROOT / name)
     (folder / ".venv").symlink_to(Path(sys.prefix))
-    # Development agents are killed with the shell and leave their data. The path is short, for Unix sockets.
+    # Dev agents are killed with the shell and leave their data behind. The path is short, for Unix sockets.
     temporary = Path(tempfile.mkdtemp(prefix="doc-"))
     temporary.chmod(0o1777)
-    # The output goes to a file: a daemon that is left running would hold a pipe open.
-    with (folder / "output").open("w+", encoding="utf-8") as output:
-        process = subprocess.Popen(
-            [*namespaces(), "bash", "-c", _PRELUDE + script],
-            cwd=folder,
-            env={**_environment(), "TMPDIR": str(temporary)},
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-            start_new_session=True,
-        )
+    with subprocess.Popen(
+        [*namespaces(), "bash"],
+        cwd=folder,
+        env={**_environment(), "TMPDIR": str(temporary)},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        bufsize=0,
+        start_new_session=True,
+    ) as process:
         try:
-            status = process.wait(TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            status = -1
-            os.killpg(process.pid, signal.SIGKILL)
-            process.wait()
+            shell = Shell(process, temporary)
+            shell.take(Step(_FUNCTIONS.name, f". {_FUNCTIONS}"))
+            yield shell
         finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
             for left in processes_of(folder):
                 _kill(left)
             remove_folder(temporary)
-        output.seek(0)
-        return status, output.read()
+
+
+def run(steps: list[Step], folder: Path) -> tuple[str, str]:
+    """Take the steps until one fails. Return the failure, or "", and the transcript."""
+    with shell_in(folder) as shell:
+        try:
+            for step in steps:
+                shell.take(step)
+        except StepError as error:
+            return str(error), "".join(shell.transcript)
+        return "", "".join(shell.transcript)
 
 
 def _kill(pid: int) -> None:
@@ -144,3 +174,11 @@ def namespaces() -> tuple[str, ...]:
         except FileNotFoundError:
             break
     return ()
+
+
+if __name__ == "__main__":
+    directory = Path(tempfile.mkdtemp(prefix="page-"))
+    failure, transcript = run(steps_of(Path(sys.argv[1]).resolve()), directory)
+    remove_folder(directory)
+    sys.stdout.write(transcript)
+    sys.exit(failure or None)

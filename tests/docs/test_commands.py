@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 from doc_blocks import DOCUMENTS, blocks_of, name_of
-from doc_shell import SHELL_LANGUAGES, commands_of, namespaces, run, runs_after, script_of
+from doc_shell import namespaces, run
+from doc_steps import SHELL_LANGUAGES, runs_after, steps_of, steps_of_block
 
 WITH_COMMANDS = [
     document
@@ -38,7 +39,7 @@ NOT_RUN = {
 AT_ONCE = 3
 
 
-Runs = dict[Path, Future[tuple[int, str]]]
+Runs = dict[Path, Future[tuple[str, str]]]
 
 
 @pytest.fixture(scope="module")
@@ -53,7 +54,7 @@ def runs(
     ]
     with ThreadPoolExecutor(AT_ONCE if namespaces() else 1) as pool:
         yield {
-            document: pool.submit(run, script_of(document), tmp_path_factory.mktemp("document"))
+            document: pool.submit(run, steps_of(document), tmp_path_factory.mktemp("document"))
             for document in selected
         }
 
@@ -64,8 +65,8 @@ def runs(
 def test_every_command_of_the_document_works(document: Path, runs: Runs, tmp_path: Path) -> None:
     # A second try runs the commands again.
     begun = runs.pop(document, None)
-    status, output = begun.result() if begun else run(script_of(document), tmp_path)
-    assert status == 0, f"{name_of(document)}: exit code {status}\n{output[-6000:]}"
+    failure, transcript = begun.result() if begun else run(steps_of(document), tmp_path)
+    assert not failure, f"{transcript[-6000:]}\n{failure}"
 
 
 def test_few_blocks_are_left_out_and_each_says_why() -> None:
@@ -87,7 +88,7 @@ def test_commands_hold_no_placeholders() -> None:
     for document in DOCUMENTS:
         for block in blocks_of(document):
             if block.language in SHELL_LANGUAGES:
-                text = commands_of(block)
+                text = "\n".join(step.command for step in steps_of_block(block))
                 assert "<your" not in text, block.place
                 assert "..." not in text, block.place
                 assert "ALLOC_ID" not in text, block.place

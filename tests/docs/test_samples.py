@@ -6,6 +6,7 @@ import re
 
 import pytest
 from doc_blocks import DOCUMENTS, ROOT, Block, blocks_of
+from doc_steps import file_name
 
 from nomadpy.config.load import load_text, unused_settings
 from nomadpy.hcl.faults import NamedText
@@ -27,9 +28,40 @@ EXAMPLES = sorted(
 )
 
 
+_TASK = 'task "app" {\ndriver = "docker"\nconfig {\nimage = "app:1"\n}\n%s}\n'
+_GROUP = 'group "app" {\n%s}\n'
+_JOB = 'job "app" {\n%s}\n'
+_CONFIGURATION = 'data_dir = "/var/lib/nomadpy"\nbind_addr = "127.0.0.1"\n%s { enabled = true }\n'
+_FRAGMENT = re.compile(r"# In a (batch job|job|group|task)\n")
+
+
 def is_job_file(text: str) -> bool:
-    """Whether an `hcl` block is a job, not a configuration."""
-    return re.search(r'^job "', text, re.MULTILINE) is not None
+    """Return whether an `hcl` block is a job or a part of one."""
+    return bool(re.search(r'^job "', text, re.MULTILINE) or _FRAGMENT.match(text))
+
+
+def whole_job(text: str) -> str:
+    """Complete a block that starts with a comment such as `# In a group`."""
+    fragment = _FRAGMENT.match(text)
+    if not fragment:
+        return text
+    assert format_text(text) == text
+    match fragment[1]:
+        case "task":
+            body = _GROUP % (_TASK % text)
+        case "group":
+            body = _GROUP % (text if 'task "' in text else text + _TASK % "")
+        case kind:
+            body = text if 'group "' in text else text + _GROUP % (_TASK % "")
+            body = f'type = "batch"\n{body}' if kind == "batch job" else body
+    return format_text(_JOB % body)
+
+
+def whole_configuration(text: str) -> str:
+    """Add the settings that every agent needs, which pages leave out."""
+    if "data_dir" in text:
+        return text
+    return _CONFIGURATION % ("server" if "server {" in text else "client") + text
 
 
 def check_job(text: str, name: str) -> None:
@@ -49,11 +81,12 @@ def test_every_block_says_its_language() -> None:
 
 @pytest.mark.parametrize(
     "block",
-    [b for b in BLOCKS if b.language == "hcl" and not is_job_file(b.text)],
+    # A named file is tested by the command that uses it.
+    [b for b in BLOCKS if b.language == "hcl" and not is_job_file(b.text) and not file_name(b)],
     ids=lambda b: b.place,
 )
 def test_every_configuration_loads_and_nothing_in_it_is_without_effect(block: Block) -> None:
-    assert unused_settings(load_text(block.text)) == []
+    assert unused_settings(load_text(whole_configuration(block.text))) == []
 
 
 @pytest.mark.parametrize(
@@ -61,12 +94,13 @@ def test_every_configuration_loads_and_nothing_in_it_is_without_effect(block: Bl
     [
         b
         for b in BLOCKS
-        if b.language in ("json", "yaml") or (b.language == "hcl" and is_job_file(b.text))
+        if (b.language in ("json", "yaml") and not file_name(b))
+        or (b.language == "hcl" and is_job_file(b.text))
     ],
     ids=lambda b: b.place,
 )
 def test_every_job_in_a_document_is_valid(block: Block) -> None:
-    check_job(block.text, f"job.{block.language}")
+    check_job(whole_job(block.text), f"job.{block.language}")
 
 
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda p: p.name)

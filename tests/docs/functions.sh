@@ -1,0 +1,48 @@
+# Shell functions for the doc tests. Pages call them from `<!-- test: ... -->` comments.
+ip link set lo up 2> /dev/null || true
+
+# What a reader does in another terminal.
+in_background() {
+    "$@" >> background.log 2>&1 &
+}
+
+# Repeat a command until it succeeds, for about two minutes.
+eventually() {
+    local deadline=$((SECONDS + 120))
+    until "$@" > /dev/null 2>&1; do
+        if [ $SECONDS -ge $deadline ]; then
+            tail -n 20 ./*.log 2> /dev/null || true
+            "$@"
+            return
+        fi
+        sleep 0.3
+    done
+}
+
+# "Permission denied" also proves that the agent is serving requests.
+node_is_ready() { nomadpy node status "$@" 2>&1 | grep -q -i -e ' ready$' -e 'permission denied'; }
+await_cluster() { eventually node_is_ready "$@"; }
+await_port() { eventually bash -c "exec 3<> /dev/tcp/127.0.0.1/$1"; }
+
+# Three servers and a client on 127.0.1.1 to 127.0.1.4, with the admin's environment loaded. server-1 also runs jobs.
+start_cluster() {
+    nomadpy cluster init -raw-exec -node server-1 -bind 127.0.1.1 -data-dir server-1
+    . server-1/config/admin.env
+    local token
+    token=$(nomadpy cluster token create -server -t '{{.Token}}')
+    nomadpy cluster join -node server-2 -bind 127.0.1.2 -data-dir server-2 "$token"
+    nomadpy cluster join -node server-3 -bind 127.0.1.3 -data-dir server-3 "$token"
+    nomadpy cluster join -client -raw-exec -node client-1 -bind 127.0.1.4 -data-dir client-1 "$token"
+}
+
+# Copy a configuration file to every host of start_cluster, and restart the agents.
+configure_cluster() {
+    local node
+    for node in server-1 server-2 server-3 client-1; do
+        cp "$1" $node/config/
+        kill "$(cat $node/agent.lock)"
+        flock $node/agent.lock true
+        setsid -f nomadpy agent -config "$PWD/$node/config" >> $node/agent.log 2>&1
+    done
+    for node in 1 2 3 4; do await_cluster -address https://127.0.1.$node:4646; done
+}
