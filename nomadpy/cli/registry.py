@@ -59,8 +59,12 @@ COMMANDS: dict[str, Entry] = {
         "config_validate", "validate", "Validate configuration and specification files"
     ),
     "demo": Entry("demo", "demo", "Run a demo cluster on this machine"),
+    "cluster finalize": Entry("cluster.status", "finalize", "Finalize an upgrade"),
     "cluster init": Entry("cluster.commands", "init", "Create a cluster on this machine"),
     "cluster join": Entry("cluster.commands", "join", "Join this machine to a cluster"),
+    "cluster status": Entry(
+        "cluster.status", "status", "Show versions, certificate expiry, and backups"
+    ),
     "cluster token create": Entry("cluster.tokens", "create", "Create a join token"),
     "cluster token delete": Entry("cluster.tokens", "delete", "Delete a join token"),
     "cluster token list": Entry("cluster.tokens", "list_", "List join tokens"),

@@ -139,6 +139,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     state_check_interval: how often the servers compare what their states add up to, 0 for never.
     federated_regions is ours too: the regions whose servers may connect. So is restrict_privileged_ports: outside the
     default namespace, a job may claim a port below 1024 only if its namespace lists that port.
+    auto_finalize_after: how long all servers must run a new version before the upgrade is finalized, 0 for never.
     """
 
     enabled: bool = False
@@ -169,6 +170,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     task_certificate_ttl: Duration = 24 * _H
     node_certificate_ttl: Duration = 90 * 24 * _H
     state_check_interval: Duration = 5 * _M
+    auto_finalize_after: Duration = 168 * _H
     heartbeat_grace: Duration = 10 * _S
     min_heartbeat_ttl: Duration = 10 * _S
     max_heartbeats_per_second: float = 50.0

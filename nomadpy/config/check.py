@@ -234,6 +234,8 @@ def _server(config: Config) -> list[str]:
         refuse("job_max_count", "must not be negative; 0 is no limit")
     if not 1 <= server.raft_multiplier <= 10:
         refuse("raft_multiplier", "must be between 1 and 10")
+    if server.auto_finalize_after < 0:
+        refuse("auto_finalize_after", "must not be negative; 0 disables automatic finalization")
     if server.num_schedulers < 0:
         refuse("num_schedulers", "must not be negative")
     if server.event_buffer_size < 0:

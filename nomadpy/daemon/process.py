@@ -29,6 +29,7 @@ from nomadpy.daemon import server_setup
 from nomadpy.daemon.audit import audit_log
 from nomadpy.daemon.certificate_renewal import CertificateRenewal
 from nomadpy.daemon.client_setup import ClientParts
+from nomadpy.daemon.expiry_report import report_expiry
 from nomadpy.daemon.faults.handlers import SelfFaults
 from nomadpy.daemon.faults.skewed_clock import SkewedClock
 from nomadpy.daemon.free_memory import FreeMemory
@@ -155,6 +156,7 @@ class Node:
                 )
             )
         self._gauges()
+        report_expiry(self._material, self.server, self.agent)
 
     # -- building ---------------------------------------------------------------------------------------
 
@@ -401,6 +403,7 @@ class Node:
             raise ConfigError(
                 f"certificates not reloaded, the old ones stay in use: {error.message}"
             ) from error
+        report_expiry(material, self.server, self.agent)
         log.info("certificates reloaded")
         return "certificates reloaded; restart the node to change other settings"
 

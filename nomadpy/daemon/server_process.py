@@ -30,6 +30,7 @@ from nomadpy.rpc.listener import Listener
 from nomadpy.rpc.network import Network
 from nomadpy.rpc.pool import Pool
 from nomadpy.server.login.providers import Web, no_web
+from nomadpy.server.peers.upgrade_timer import UpgradeTimer
 from nomadpy.server.server import Server
 from nomadpy.server.settings import ServerSettings
 from nomadpy.server.worker import RunBlocking as RunScheduler
@@ -91,6 +92,9 @@ class ServerProcess:
             make_root_key=make_root_key,
             metrics=metrics,
             keyring=keyring or Keyring(),
+            upgrade_timer=UpgradeTimer(
+                files, raft_config.data_dir, log_format=settings.log_formats[1], term=self.raft.term
+            ),
             web=web,
             job_checks=[check_block],
         )

@@ -104,6 +104,7 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         job_max_count=server.job_max_count,
         task_certificate_ttl_s=server.task_certificate_ttl / 1e9,
         node_certificate_ttl_s=server.node_certificate_ttl / 1e9,
+        auto_finalize_after_s=server.auto_finalize_after / 1e9,
         state_check_interval_s=server.state_check_interval / 1e9,
         inherited_settings=inherited_settings(config),
         snapshots=_snapshots(config),

@@ -1,15 +1,15 @@
-"""The formats of the log: which command came with which, and whether a server can read a log.
+"""Log formats: which format introduced each command, and whether a server can read a log.
 
-A cluster's log has one format, a number in the state that only rises (`LogFormatSet`). A server says which formats it
-reads; the leader writes a command only when the log has its format, and raises the format only when every server reads
-the next one. So a server never meets an entry that it cannot read, unless it is older than it was.
+A cluster's log has one format, a number in the state that only rises (`LogFormatSet`). Each server reports the formats it
+supports. The leader writes a command only when the log has its format, and raises the format only when the upgrade is
+finalized (server/peers/log_format.py). Until then, the previous version can read everything that servers store.
 
-To release a new format: add to FIRST_TAGS the first tag that belongs to it, and raise HIGHEST. A change of what an
-existing command does is a new format as well: the handler asks the state for it (`Reads.log_format`). So is a new field
-of a row: an older server drops it when it decodes the command, and still lacks it after its upgrade. What sets the
-field asks for the format first.
+To add a format, add its first tag to FIRST_TAGS and raise HIGHEST. Changing the effect of an existing command also needs a
+new format: the handler checks `Reads.log_format`. So does a new field of a row, because an older server drops the field
+when it decodes the command and still lacks it after its upgrade. Code that sets the field checks the format first, and
+rejects the request with `needs_finalization`.
 
-A restored snapshot never lowers the format, since the log still holds newer entries.
+Restoring a snapshot never lowers the format, since the log still holds newer entries.
 """
 
 from __future__ import annotations
@@ -23,33 +23,41 @@ LOWEST = 1
 HIGHEST = 10
 
 FIRST_TAGS = {1: 1, 2: 37, 3: 39, 4: 43, 5: 43, 6: 61, 7: 63, 8: 63, 9: 67, 10: 83}
-"""Tags are given in order, so a command belongs to the newest format whose first tag is not above its own."""
+"""Tags are assigned in order, so a command belongs to the newest format whose first tag is not above its own."""
 
 Formats = tuple[int, int]
-"""The lowest and the highest format that a server reads."""
+"""The lowest and the highest format that a server supports."""
 
 OWN: Formats = (LOWEST, HIGHEST)
 
 
 def format_of_tag(tag: int) -> int:
-    """The format that a command's tag came with."""
+    """Return the format that introduced a command's tag."""
     return max(version for version, first in FIRST_TAGS.items() if first <= tag)
 
 
 @functools.cache
 def format_of(kind: type[Command]) -> int:
-    """The format that a command came with."""
+    """Return the format that introduced a command."""
     tag = kind.__struct_config__.tag
     assert isinstance(tag, int)
     return format_of_tag(tag)
 
 
+def needs_finalization(feature: str, needed: int, current: int) -> str:
+    """Return the error message for a feature that the cluster's log format does not support yet."""
+    return (
+        f"{feature} requires log format {needed}, but the cluster uses format {current}: upgrade every server, then run "
+        "`nomadpy cluster finalize`"
+    )
+
+
 def check_readable(version: int, reads: Formats, what: str) -> None:
-    """Raise LogFormatError when `what`, of format `version`, is not within what a server reads."""
+    """Raise LogFormatError if `what` has a format that this server does not support."""
     lowest, highest = reads
     if not lowest <= version <= highest:
         raise LogFormatError(
-            f"{what} is of log format {version}, and this server reads {lowest} to {highest}. Install the version that the "
-            "other servers run; or, to go on with this one, empty the raft directories of all servers and restore a "
-            "snapshot that was saved before the upgrade"
+            f"{what} has log format {version}, but this server supports formats {lowest} to {highest}. Install the version "
+            "that the other servers run. To downgrade a finalized cluster, restore a snapshot from before the finalization "
+            "into new servers"
         )

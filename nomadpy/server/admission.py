@@ -9,6 +9,7 @@ import msgspec
 
 from nomadpy.acl.rights import NOTHING, Rights
 from nomadpy.errors import InvalidRequestError, ValidationError
+from nomadpy.fsm.formats import needs_finalization
 from nomadpy.jobspec.availability import AVAILABILITY_FORMAT, uses_availability
 from nomadpy.jobspec.canonicalize import canonicalize
 from nomadpy.jobspec.dependencies import (
@@ -93,10 +94,6 @@ def admit(
         )
     broken = rule_errors(job, own, restrict_privileged=settings.restrict_privileged_ports)
     broken += cycle_fault(job, snapshot.job)
-    if uses_queue_or_dependencies(job) and snapshot.log_format() < DEPENDENCIES_FORMAT:
-        broken.append(
-            "depends_on and max_running need all servers to run this release: upgrade them, then try again"
-        )
     if broken:
         raise ValidationError(format_errors(broken))
     clashes = port_claims.conflicts(
@@ -131,10 +128,11 @@ def region_faults(block: Multiregion, job_type: str, settings: ServerSettings) -
 
 
 def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
-    """What has to wait until every server is upgraded."""
+    """Return an error for each feature that must wait until the upgrade is finalized."""
     if snapshot.cluster_metadata() is None:
         return []
     wanted = {
+        "depends_on or max_running": DEPENDENCIES_FORMAT if uses_queue_or_dependencies(job) else 0,
         "the multiregion block": REGIONS_FORMAT if job.multiregion and federated else 0,
         'change_mode "deploy" of templates': SINCE_FORMAT if deploys_inputs(job) else 0,
         "the availability block of groups": AVAILABILITY_FORMAT if uses_availability(job) else 0,
@@ -142,7 +140,7 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
         "the proxy block of services": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,
     }
     return [
-        f"{what} needs all servers to run this release: upgrade them, then try again"
+        needs_finalization(what, since, snapshot.log_format())
         for what, since in wanted.items()
         if snapshot.log_format() < since
     ]

@@ -127,16 +127,13 @@ class Core:
         request_id: a command with an id that was applied before returns that result and changes nothing. Without one it
         is not remembered, for nobody could repeat it.
         Raises the state machine's NomadError; NotLeaderError (definite); ProposalTimeoutError (indefinite); LogFormatError
-        when not all servers can read such a command yet (definite).
+        until the upgrade that introduced the command is finalized (definite).
         """
         needed = formats.format_of(type(command))
         if needed > formats.LOWEST and not isinstance(command, LogFormatSet):
             present = self.log_format()
             if needed > present:
-                raise LogFormatError(
-                    f"this waits until every server is upgraded: it needs log format {needed}, and the cluster's log is of "
-                    f"format {present}"
-                )
+                raise LogFormatError(formats.needs_finalization("this request", needed, present))
         entry = Entry(
             request_id=request_id,
             now_ns=self.clock.now_ns(),

@@ -37,6 +37,7 @@ from nomadpy.server.endpoints.acl_tokens import Tokens
 from nomadpy.server.endpoints.allocs import Allocs
 from nomadpy.server.endpoints.auth_methods import AuthMethods, BindingRules
 from nomadpy.server.endpoints.base import Services
+from nomadpy.server.endpoints.cluster_status import ClusterStatuses
 from nomadpy.server.endpoints.drains import Drains
 from nomadpy.server.endpoints.eval_delete import EvalDeletion
 from nomadpy.server.endpoints.evals import Deployments, Evals
@@ -93,6 +94,7 @@ from nomadpy.server.measures.proxy_traffic import ProxyTraffic
 from nomadpy.server.peers.log_format import LogFormats
 from nomadpy.server.peers.members import Members
 from nomadpy.server.peers.state_check import StateCheck
+from nomadpy.server.peers.upgrade_timer import UpgradeTimer
 from nomadpy.server.reads.query import Queries
 from nomadpy.server.regions.federation import Federation
 from nomadpy.server.settings import AutoscalerSettings, ServerSettings
@@ -170,6 +172,7 @@ class Server:
         run_blocking: RunBlocking,
         make_root_key: Callable[[], Awaitable[RootKey]],
         keyring: Keyring,
+        upgrade_timer: UpgradeTimer | None = None,
         metrics: Registry | None = None,
         codec: EntryCodec | None = None,
         web: Web = no_web,
@@ -198,7 +201,7 @@ class Server:
             keyring=keyring,
             outgoing=pool,
         )
-        self.formats = LogFormats(self.core, self.members)
+        self.formats = LogFormats(self.core, self.members, upgrade_timer)
         self.autopilot = Autopilot(self.core, self.members, self.formats)
         self.state_check = StateCheck(self.core, self.members, run_blocking)
         self.snapshots = (
@@ -235,6 +238,7 @@ class Server:
         FrameworkStreams(services, self.authenticator)
         Operators(services, self.federation.peers)
         Quorum(services, self.autopilot, self.state_check)
+        ClusterStatuses(services, self.formats)
         JobWrites(services, run_blocking)
         Search(services, run_blocking)
         Snapshots(services, run_blocking)
@@ -263,6 +267,7 @@ class Server:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.raft.run(), name="raft")
             tasks.create_task(self.members.run(), name="members")
+            tasks.create_task(self.formats.run(), name="upgrade-timer")
             tasks.create_task(self.federation.run(), name="federation")
             tasks.create_task(self._lead_when_elected(), name="leadership")
             tasks.create_task(self.state_check.run(), name="state-check")

@@ -83,6 +83,8 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     version: str = "0.1.0"
     build: str = __version__
     log_formats: Formats = OWN
+    auto_finalize_after_s: float = 7 * 86_400.0
+    """How long all servers must have run a new version before the leader finalizes the upgrade; 0 is never."""
     rpc_address: str
     http_address: str = ""
     bootstrap_expect: int = 1

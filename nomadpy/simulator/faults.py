@@ -6,7 +6,8 @@ import asyncio
 from collections.abc import AsyncIterator
 
 from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import NomadError
+from nomadpy.errors import ConflictError, NomadError
+from nomadpy.fsm.formats import OWN
 from nomadpy.models.calls import NodeDrainWrite, Read, Write
 from nomadpy.models.node import DrainSpec
 from nomadpy.rpc.caller import Stream
@@ -36,7 +37,10 @@ KINDS = (
 SAVES = 0.25
 """How often an operator saves a snapshot before a fault."""
 UPGRADE = "upgrade-server"
-"""Besides KINDS, in worlds that begin with servers of an earlier version."""
+DOWNGRADE = "downgrade-server"
+FINALIZE = "finalize-upgrade"
+"""These three are added to KINDS when the servers start on an earlier version."""
+FINALIZE_ATTEMPTS = 200
 
 SNAPSHOT_TIMEOUT_S = 30.0
 CALL_TIMEOUT_S = 5.0
@@ -51,6 +55,7 @@ class Faults:
         self.done: list[str] = []
         self._saved = b""
         self.unanswered_restore = False
+        self._may_be_finalized = cluster.first_formats == OWN
 
     async def run(self, stop: asyncio.Event) -> None:
         """Inject until `stop` is set. What a fault leaves down comes back after a while."""
@@ -60,8 +65,7 @@ class Faults:
                 return
             if not self._saved or self._entropy.uniform(0, 1) < SAVES:
                 await self._save()
-            old = any(server.old for server in self._cluster.servers)
-            kind = self._entropy.choice([*KINDS, *[UPGRADE] * 3] if old else KINDS)
+            kind = self._entropy.choice([*KINDS, *self._upgrade_kinds()])
             self.done.append(kind)
             await self._inject(kind)
 
@@ -79,6 +83,36 @@ class Faults:
         for client in self._cluster.clients:
             if not client.alive:
                 client.start()
+        if self._cluster.first_formats != OWN:
+            for _ in range(FINALIZE_ATTEMPTS):
+                if await self._finalize():
+                    break
+                await asyncio.sleep(0.5)
+
+    def _upgrade_kinds(self) -> list[str]:
+        """Return the steps that an operator can take now, each repeated according to its weight."""
+        if self._may_be_finalized:
+            return [UPGRADE] * 12 if any(s.old for s in self._cluster.servers) else []
+        old = sum(server.old for server in self._cluster.servers)
+        kinds = [UPGRADE] * 12 + [FINALIZE] if old else [FINALIZE] * 12
+        return kinds + [DOWNGRADE] * 5 if old < len(self._cluster.servers) else kinds
+
+    async def _finalize(self) -> bool:
+        """Request finalization, and return whether it was confirmed. Only a rejection leaves a downgrade safe."""
+        cluster = self._cluster
+        formats = [s.process.store.snapshot().log_format() for s in cluster.servers if s.process]
+        if not self._may_be_finalized and max(formats, default=0) > cluster.first_formats[1]:
+            cluster.broken.append("the log format rose before the upgrade was finalized")
+        try:
+            await cluster.ask(self._entropy, operator.FINALIZE, Write(), within_s=CALL_TIMEOUT_S)
+        except ConflictError:
+            return False
+        except (NomadError, TimeoutError):
+            self._may_be_finalized = True
+            return False
+        # A leader that runs the earlier version confirms that it has nothing to finalize.
+        self._may_be_finalized |= not any(server.old for server in cluster.servers)
+        return True
 
     async def _inject(self, kind: str) -> None:
         cluster, entropy = self._cluster, self._entropy
@@ -121,6 +155,11 @@ class Faults:
             await self._ask(operator.TRANSFER_LEADERSHIP, request)
         elif kind == UPGRADE:
             await entropy.choice([s for s in cluster.servers if s.old]).upgrade()
+        elif kind == DOWNGRADE:
+            upgraded = [s for s in cluster.servers if not s.old]
+            await entropy.choice(upgraded).upgrade(cluster.first_formats)
+        elif kind == FINALIZE:
+            await self._finalize()
         elif kind == "restore-snapshot":
             await self._restore()
         elif kind == "slow-links":

@@ -303,7 +303,9 @@ def check_final(cluster: SimCluster, promises: list[Promise], restores: Restores
     check_promises(snapshot, promises, restores)
     behind = [s.name for s in servers if s.process and s.process.store.snapshot().log_format() < 2]
     if behind:
-        raise ViolationError(f"all software is new, and the log's format was not raised: {behind}")
+        raise ViolationError(
+            f"all servers are upgraded, but finalization did not complete: {behind}"
+        )
 
 
 def check_promises(snapshot: Snapshot, promises: list[Promise], restores: Restores) -> None:

@@ -82,7 +82,7 @@ def run_seed(
 
     clients, trouble_s: None takes 5 and 45, with real agents 4 and 30, as they take more time. crowded: jobs of all types and priorities that evict each other, see crowded.py.
     updates: versions that fail, canaries and rollbacks, see updates.py. Every third seed begins with servers of an
-    earlier version, which are upgraded one after another while all else goes on. real_agents: nodes run the real agent, and tasks
+    earlier version, which are upgraded, downgraded and finalized during the run. real_agents: nodes run the real agent, and tasks
     that fail and hang, see real_agents/; not with crowded. graphs: also jobs that wait for others, and queued dispatches, see
     graphs.py. frameworks: also frameworks that launch tasks on offers, see frameworks.py. planners: followers plan too;
     passes are slow and batches small, so that evaluations queue up and faults strike during passes. claims: also tenants

@@ -358,6 +358,8 @@ ROWS = [
     Row("GET", "/v1/operator/autopilot/health", "operator:read"),
     Row("GET", "/v1/operator/loops", "operator:read"),
     Row("GET", "/v1/operator/capacity", "node:read"),
+    Row("GET", "/v1/cluster/status", "operator:read"),
+    Row("PUT POST", "/v1/cluster/finalize", "operator:write"),
     Row("GET", "/v1/cluster/authority", OPEN, 404),
     Row("PUT POST", "/v1/cluster/authority", "management", 400, body={}),
     Row("GET", "/v1/cluster/join-tokens", "management"),

@@ -346,6 +346,7 @@ def test_servers_are_upgraded_one_by_one_and_do_not_go_back(tmp_path: Path) -> N
                 until(
                     lambda n=before: len(writers.acknowledged) > n + 10, seconds=60, what="writes"
                 )  # type: ignore[misc]
+            cluster.command(cluster.servers[0], "cluster", "finalize")
             now = (nomadpy.__version__, str(HIGHEST))
             until(lambda: set(versions(cluster).values()) == {now}, seconds=60, what="the format")
             told = cluster.command(cluster.servers[0], "agent-info")
@@ -360,7 +361,9 @@ def test_servers_are_upgraded_one_by_one_and_do_not_go_back(tmp_path: Path) -> N
                 seconds=60,
                 what="the refusal",
             )
-            assert f"version {OLD_VERSION} on {back.name} reads 1 to 1" in back.log_text()
+            assert (
+                f"version {OLD_VERSION} on {back.name} supports formats 1 to 1" in back.log_text()
+            )
             before = len(writers.acknowledged)
             until(lambda: len(writers.acknowledged) > before + 10, seconds=60, what="writes")
             back.stop()
@@ -379,7 +382,7 @@ def test_servers_are_upgraded_one_by_one_and_do_not_go_back(tmp_path: Path) -> N
             back.start(env=old)
             assert back.process is not None
             assert back.process.wait(30) == 1
-            refusal = f"Error starting the agent: the raft snapshot is of log format {HIGHEST}"
+            refusal = f"Error starting the agent: the raft snapshot has log format {HIGHEST}"
             assert refusal in back.log_text().replace("\n", " ")
             back.start()
             wait_caught_up(cluster, back)

@@ -89,6 +89,8 @@ def test_no_task_restarts_while_all_nodes_are_upgraded(docker: Docker, image: st
             assert client.stop() == 0
             client.start()
             cluster.wait_nodes(2)
+        assert {log_format(cluster, server) for server in cluster.servers} == {3}
+        cluster.any_api.put("/v1/cluster/finalize", {})
         for server in cluster.servers:
             until(
                 lambda s=server: log_format(cluster, s) == HIGHEST,

@@ -71,7 +71,7 @@ def test_a_new_cluster_begins_with_the_format_that_its_servers_read() -> None:
 )
 def test_a_server_stops_before_an_entry_that_it_does_not_read(highest: int, entry: Entry) -> None:
     old = machine(1, highest)
-    with pytest.raises(LogFormatError, match=rf"reads 1 to {highest}\. Install"):
+    with pytest.raises(LogFormatError, match=rf"supports formats 1 to {highest}\. Install"):
         old.apply(1, encode_entry(entry))
     assert old.store.index == 0
 
@@ -85,7 +85,7 @@ def test_a_raft_snapshot_of_a_newer_format_is_refused_whole() -> None:
     m = Machine()
     m.run(ClusterMetadataSet(cluster_id="c1", log_format=2))
     old = machine(1, 1)
-    with pytest.raises(LogFormatError, match="raft snapshot is of log format 2"):
+    with pytest.raises(LogFormatError, match="raft snapshot has log format 2"):
         old.restore(m.machine.snapshot()())
     assert old.store.index == 0
 

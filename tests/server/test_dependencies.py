@@ -206,7 +206,7 @@ async def test_launches_of_a_periodic_job_wait_in_order() -> None:
 async def test_nothing_is_accepted_that_an_older_server_would_drop() -> None:
     async with running(log_formats=(1, 6)) as world:
         for spec in (batch("a", {"Job": "b"}), queued()):
-            with pytest.raises(DefiniteError, match="need all servers to run this release"):
+            with pytest.raises(DefiniteError, match="nomadpy cluster finalize"):
                 await world.register(spec)
         await world.register(batch("a"))
 
@@ -243,7 +243,7 @@ async def test_the_groups_of_a_service_start_and_are_updated_in_order() -> None:
 async def test_a_repeat_is_refused_while_an_older_server_could_lead() -> None:
     periodic = {"Specs": ["R/2026-01-01T00:00:00Z/P1D"], "SpecType": "cron", "Enabled": True}
     async with running(log_formats=(1, 8)) as world:
-        with pytest.raises(ValidationError, match="repeat as a schedule needs all servers"):
+        with pytest.raises(ValidationError, match="repeat as a schedule requires log format 9"):
             await world.register(batch("tick", Periodic=periodic))
     async with running() as world:
         await world.register(batch("tick", Periodic=periodic))

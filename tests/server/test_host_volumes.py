@@ -341,7 +341,7 @@ async def test_a_volume_that_exists_is_changed_by_its_plugin_and_not_made_anew()
 
 async def test_volumes_wait_until_every_server_can_read_them() -> None:
     async with running(log_formats=(1, 2)) as world, volume_node(world) as node:
-        with pytest.raises(LogFormatError, match="until every server is upgraded"):
+        with pytest.raises(LogFormatError, match="nomadpy cluster finalize"):
             await create(world, asked())
         assert node.calls == []
 

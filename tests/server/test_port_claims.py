@@ -258,5 +258,5 @@ async def test_rules_are_written_and_replicated_only_once_all_servers_know_them(
         ((_, copy),) = compare(world.state, shared, "global", 0).put
         assert copy.port_configuration == (rules if log_format == 10 else None)
         if log_format == 9:
-            with pytest.raises(ValidationError, match="all servers to run this release"):
+            with pytest.raises(ValidationError, match="nomadpy cluster finalize"):
                 await apply(world, port_configuration=rules)

@@ -190,12 +190,11 @@ async def test_a_redacted_snapshot_is_not_restored() -> None:
         assert [j.id for j in world.state.jobs(None)] == ["later"]
 
 
-async def test_a_snapshot_of_a_newer_log_format_waits_for_the_upgrade_of_all() -> None:
-    async with running(3) as world:
+async def test_a_snapshot_of_a_newer_log_format_does_not_finalize_an_upgrade() -> None:
+    async with running() as world:
         data = await save(world)
-        assert archive.read(io.BytesIO(data)).log_format == HIGHEST
-        for server in world.servers:
-            assert server.process is not None
-            server.process.server.core.common_format = lambda: 1
-        with pytest.raises(InvalidRequestError, match="upgrade all servers first"):
+    assert archive.read(io.BytesIO(data)).log_format == HIGHEST
+    async with running(log_formats=(1, HIGHEST - 1)) as world:
+        world.leader.server.core.common_format = lambda: HIGHEST
+        with pytest.raises(InvalidRequestError, match="nomadpy cluster finalize"):
             await restore(world, data)

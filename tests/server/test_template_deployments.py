@@ -120,7 +120,7 @@ async def test_while_a_deployment_is_paused_nothing_begins() -> None:
 
 async def test_servers_of_an_earlier_release_must_be_upgraded_first() -> None:
     async with running(log_formats=(1, 6)) as world:
-        with pytest.raises(ValidationError, match="needs all servers to run this release"):
+        with pytest.raises(ValidationError, match="nomadpy cluster finalize"):
             await world.register(spec())
 
 

@@ -1,20 +1,26 @@
-"""Servers of two versions in one cluster: the log's format rises when all can read it, and never before, and never falls."""
+"""Servers of two versions in one cluster: the log format rises only when the upgrade is finalized, and never falls."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 from collections.abc import Awaitable, Callable
 
 import pytest
 from waiting import until
 
-from nomadpy.errors import LogFormatError
+from nomadpy.errors import ConflictError, LogFormatError
 from nomadpy.fsm.commands import Checkpoint
-from nomadpy.fsm.formats import HIGHEST, OWN
+from nomadpy.fsm.formats import HIGHEST, OWN, Formats
+from nomadpy.models.base import ZERO_TIME
+from nomadpy.models.calls import Read, Write
+from nomadpy.models.gotime import to_ns
+from nomadpy.rpc.methods import operator
 from nomadpy.server.peers.log_format import LogFormats
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster, SimServer
+from nomadpy.simulator.faults import DOWNGRADE
 from nomadpy.simulator.scenario import OLD, run_seed
 
 
@@ -53,29 +59,129 @@ def test_a_new_cluster_has_the_newest_format_at_once() -> None:
     play(story)
 
 
-def test_the_format_rises_after_the_last_server_and_not_before(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+async def install(cluster: SimCluster, formats: Formats) -> None:
+    for server in cluster.servers:
+        await server.upgrade(formats)
+        await asyncio.sleep(5)
+
+
+async def finalize(cluster: SimCluster) -> dict:
+    answer = await cluster.ask(cluster.entropy, operator.FINALIZE, Write(), within_s=30)
+    return json.loads(answer.body)
+
+
+async def upgrade_status(cluster: SimCluster) -> dict:
+    answer = await cluster.ask(cluster.entropy, operator.CLUSTER_STATUS, Read(), within_s=30)
+    return json.loads(answer.body)["Upgrade"]
+
+
+def log_formats(cluster: SimCluster) -> set[int]:
+    return {log_format(server) for server in cluster.servers}
+
+
+def test_the_format_is_held_for_a_downgrade_until_the_operator_finalizes() -> None:
     async def story(cluster: SimCluster) -> None:
-        for server in cluster.servers:
-            await asyncio.sleep(5)
-            assert {log_format(s) for s in cluster.servers} == {1}
-            leader = cluster.leader()
-            if leader is not None and leader.process is not None and not leader.old:
-                with pytest.raises(LogFormatError, match="waits until every server is upgraded"):
-                    await leader.process.server.core.propose(Checkpoint())
-            await server.upgrade()
-            await until(lambda: cluster.leader() is not None)
-        await until(lambda: {log_format(s) for s in cluster.servers} == {HIGHEST})
-        leader = cluster.leader()
-        assert leader is not None
-        assert leader.process is not None
-        await leader.process.server.core.propose(Checkpoint())
+        await install(cluster, OWN)
+        await asyncio.sleep(20)
+        assert (await upgrade_status(cluster))["State"] == "pending"
+        with pytest.raises(LogFormatError, match="nomadpy cluster finalize"):
+            await cluster.leader().process.server.core.propose(Checkpoint())
+        await install(cluster, OLD)
+        assert log_formats(cluster) == {1}
+        await install(cluster, OWN)
+        assert await finalize(cluster) == {"PreviousLogFormat": 1, "LogFormat": HIGHEST}
+        await until(lambda: log_formats(cluster) == {HIGHEST})
+        await cluster.leader().process.server.core.propose(Checkpoint())
+        assert await finalize(cluster) == {"PreviousLogFormat": HIGHEST, "LogFormat": HIGHEST}
+        assert (await upgrade_status(cluster))["State"] == "finalized"
         assert not cluster.broken
 
-    with caplog.at_level(logging.INFO):
-        play(story, old=True)
-    assert said(caplog, "log format raised")
+    play(story, old=True)
+
+
+def test_finalization_names_the_servers_that_are_old_or_down() -> None:
+    async def story(cluster: SimCluster) -> None:
+        for server in cluster.servers[:2]:
+            await server.upgrade()
+            await asyncio.sleep(5)
+        assert (await upgrade_status(cluster))["WaitingFor"] == ["s2"]
+        with pytest.raises(ConflictError, match=f"do not support log format {HIGHEST}: s2"):
+            await finalize(cluster)
+        await cluster.servers[2].upgrade()
+        await asyncio.sleep(5)
+        down = next(s for s in cluster.servers if s is not cluster.leader())
+        await down.crash(power=False)
+        with pytest.raises(ConflictError, match=f"unreachable: {down.name}"):
+            await finalize(cluster)
+        await down.upgrade(OLD)
+        await until(lambda: log_formats(cluster) == {1})
+        assert not cluster.broken
+
+    play(story, old=True)
+
+
+def test_the_waiting_period_survives_leader_changes_and_restarts_of_all_servers() -> None:
+    async def story(cluster: SimCluster) -> None:
+        cluster.settings["auto_finalize_after_s"] = 90.0
+        await install(cluster, OWN)
+        deadline = (await upgrade_status(cluster))["AutoFinalizeAt"]
+        for _ in range(2):
+            await cluster.leader().upgrade()
+            await asyncio.sleep(8)
+        for server in cluster.servers:
+            await server.crash(power=False)
+        for server in cluster.servers:
+            await server.start()
+        await asyncio.sleep(8)
+        assert (await upgrade_status(cluster))["AutoFinalizeAt"] == deadline
+        left_s = (to_ns(deadline) - cluster.leader().process.server.core.clock.now_ns()) / 1e9
+        await asyncio.sleep(left_s - 1)
+        assert log_formats(cluster) == {1}
+        await asyncio.sleep(4)
+        assert log_formats(cluster) == {HIGHEST}
+
+    play(story, old=True)
+
+
+@pytest.mark.parametrize("downgraded", [1, 3])
+def test_a_downgrade_restarts_the_waiting_period(downgraded: int) -> None:
+    async def story(cluster: SimCluster) -> None:
+        cluster.settings["auto_finalize_after_s"] = 40.0
+        await install(cluster, OWN)
+        servers = sorted(cluster.servers, key=lambda s: s is cluster.leader())[:downgraded]
+        for formats, wait_s in ((OLD, 45), (OWN, 35)):
+            for server in servers:
+                await server.crash(power=False)
+            for server in servers:
+                await server.upgrade(formats)
+            await asyncio.sleep(wait_s)
+            assert log_formats(cluster) == {1}
+        await until(lambda: log_formats(cluster) == {HIGHEST})
+
+    play(story, old=True)
+
+
+def test_a_waiting_period_of_zero_never_finalizes() -> None:
+    async def story(cluster: SimCluster) -> None:
+        cluster.settings["auto_finalize_after_s"] = 0.0
+        await install(cluster, OWN)
+        await asyncio.sleep(20)
+        status = await upgrade_status(cluster)
+        assert (status["State"], status["AutoFinalizeAt"]) == ("pending", ZERO_TIME)
+
+    play(story, old=True)
+
+
+def test_the_upgrade_fault_downgrades_and_finalizes() -> None:
+    verdicts = (run_seed(seed) for seed in range(3, 60, 3))
+    verdict = next(v for v in verdicts if v.violation or DOWNGRADE in v.faults)
+    assert verdict.violation == ""
+
+
+def test_control_a_leader_that_finalizes_unasked_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(LogFormats, "_deadline_ns", lambda self: 1)
+    found = (run_seed(seed, trouble_s=5.0).violation for seed in range(3, 60, 3))
+    assert any("rose before the upgrade was finalized" in text for text in found)
 
 
 def test_a_server_that_goes_back_to_an_older_version_takes_no_part_and_says_why(
@@ -110,7 +216,7 @@ def test_a_whole_cluster_that_goes_back_stops_in_plain_words(
         for server in cluster.servers:
             await server.start()
         await until(lambda: bool(cluster.broken))
-        assert "reads 1 to 1. Install the version" in cluster.broken[0]
+        assert "supports formats 1 to 1. Install the version" in cluster.broken[0]
 
     play(story)
 

@@ -93,11 +93,8 @@ def test_a_nodes_data_folder_opens_whole(stored: Path) -> None:
     assert len(recorded) > 40
     node = recorded["/v1/nodes"][0]["ID"]
     with running(stored / "data", token=token_of(recorded)) as api:
-        until(
-            lambda: api.get("/v1/agent/self")["stats"]["nomad"]["log_format"] == str(HIGHEST),
-            seconds=30,
-            what="the newest log format",
-        )
+        check_soon(recorded, api)
+        assert api.put("/v1/cluster/finalize", {})["LogFormat"] == HIGHEST
         assert [n["ID"] for n in api.get("/v1/nodes")] == [node]
         check_soon(recorded, api)
     # And once more, from what this version has written.

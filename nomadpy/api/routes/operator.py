@@ -135,6 +135,17 @@ async def capacity(api: Api, request: Request) -> Reply:
     return await read(api, request, operator.CAPACITY)
 
 
+async def cluster_status(api: Api, request: Request) -> Reply:
+    """GET /v1/cluster/status."""
+    return await read(api, request, operator.CLUSTER_STATUS)
+
+
+async def finalize(api: Api, request: Request) -> Reply:
+    """PUT or POST /v1/cluster/finalize."""
+    call = calls.Write(options=write_options(api, request))
+    return await write_response(request, await api.caller.call(operator.FINALIZE, call))
+
+
 async def scheduler_configuration(api: Api, request: Request) -> Reply:
     """GET /v1/operator/scheduler/configuration."""
     return await read(api, request, operator.SCHEDULER_CONFIGURATION)
@@ -231,6 +242,8 @@ ROUTES = [
     Route("GET", "/v1/operator/autopilot/health", autopilot_health),
     Route("GET", "/v1/operator/loops", loops),
     Route("GET", "/v1/operator/capacity", capacity),
+    Route("GET", "/v1/cluster/status", cluster_status),
+    Route("PUT POST", "/v1/cluster/finalize", finalize),
     Route("GET", "/v1/operator/scheduler/configuration", scheduler_configuration),
     Route("PUT POST", "/v1/operator/scheduler/configuration", set_scheduler_configuration),
     Route("GET", "/v1/operator/keyring/keys", keyring_list),

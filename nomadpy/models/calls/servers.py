@@ -6,6 +6,7 @@ from nomadpy.models.calls.base import Call
 from nomadpy.models.calls.from_agents import (
     ServerAddress,
 )
+from nomadpy.models.cluster_status import BackupStatus, CertificateExpiry
 from nomadpy.models.envelope import WriteOptions
 
 
@@ -25,7 +26,7 @@ class ServerHello(Call, frozen=True, kw_only=True, omit_defaults=True):
     configuration: the raft servers it started from, empty while not initialized. leaving: it is about to go.
     formats: lowest and highest format of the log that it reads, and build the version of this software; a server of the
     first version says neither. checked: the newest sums of its state, see server/peers/state_check.py. access_control: whether it
-    needs tokens.
+    needs tokens. upgraded_since_ns: see server/peers/upgrade_timer.py. expiry, backups: for `cluster status`.
     """
 
     id: str
@@ -47,6 +48,9 @@ class ServerHello(Call, frozen=True, kw_only=True, omit_defaults=True):
     build: str = "0.1.0"
     checked: StateSums | None = None
     access_control: bool = False
+    upgraded_since_ns: int = 0
+    expiry: CertificateExpiry | None = None
+    backups: list[BackupStatus] = []
 
 
 class RestoreStep(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -11,7 +11,9 @@ AUTOPILOT_HEALTH = read("Operator.AutopilotHealth", "operator:read")
 SCHEDULER_CONFIGURATION = read("Operator.SchedulerConfiguration", "operator:read")
 LOOPS = read("Operator.Loops", "operator:read")
 CAPACITY = read("Operator.Capacity", "node:read")
+CLUSTER_STATUS = read("Operator.ClusterStatus", "operator:read", where="any")
 
+FINALIZE = write("Operator.Finalize", calls.Write, "operator:write")
 SET_SCHEDULER_CONFIGURATION = write(
     "Operator.SetSchedulerConfiguration", calls.SchedulerConfigWrite, "operator:write"
 )

@@ -10,6 +10,7 @@ import msgspec
 
 from nomadpy.errors import ValidationError
 from nomadpy.fsm import commands
+from nomadpy.fsm.formats import needs_finalization
 from nomadpy.jobspec.durations import go_quote
 from nomadpy.jobspec.faults import format_errors
 from nomadpy.models import calls
@@ -75,7 +76,9 @@ class Namespaces:
             raise ValidationError(f'Invalid namespace "{namespace.name}": {format_errors(faults)}')
         if namespace.has_claim_rules and self._core.log_format() < CLAIMS_FORMAT:
             raise ValidationError(
-                "port_config and host_name_config need all servers to run this release: upgrade them, then try again"
+                needs_finalization(
+                    "port_config or host_name_config", CLAIMS_FORMAT, self._core.log_format()
+                )
             )
         applied = await self._core.propose(
             commands.NamespaceUpsert(

@@ -18,6 +18,7 @@ import msgspec
 from nomadpy import logs
 from nomadpy.errors import CorruptionError, InvalidRequestError
 from nomadpy.fsm import commands
+from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.caller import Stream
@@ -125,11 +126,11 @@ class Snapshots:
                 "the snapshot was redacted: without its root keys no variable could be read and no task be given an identity; "
                 "restore one that was not"
             )
-        common = self._core.common_format()
-        if contents.log_format > common:
+        # Restoring it would finalize the upgrade behind the operator's back.
+        current = self._core.log_format()
+        if contents.log_format > current:
             raise InvalidRequestError(
-                f"the snapshot was saved with log format {contents.log_format}, and not every server reads more than {common}: "
-                "upgrade all servers first"
+                needs_finalization("the snapshot", contents.log_format, current)
             )
 
     async def _replicate(self, contents: archive.Contents) -> None:

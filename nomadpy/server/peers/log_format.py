@@ -1,100 +1,214 @@
-"""Raise the format of the log when every server can read the next one.
+"""Hold the log format after an upgrade, and raise it when the upgrade is finalized.
 
-Servers of several versions may form one cluster. The log's format is in the state (fsm/formats.py). The leader raises
-it as soon as every server of the configuration has said that it reads the next format; from then on, servers that do
-not read it cannot join. Until then a request that needs the next format is refused. For a server that is down, its
-last statement counts; a server that was never heard counts as the first version.
-
-The leader does this without an operator's command, because a cluster whose operator forgets the command would stay
-without the new features. The price: after the last server is upgraded, the older version cannot be installed again.
+Servers of several versions can form one cluster. As long as the log keeps its format (fsm/formats.py), any of them can be
+downgraded, and requests that need a newer format are rejected. The leader finalizes the upgrade when an operator requests
+it, or once every server has run the new version for `auto_finalize_after`, so that a forgotten command does not leave the
+cluster permanently without new features. From then on, servers that do not support the new format cannot join.
 """
 
 from __future__ import annotations
 
+import asyncio
+
 from nomadpy import logs
-from nomadpy.errors import NomadError
+from nomadpy.errors import ConflictError, NomadError
 from nomadpy.fsm.commands import LogFormatSet
 from nomadpy.models.calls import ServerHello
+from nomadpy.models.cluster_status import UpgradeStatus
+from nomadpy.models.gotime import from_ns
+from nomadpy.raft.config import PeerSpec
 from nomadpy.server.core import Core
 from nomadpy.server.peers.members import Members
+from nomadpy.server.peers.upgrade_timer import UpgradeTimer
 
 log = logs.get(__name__)
 
+WATCH_INTERVAL_S = 0.5
+RETRY_S = 30.0
+
 
 class LogFormats:
-    """What this server knows of the others' versions."""
+    """What this server knows about the versions of its peers."""
 
-    def __init__(self, core: Core, members: Members) -> None:
+    def __init__(self, core: Core, members: Members, timer: UpgradeTimer | None = None) -> None:
         self._core = core
         self._members = members
-        self._tried = 0
-        self._said: tuple[str, ...] = ()
+        self._timer = timer or UpgradeTimer()
+        self._proposed = 0
+        self._retry_at_s = 0.0
+        self._created_without_peer = False
+        self._logged: UpgradeStatus | None = None
+        self._finalizing = asyncio.Lock()
         core.common_format = self.common
         members.too_old = self.too_old
+        members.upgraded_since_ns = lambda: self._timer.since_ns
 
     def common(self) -> int:
-        """The highest format that every server of the configuration reads, as far as they have said."""
-        settings = self._core.settings
-        common = settings.log_formats[1]
-        for peer, _votes in self._core.raft.peers():
-            if peer.id != settings.id:
-                member = self._members.by_id(peer.id)
-                # Who was not heard of may be of the first version.
-                common = min(common, 1 if member is None else member.hello.formats[1])
-        return common
+        """Return the newest format that every server supports. A server that has not reported may support only the first."""
+        hellos = [hello for _peer, hello in self._peers()]
+        if None in hellos and self._core.snapshot().cluster_metadata() is None:
+            self._created_without_peer = True
+        own = self._core.settings.log_formats[1]
+        return min([own, *(1 if hello is None else hello.formats[1] for hello in hellos)])
 
     def too_old(self, hello: ServerHello) -> str:
-        """Why a server cannot take part, "" when it can. The other way round: a log that is too old for a new server."""
+        """Return why a server cannot participate, or "" if it can."""
         core = self._core
         if core.snapshot().cluster_metadata() is None:
             return ""
-        needed = max(core.snapshot().log_format(), self._tried)
+        needed = max(core.snapshot().log_format(), self._proposed)
         lowest, highest = hello.formats
         if lowest <= needed <= highest:
             return ""
         return (
-            f"the cluster's log is of format {needed}, and version {hello.build} on {hello.name} reads {lowest} to {highest}: "
-            f"install {core.settings.build}, or a version that reads it"
+            f"the cluster uses log format {needed}, but version {hello.build} on {hello.name} supports formats {lowest} to "
+            f"{highest}: install {core.settings.build} or another version that supports it"
         )
 
-    async def step(self) -> bool:
-        """On the leader: raise the format when all can follow; whether anything was tried."""
-        core = self._core
-        snapshot = core.snapshot()
-        common = self.common()
-        if snapshot.cluster_metadata() is None or common <= snapshot.log_format():
-            self._tell_who_is_behind()
-            return False
-        # Before the entry exists: a server that went back to an older version meanwhile must not receive it.
-        core.raft.require_format(common)
-        self._tried = max(self._tried, common)
+    def status(self) -> UpgradeStatus:
+        """Return how far the upgrade has come."""
+        settings = self._core.settings
+        current = self._core.log_format()
+        supported = {settings.name: settings.log_formats[1]}
+        supported |= {
+            p.name: 0 if hello is None else hello.formats[1] for p, hello in self._peers()
+        }
+        newest, common = max(supported.values()), self.common()
+        if newest <= current:
+            return UpgradeStatus(log_format=current, target_log_format=current)
+        if common <= current:
+            return UpgradeStatus(
+                state="in-progress",
+                log_format=current,
+                target_log_format=newest,
+                waiting_for=sorted(name for name, one in supported.items() if one <= current),
+            )
+        return UpgradeStatus(
+            state="pending",
+            log_format=current,
+            target_log_format=common,
+            auto_finalize_at=from_ns(self._deadline_ns()),
+        )
+
+    async def run(self) -> None:
+        """On every server: keep the waiting period up to date until canceled."""
         try:
-            await core.propose(LogFormatSet(version=common))
+            while True:
+                self._update_timer()
+                await asyncio.sleep(WATCH_INTERVAL_S)
+        finally:
+            self._timer.note_term(self._core.raft.term)
+
+    async def step(self) -> bool:
+        """On the leader: finalize if the waiting period is over. Return whether the format was raised."""
+        core = self._core
+        if core.snapshot().cluster_metadata() is None:
+            return False
+        status = self.status()
+        self._log_change(status)
+        if status.state != "pending" or core.clock.monotonic() < self._retry_at_s:
+            return False
+        # A cluster that was created before every server had reported has no version to go back to.
+        is_new = self._created_without_peer and status.log_format == 1
+        if not is_new and not 0 < self._deadline_ns() <= core.clock.now_ns():
+            return False
+        try:
+            await self.finalize()
         except NomadError as error:
-            log.warning("log format not raised yet", version=common, error=error.message)
-        else:
-            log.info("log format raised", version=common, was=snapshot.log_format())
+            self._retry_at_s = core.clock.monotonic() + RETRY_S
+            log.warning("automatic upgrade finalization failed", error=error.message)
+            return False
         return True
 
-    def _tell_who_is_behind(self) -> None:
-        """Once for each set of servers: an upgrade that was left half done shows in the log."""
+    async def finalize(self) -> tuple[int, int]:
+        """On the leader: raise the format to the newest that all servers support. Return it before and after.
+
+        Raises ConflictError if a server is unreachable or runs an older version, and whatever a proposal raises.
+        """
         core = self._core
-        highest = core.settings.log_formats[1]
-        behind: list[str] = []
-        if core.snapshot().log_format() < highest:
-            for peer, _votes in core.raft.peers():
-                member = self._members.by_id(peer.id)
-                if peer.id != core.settings.id and (
-                    member is None or member.hello.formats[1] < highest
-                ):
-                    build = "unknown" if member is None else member.hello.build
-                    behind.append(f"{peer.name} ({build})")
-        if tuple(behind) != self._said:
-            self._said = tuple(behind)
-            if behind:
-                log.info(
-                    "log format stays until these servers are upgraded",
-                    version=core.snapshot().log_format(),
-                    next=highest,
-                    servers=", ".join(behind),
+        async with self._finalizing:
+            await core.raft.wait_applied(await core.raft.read_index(), timeout_s=5)
+            before = core.log_format()
+            if self.status().state == "finalized":
+                return before, before
+            await self._require_reachable_peers()
+            status = self.status()
+            if status.waiting_for:
+                raise ConflictError(
+                    f"cannot finalize: these servers do not support log format {status.target_log_format}: "
+                    f"{', '.join(status.waiting_for)}. Upgrade them first"
                 )
+            target = status.target_log_format
+            if target > before:
+                # Before the entry exists, so that a server that was just downgraded does not receive it.
+                core.raft.require_format(target)
+                self._proposed = max(self._proposed, target)
+                await core.propose(LogFormatSet(version=target))
+                log.info("upgrade finalized", log_format=target, previous_log_format=before)
+            return before, target
+
+    async def _require_reachable_peers(self) -> None:
+        """Query every peer's version now: a server that is down may be in the middle of a downgrade."""
+        unreachable: list[str] = []
+
+        async def greet(peer: PeerSpec) -> None:
+            try:
+                await self._members.greet(peer.address)
+            except NomadError:
+                unreachable.append(peer.name)
+
+        async with asyncio.TaskGroup() as group:
+            for peer, _hello in self._peers():
+                group.create_task(greet(peer), name="finalize-hello")
+        if unreachable:
+            raise ConflictError(
+                f"cannot finalize: these servers are unreachable: {', '.join(sorted(unreachable))}. Start them, or "
+                "remove them with `nomadpy operator raft remove-peer`"
+            )
+
+    def _peers(self) -> list[tuple[PeerSpec, ServerHello | None]]:
+        """Return the other servers of the Raft configuration, each with its last report."""
+        hellos = {member.hello.id: member.hello for member in self._members.all()}
+        own = self._core.settings.id
+        return [(p, hellos.get(p.id)) for p, _votes in self._core.raft.peers() if p.id != own]
+
+    def _update_timer(self) -> None:
+        core, timer = self._core, self._timer
+        timer.note_term(core.raft.term)
+        if core.snapshot().cluster_metadata() is None:
+            return
+        current = core.snapshot().log_format()
+        if current >= core.settings.log_formats[1]:
+            timer.reset()
+            return
+        hellos = [hello for _peer, hello in self._peers()]
+        if any(hello is not None and hello.formats[1] <= current for hello in hellos):
+            timer.reset()
+        elif None not in hellos:
+            timer.start(core.clock.now_ns(), core.raft.term)
+
+    def _deadline_ns(self) -> int:
+        """Return when the waiting period ends, or 0. The latest start counts: a server may have missed a downgrade."""
+        wait_s = self._core.settings.auto_finalize_after_s
+        starts = [0 if hello is None else hello.upgraded_since_ns for _peer, hello in self._peers()]
+        starts.append(self._timer.since_ns)
+        return max(starts) + int(wait_s * 1e9) if wait_s and all(starts) else 0
+
+    def _log_change(self, status: UpgradeStatus) -> None:
+        if status == self._logged:
+            return
+        self._logged = status
+        if status.state == "in-progress":
+            log.info(
+                "upgrade in progress",
+                log_format=status.log_format,
+                waiting_for=", ".join(status.waiting_for),
+            )
+        elif status.state == "pending":
+            log.info(
+                "upgrade is ready to finalize: run `nomadpy cluster finalize`",
+                log_format=status.log_format,
+                auto_finalize_at=status.auto_finalize_at
+                if self._deadline_ns()
+                else "not scheduled",
+            )

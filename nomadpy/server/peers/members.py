@@ -21,6 +21,7 @@ from nomadpy import logs
 from nomadpy.clock import Clock
 from nomadpy.errors import AddressError, NomadError
 from nomadpy.models.calls import ServerAddress, ServerHello, ServerHelloReply, StateSums
+from nomadpy.models.cluster_status import BackupStatus, CertificateExpiry
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import servers
 from nomadpy.rpc.tasks import OneForEach
@@ -90,6 +91,9 @@ class Members:
         self.found: Callable[[str, str], None] = lambda _id, _address: None
         """Told at which address a server has answered."""
         self.too_old: Callable[[ServerHello], str] = lambda _hello: ""  # set by log_format.py
+        self.upgraded_since_ns: Callable[[], int] = lambda: 0  # set by log_format.py
+        self.expiry: CertificateExpiry | None = None  # set by daemon/expiry_report.py
+        self.backups: Callable[[], list[BackupStatus]] = list
 
     @property
     def configuration(self) -> list[ServerAddress]:
@@ -120,6 +124,9 @@ class Members:
             build=settings.build,
             checked=self.checked,
             access_control=settings.acl_enabled,
+            upgraded_since_ns=self.upgraded_since_ns(),
+            expiry=self.expiry,
+            backups=self.backups(),
         )
 
     def leave(self) -> None:
