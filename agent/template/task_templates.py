@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -35,7 +36,9 @@ from nomadpy.models.template_inputs import KIND, MODE, VERSION
 log = logs.get(__name__)
 
 TELL_S = 3.0
-"""How long a template waits for its inputs before an event says so."""
+"""How long an input may be missing or unreadable before a task event reports it."""
+UNANSWERED_S = 30.0
+"""The same, for a read that is still in progress. A slow read does not mean that the input is missing."""
 AGAIN_S = 30.0
 """Between tries to render changed templates when the agent itself cannot."""
 _NAMED = 5
@@ -128,7 +131,7 @@ class TaskTemplates:
         written: dict[str, bytes] = {}
         earlier = self._parts.written[self._key].outputs
         clock = self._parts.clock
-        tell_at = clock.monotonic() + TELL_S
+        began = clock.monotonic()
         while True:
             upcoming = self._followed.changes.upcoming
             rendered = await self._render(defined, kept)
@@ -145,14 +148,16 @@ class TaskTemplates:
             missing = sorted({needed for result in rendered for needed in result.missing})
             if not missing:
                 return rendered
-            try:
-                left = tell_at - clock.monotonic()
-                async with asyncio.timeout(left if left > 0 else None):
-                    if left <= 0:
-                        self._tell(f"Templates wait for {self._named(missing)}")
+            known = self._followed.known()
+            answered = [one for one in missing if one in known or self._followed.fault(one)]
+            left = began + (TELL_S if answered else UNANSWERED_S) - clock.monotonic()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(max(left, 0)):
                     await upcoming.wait()
-            except TimeoutError:
-                self._tell(f"Templates wait for {self._named(missing)}")
+            # An input that arrived during the render is no longer missing.
+            if not upcoming.is_set():
+                self._tell(f"Templates wait for {self._named(answered or missing)}")
+                await upcoming.wait()
 
     async def _is_current(self, one: Definition, output: bytes) -> bool:
         """Whether an earlier start has written this output. The task may have edited the file since, as it may on Nomad."""

@@ -166,7 +166,10 @@ class Followed:
         for one in now:
             if one not in self._used:
                 rights, read = self._reads(one)
-                self._used[one] = self._watches.add(rights, one, self, read)
+                watch = self._used[one] = self._watches.add(rights, one, self, read)
+                # A watch shared with another task may already have its result, and will not report it again.
+                if watch.known or watch.fault:
+                    self.changes.beat()
 
     def close(self) -> None:
         """Follow nothing any more."""

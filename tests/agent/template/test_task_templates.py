@@ -15,6 +15,7 @@ from nomadpy.agent.template.settings import TemplateSettings, Wait
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.task_blocks import ChangeScript, WaitConfig
 from nomadpy.models.template_inputs import KIND, outdated_since
+from nomadpy.rpc.methods import variables
 from nomadpy.simulator.real_agents.scripted_tasks import Script
 
 COLOR = '{{ with nomadVar "nomad/jobs/web" }}{{ .color }}{{ end }}'
@@ -453,3 +454,35 @@ async def test_what_changes_with_each_deployment_cannot_begin_one() -> None:
         world.servers.want(alloc)
         await world.servers.until(lambda: world.servers.status(alloc.id) == "failed", within_s=60)
         assert "it may read variables only" in " ".join(said(world, alloc))
+
+
+@pytest.mark.parametrize(("delay_s", "reported"), [(10, False), (45, True)])
+async def test_a_slow_read_is_not_reported_as_a_missing_variable(monkeypatch, delay_s, reported):
+    world = TemplateWorld()
+    world.shelf.put(color="blue")
+    call = world.shelf.call
+
+    async def slow_call(method, request, **options):
+        if method.name == variables.GET.name:
+            await asyncio.sleep(delay_s)
+        return await call(method, request, **options)
+
+    monkeypatch.setattr(world.shelf, "call", slow_call)
+    alloc = templated(template(COLOR))
+    async with world.running():
+        world.servers.want(alloc)
+        await world.servers.until(lambda: world.starts() == 1, within_s=120)
+        await asyncio.sleep(5)
+        assert any("Templates wait" in message for message in said(world, alloc)) == reported
+
+
+async def test_a_second_instance_does_not_wait_for_a_variable_that_the_node_has_read():
+    world = TemplateWorld()
+    world.shelf.put(color="blue")
+    first, second = (templated(template(COLOR), number=number) for number in (1, 2))
+    async with world.running():
+        await begun(world, first)
+        world.servers.want(second)
+        await world.servers.until(lambda: world.starts() == 2, within_s=2)
+        await asyncio.sleep(5)
+        assert not any("Templates wait" in message for message in said(world, second))
