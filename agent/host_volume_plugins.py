@@ -248,14 +248,15 @@ async def execute(
 
 
 async def _read(process: asyncio.subprocess.Process, stream: asyncio.StreamReader | None) -> bytes:
-    """All that a plugin writes; one that writes more than anybody reads is killed."""
+    """Return a plugin's output. A plugin that exceeds the size limit is killed."""
     assert stream is not None
     data = b""
     while chunk := await stream.read(ANSWER_BYTES):
-        data += chunk
+        # Keep reading to EOF: `process.wait()` does not return while a pipe is paused with a full buffer.
+        if len(data) <= ANSWER_BYTES:
+            data += chunk
         if len(data) > ANSWER_BYTES:
             _signal(process)
-            break
     return data
 
 

@@ -342,10 +342,13 @@ async def test_floods_leave_no_memory_and_few_lines_behind(
     async with target(certificates) as server, asyncio.timeout(120):
 
         async def wave(rounds: int) -> None:
+            expected = server.network.refused + rounds * len(flood)
             for _ in range(rounds):
                 for attack in flood:
                     await attack(certificates, server.port)
-            await asyncio.sleep(0.1)
+            await _until(
+                lambda: server.network.refused >= expected and not server.listener.connections
+            )
             gc.collect()
 
         await wave(20)
