@@ -1,5 +1,18 @@
 """nomadpy: a distributed orchestrator that speaks Nomad's wire API."""
 
-__version__ = "0.1.0"
+from typing import TYPE_CHECKING
+
 NOMAD_COMPATIBLE = "2.0.0"
-"""The version of Nomad whose wire this is; clients that read a version expect to parse one of Nomad's."""
+"""The Nomad version whose API is served. Nomad's tools and job constraints read it wherever they expect a version."""
+
+if TYPE_CHECKING:
+    __version__: str
+else:
+
+    def __getattr__(name):
+        """Look up `__version__` on first use: most commands and helper processes never need it."""
+        if name != "__version__":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from nomadpy.version import running_version
+
+        return globals().setdefault(name, running_version())

@@ -122,7 +122,7 @@ def members(call: Call) -> int:
             ]
         )
     say(table("Name|Address|Port|Status|Leader|Raft Version|Build|Datacenter|Region", lines))
-    say(f"\nBuild is the version of Nomad whose API is served. This is nomadpy {__version__}.")
+    say("\nBuild is the Nomad API version. For nomadpy versions, run `nomadpy cluster status`.")
     if not leader:
         say("\nNo cluster leader: the servers are electing one, or most of them are down.")
     return 0

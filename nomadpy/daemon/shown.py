@@ -17,6 +17,7 @@ from nomadpy.config.autoscaler import driver_of
 from nomadpy.config.model import Config
 from nomadpy.daemon.settings import with_port
 from nomadpy.hcl.durations import format_duration
+from nomadpy.version import revision
 
 REDACTED = "<redacted>"
 
@@ -126,9 +127,10 @@ def shown_config(config: Config, http: str, rpc: str) -> dict[str, Any]:
         },
         "Version": {
             "BuildDate": None,
-            "Revision": "",
+            "Revision": revision(__version__),
             "Version": NOMAD_COMPATIBLE,
-            "VersionMetadata": f"nomadpy-{__version__}",
+            # Tools append this to Version after a plus sign, and a version can have only one.
+            "VersionMetadata": f"nomadpy-{__version__.replace('+', '.')}",
             "VersionPrerelease": "",
         },
     }

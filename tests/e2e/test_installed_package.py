@@ -93,6 +93,8 @@ def test_an_installed_package_runs_a_node_and_a_job(source: str, folder: Path) -
     assert names == {"nomadpy"}
 
     program = place / "bin" / "nomadpy"
+    commit = run("git", "rev-parse", "HEAD", cwd=home)[:8]
+    assert f"+g{commit}\n" in run(program, "version", cwd=folder)
     address = "127.0.0.78" if source == "wheel" else "127.0.0.79"
     data = folder / "data"
     run(program, "cluster", "init", "-no-service", "-raw-exec", "-bind", address, "-data-dir", data, cwd=folder)  # fmt: skip

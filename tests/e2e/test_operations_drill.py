@@ -277,7 +277,7 @@ def older_version(folder: Path) -> dict[str, str]:
     ignored = shutil.ignore_patterns("__pycache__")
     shutil.copytree(source / "nomadpy", folder / "nomadpy", ignore=ignored)
     for file, was, becomes in (
-        ("nomadpy/__init__.py", f'"{nomadpy.__version__}"', f'"{OLD_VERSION}"'),
+        ("nomadpy/__init__.py", "running_version())", f'"{OLD_VERSION}")'),
         ("nomadpy/fsm/formats.py", f"HIGHEST = {HIGHEST}", "HIGHEST = 1"),
     ):
         text = (folder / file).read_text(encoding="utf-8")
@@ -347,7 +347,7 @@ def test_servers_are_upgraded_one_by_one_and_do_not_go_back(tmp_path: Path) -> N
                     lambda n=before: len(writers.acknowledged) > n + 10, seconds=60, what="writes"
                 )  # type: ignore[misc]
             cluster.command(cluster.servers[0], "cluster", "finalize")
-            now = (nomadpy.__version__, str(HIGHEST))
+            now = (nomadpy.__version__.replace("+", "."), str(HIGHEST))
             until(lambda: set(versions(cluster).values()) == {now}, seconds=60, what="the format")
             told = cluster.command(cluster.servers[0], "agent-info")
             assert f"log_format = {HIGHEST}" in " ".join(told.split())

@@ -27,6 +27,7 @@ from nomadpy.server.reads.query import Found
 from nomadpy.server.regions.peers import Peers
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.watch import Key
+from nomadpy.version import revision
 
 SERF_PROTOCOL = {"ProtocolMin": 1, "ProtocolMax": 5, "ProtocolCur": 2}
 
@@ -218,7 +219,7 @@ def agent_member(member: Member) -> AgentMember:
         "vsn": "1",
         "raft_vsn": "3",
         "build": hello.version,
-        "revision": "",
+        "revision": revision(hello.build),
     }
     if hello.expect == 1:
         tags["bootstrap"] = "1"
