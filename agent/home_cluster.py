@@ -6,10 +6,30 @@ which the snapshot has not been restored yet. So the agent tells them where it b
 
 from __future__ import annotations
 
+import contextlib
+import sqlite3
+from pathlib import Path
+
+import msgspec
+
 from nomadpy import logs
+from nomadpy.agent.local_database import DamagedError, opened
 from nomadpy.agent.local_state import LocalState
 
 log = logs.get(__name__)
+
+
+def stored_cluster_id(state_dir: Path) -> str | None:
+    """Read the cluster ID of a client, even while it runs. Returns None without a database, and "" if the ID is unknown."""
+    file = state_dir / "client.db"
+    if not file.exists():
+        return None
+    try:
+        with contextlib.closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as database:
+            row = database.execute("SELECT value FROM facts WHERE name = 'cluster_id'").fetchone()
+        return msgspec.msgpack.decode(opened(row[0], "fact", "cluster_id"), type=str) if row else ""
+    except (sqlite3.Error, DamagedError):
+        return ""
 
 
 class HomeCluster:

@@ -13,8 +13,15 @@ from nomadpy.agent.local_state import LocalState, NodeIdentity
 from nomadpy.agent.server_list import Backoff, ServerList
 from nomadpy.clock import Clock
 from nomadpy.entropy import Entropy
-from nomadpy.errors import NomadError, NotFoundError
+from nomadpy.errors import (
+    ConflictError,
+    InvalidRequestError,
+    NomadError,
+    NotFoundError,
+    PermissionDeniedError,
+)
 from nomadpy.models.calls import NodeHeartbeat, NodeRegister, NodeReply
+from nomadpy.models.joining import REJECTED
 from nomadpy.models.node import DriverInfo, Node
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import nodes
@@ -29,6 +36,7 @@ _CALL_TIMEOUT_S = 10.0
 _DEFAULT_TTL_S = 10.0
 _PROBE_RETRY_S = 2.0
 _ANSWER_S = 1.0
+_REJECTIONS = (ConflictError, InvalidRequestError, PermissionDeniedError)
 
 Fingerprint = Callable[[], Awaitable[Node]]
 """Looks at the host: attributes, resources, drivers, links; who the node is is not its business."""
@@ -91,6 +99,8 @@ class Registration:
         self._next_within_s = 0.0
         self._ttl_s = 0.0
         self.registered = asyncio.Event()
+        self.problem = "not registered yet"
+        """Why the last heartbeat or registration failed; "" if it succeeded."""
 
     @property
     def node(self) -> Node:
@@ -158,12 +168,15 @@ class Registration:
             try:
                 wait_s = await self._say()
                 backoff.reset()
+                self.problem = ""
             except NotFoundError as cause:
                 log.warning("servers do not know this node; registering", error=cause.message)
                 self._registered = None
+                self.problem = cause.message
                 wait_s = backoff.next_s()
             except NomadError as cause:
                 log.warning("heartbeat failed", error=cause.message)
+                self.problem = (REJECTED if isinstance(cause, _REJECTIONS) else "") + cause.message
                 wait_s = backoff.next_s()
             try:
                 async with asyncio.timeout(wait_s):

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from nomadpy.metrics import Registry
 from nomadpy.models.agent import SchedulerWorkerConfig, SchedulerWorkers
-from nomadpy.models.operator import AgentHealthResponse, AgentMember
+from nomadpy.models.operator import AgentHealth, AgentHealthResponse, AgentMember
 
 
 class LocalNode(Protocol):
@@ -50,6 +50,10 @@ class LocalNode(Protocol):
 
     async def health(self) -> AgentHealthResponse:
         """How the roles of this node are; the role it does not have is None. ok False makes the answer a 500."""
+        ...
+
+    def registration(self) -> AgentHealth:
+        """Whether the servers accepted the client's last heartbeat, and if not, why. Only called on a client."""
         ...
 
     def servers(self) -> list[str]:

@@ -80,6 +80,15 @@ def is_loopback(host: str) -> bool:
         return False
 
 
+def is_ip(host: str) -> bool:
+    """Return whether the host is an IP address rather than a name."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
 def is_any(host: str) -> bool:
     """Whether the host stands for every address of the machine."""
     try:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import ipaddress
+import os
 import re
+import shlex
 
 from nomadpy.config.addresses import is_loopback, listen_addresses, split_host_port
 from nomadpy.config.audit import audit_faults
@@ -76,13 +78,14 @@ def check_tls(config: Config) -> list[str]:
     ]
     if exposed:
         places = ", ".join(f"{service} on {address}" for service, address in exposed)
-        origin = config.origin("bind_addr")
+        origin, directory = config.origin("bind_addr"), _config_directory(config)
         raise ConfigError(
-            f"{origin}{places} would be reachable from other machines without TLS. Either keep to this machine "
-            '(bind_addr = "127.0.0.1"), or give this node certificates:\n'
-            "  nomadpy tls ca create\n"
-            f"  nomadpy tls cert create -{_role(config)} -region {config.region}\n"
-            "and name the files in the configuration:\n"
+            f"{origin}{places} would be reachable from other machines without TLS.\n"
+            "To keep this configuration and add TLS to it, run one of:\n"
+            f"  nomadpy cluster init -adopt {directory}        (on the first server)\n"
+            f"  nomadpy cluster join -adopt {directory} TOKEN  (on every other host)\n"
+            'For local use only, set bind_addr = "127.0.0.1". To issue certificates yourself, run `nomadpy tls ca create` and '
+            f"`nomadpy tls cert create -{_role(config)} -region {config.region}`, and add:\n"
             '  tls { rpc = true  http = true  ca_file = "..."  cert_file = "..."  key_file = "..." }'
         )
     if config.tls.rpc or config.tls.http:
@@ -136,6 +139,11 @@ def _acl_warnings(config: Config) -> list[str]:
         for name, is_set in dependents.items()
         if is_set and not config.acl.enabled
     ]
+
+
+def _config_directory(config: Config) -> str:
+    source = config.sources[0] if config.sources else "CONFIG_DIR"
+    return shlex.quote(os.path.dirname(source) if os.path.isfile(source) else source)
 
 
 def _role(config: Config) -> str:

@@ -21,12 +21,16 @@ from nomadpy.config.addresses import (
     Service,
     advertise_address,
     first_private_address,
+    is_ip,
+    is_loopback,
     listen_addresses,
     split_host_port,
 )
 from nomadpy.config.model import Config
 
 RECORD_FILE = "advertised-interface"
+MAX_CERTIFICATE_ADDRESSES = 32
+SERVICES: tuple[Service, ...] = ("http", "rpc")
 
 _ROUTE_UP = 0x1
 _HOST_LOCAL = re.compile(
@@ -56,6 +60,16 @@ class HostNetwork(NamedTuple):
         """Return the interface that has the host of `address`, or ""."""
         host = split_host_port(address)[0]
         return next((name for name, own in self.interfaces.items() if host in own), "")
+
+    def certificate_names(self) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        """Return the DNS names and the IP addresses that this agent's certificate should cover. Raises ConfigError."""
+        hosts = [split_host_port(self.advertise(service))[0] for service in SERVICES]
+        if not is_loopback(hosts[0]):
+            hosts += [ip for own in self.interfaces.values() for ip in own if not is_loopback(ip)]
+        hosts = list(dict.fromkeys(host.partition("%")[0] for host in hosts))
+        ips = [host for host in hosts if is_ip(host) and host != "127.0.0.1"]
+        names = dict.fromkeys([*(host for host in hosts if not is_ip(host)), self.config.name])
+        return tuple(filter(_is_dns_name, names)), tuple(ips[:MAX_CERTIFICATE_ADDRESSES])
 
     def record(self) -> None:
         """Keep the preferred interface for later starts, unless one is recorded. Raises OSError."""
@@ -138,6 +152,10 @@ def _routes(path: str, columns: int) -> list[list[str]]:
             return [fields for line in file if len(fields := line.split()) >= columns]
     except OSError:
         return []
+
+
+def _is_dns_name(name: str) -> bool:
+    return name.isascii() and name != "localhost" and bool(name.replace("-", "").replace(".", ""))
 
 
 def _usable_address(addresses: Sequence[str]) -> str:

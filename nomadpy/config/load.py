@@ -27,7 +27,7 @@ from nomadpy.hcl.faults import HclFaultsError
 from nomadpy.hcl.lenient import read_either
 from nomadpy.hcl.text_files import read_text
 
-__all__ = ["check_tls", "load", "load_text", "network_interfaces", "unused_settings"]
+__all__ = ["check_tls", "load", "load_text", "network_interfaces", "read_paths", "unused_settings"]
 
 MAX_FILE_BYTES = 4 << 20
 
@@ -59,21 +59,39 @@ DEV: dict[str, Any] = {
 """What -dev sets before any file."""
 
 
-def load(paths: Sequence[str], flags: Mapping[str, Any], dev: bool = False) -> Config:
+def load(
+    paths: Sequence[str],
+    flags: Mapping[str, Any],
+    dev: bool = False,
+    *,
+    planned: Mapping[Path, str] | None = None,
+) -> Config:
     """Return the checked configuration.
 
-    paths: files (`.json`, else HCL) and folders. flags: by name, see flags.py.
+    paths: files (`.json`, else HCL) and folders. flags: by name, see flags.py. planned: see `read_paths`.
     Raises ConfigError with file, line and what to do.
     """
     said = _base(dev)
-    for path in paths:
-        for file in _files(path):
-            said.merge(_read(file))
+    said.merge(read_paths(paths, planned))
     if dev:
         _keep_on(said)
     said.merge(read_flags(flags))
     sources = tuple(map(os.path.abspath, paths))
     return msgspec.structs.replace(_finish(said, dev=dev), sources=sources)
+
+
+def read_paths(paths: Sequence[str], planned: Mapping[Path, str] | None = None) -> Said:
+    """Return what the files set, without defaults or consistency checks. Raises ConfigError.
+
+    planned: the contents of files to read as if they were already written.
+    """
+    said, planned = Said(), planned or {}
+    for path in paths:
+        unwritten = {file for file in planned if Path(path) in (file, file.parent)}
+        written = _files(path) if not unwritten or Path(path).exists() else []
+        for file in sorted({*written, *unwritten}, key=lambda one: one.name):
+            said.merge(_parse(planned[file], str(file)) if file in planned else _read(file))
+    return said
 
 
 def load_text(

@@ -169,6 +169,12 @@ class LocalNode:
             client = AgentHealth(ok=known, message="ok" if known else "no known servers")
         return AgentHealthResponse(server=server, client=client)
 
+    def registration(self) -> AgentHealth:
+        """Whether the servers accepted the client's last heartbeat."""
+        assert self._agent is not None
+        problem = self._agent.registration.problem
+        return AgentHealth(ok=not problem, message=problem or "ok")
+
     def servers(self) -> list[str]:
         """The servers that the agent knows."""
         if self._servers is not None:

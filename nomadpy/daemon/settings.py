@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 from nomadpy import NOMAD_COMPATIBLE
@@ -23,6 +24,7 @@ from nomadpy.config.cluster_defaults import inherited_settings
 from nomadpy.config.model import Config
 from nomadpy.daemon.private_paths import private_paths
 from nomadpy.errors import ConfigError
+from nomadpy.models.joining import INTRO_TOKEN_FILE
 from nomadpy.models.node import (
     HostNetworkInfo,
     HostVolumeInfo,
@@ -260,12 +262,23 @@ def agent_config(config: Config, http: str, servers: list[str]) -> AgentConfig:
         else None,
         destroy_on_exit=config.dev_mode,
         remote_exec=not client.disable_remote_exec,
-        intro_token=config.client.intro_token,
+        intro_token=config.client.intro_token or _stored_intro_token(config),
         acl_enabled=config.acl.enabled,
         acl_token_ttl_s=config.acl.token_ttl / 1e9,
         artifacts=_artifact_settings(config, private),
         templates=template_settings(config.client.template, private),
     )
+
+
+def _stored_intro_token(config: Config) -> str:
+    try:
+        return (
+            Path(config.client.state_dir, INTRO_TOKEN_FILE)
+            .read_text("utf-8-sig", "replace")
+            .strip()
+        )
+    except FileNotFoundError:
+        return ""
 
 
 def template_settings(

@@ -15,6 +15,11 @@ from nomadpy.models.envelope import Shown, WriteOptions
 JoinRole = Literal["server", "client"]
 """What a machine may become. Who may be a server may also be only an agent."""
 
+INTRO_TOKEN_FILE = "intro_token.jwt"  # noqa: S105 - a file name
+"""In a client's state directory, where Nomad also looks for it."""
+REJECTED = "rejected: "
+"""Begins the health message of a client that the servers refuse to register."""
+
 
 class JoinToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Lets machines join until expires_ns.
@@ -89,12 +94,17 @@ class AuthorityRequest(Authority, frozen=True, kw_only=True):
 
 
 class JoinRequest(Wire, frozen=True, kw_only=True):
-    """A machine asks to be let in. signing_request: PEM, with the names and addresses that it answers to."""
+    """A machine asks to be let in. signing_request: PEM, with the names and addresses that it answers to.
+
+    node_name, node_pool: of a client, for its introduction token.
+    """
 
     id: str = ""
     secret: str = ""
     role: str = ""
     signing_request: str = ""
+    node_name: str = ""
+    node_pool: str = ""
 
     def __repr__(self) -> str:
         """What may be logged: no secret."""
@@ -105,6 +115,7 @@ class Admission(Wire, frozen=True, kw_only=True):
     """The response to a successful join.
 
     certificate, authority: PEM. servers: RPC addresses. settings: agent settings to inherit, by dotted name.
+    introduction: the token with which a client registers under `client_introduction`.
     """
 
     certificate: str
@@ -113,6 +124,12 @@ class Admission(Wire, frozen=True, kw_only=True):
     datacenter: str
     servers: list[str]
     settings: dict[str, Any] = msgspec.field(default_factory=dict)
+    cluster_id: str = ""
+    introduction: str = ""
+
+    def __repr__(self) -> str:
+        """Omit the introduction token from logs."""
+        return f"Admission(servers={self.servers!r})"
 
 
 # -- rpc requests ---------------------------------------------------------------------------------------

@@ -181,8 +181,8 @@ def test_a_machine_that_has_joined_is_left_alone(machines: Machines) -> None:
     files = machines.home("four").glob("config/*")
     before = {file: file.stat().st_mtime_ns for file in files}
     token = machines.new_token()
-    assert "part of this cluster already, as agent" in machines.run("four", "join", token)
-    assert "part of a cluster already, as server" in machines.run("one", "cluster", "init")
+    assert "already a client in this cluster" in machines.run("four", "join", token)
+    assert "already a server in a cluster" in machines.run("one", "cluster", "init")
     assert {file: file.stat().st_mtime_ns for file in before} == before
 
 
@@ -191,7 +191,7 @@ def test_a_token_that_is_no_good_is_refused_with_the_reason(machines: Machines) 
     wrong = type(good)(good.id, b"x" * 16, good.role, good.region, good.authority, good.servers)
     assert "join token is not known" in refused(machines, encode(wrong))
     assert "copy the whole of it" in refused(machines, encode(good)[:-3])
-    assert "for agents, not for servers" in refused(machines, encode(good), "-server")
+    assert "for clients, not for servers" in refused(machines, encode(good), "-server")
     short = machines.new_token(TTL="1s")
     once = machines.new_token(Uses=1)
     machines.run("six", "join", once)
@@ -251,7 +251,7 @@ def test_a_man_in_the_middle_gets_neither_secret_nor_request(
             answer = refused(machines, encode(diverted))
         finally:
             server.shutdown()
-    assert "is no server of this cluster" in answer if copies else "authority is another" in answer
+    assert ("is not a server of this cluster" if copies else "has a different CA") in answer
     assert "Nothing was sent to it" in answer
     assert heard == ["GET /v1/cluster/authority HTTP/1.1 None"]
 
@@ -268,7 +268,7 @@ def test_the_cluster_goes_on_and_grows_without_its_first_machine(machines: Machi
             return ""
 
     token = until(another, seconds=PATIENCE_S, what="another leader")
-    assert "joined the cluster as server" in machines.run("seven", "join", token)
+    assert "joined the cluster as a server" in machines.run("seven", "join", token)
     until(
         lambda: "seven" in voters(machines, "two"), seconds=PATIENCE_S, what="the new server's vote"
     )

@@ -33,6 +33,7 @@ async def health(api: Api, request: Request) -> Reply:
     """GET /v1/agent/health?type=server|client: 500 with the same JSON as text when an asked role is not well.
 
     Without a type, the roles that the node has are asked. A named role that it lacks is not well.
+    With registered=true, a client is healthy only while the servers accept its heartbeats.
     """
     kinds = set(request.query.getall("type", []))
     if unknown := kinds - {"server", "client"}:
@@ -40,6 +41,8 @@ async def health(api: Api, request: Request) -> Reply:
             f'unknown type "{sorted(unknown)[0]}"; use type=server or type=client'
         )
     state = await api.local.health()
+    if state.client is not None and go_bool(request.query.get("registered", ""), "registered"):
+        state = msgspec.structs.replace(state, client=api.local.registration())
     shown = {
         name: part or AgentHealth(ok=False, message=f"{name} not enabled")
         for name, part in (("client", state.client), ("server", state.server))

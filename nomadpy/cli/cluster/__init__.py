@@ -1,1 +1,1 @@
-"""Make a cluster of machines: the first one founds it, the others join with a token."""
+"""`nomadpy cluster`: create a cluster, join one, and manage join tokens."""

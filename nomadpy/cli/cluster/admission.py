@@ -1,74 +1,156 @@
-"""The steps of `cluster join`. Each looks at what is there, so the whole can be repeated after an interruption."""
+"""The steps of `cluster join`. Each one checks what already exists, so an interrupted run can be repeated.
+
+A member that cannot reach its cluster enrolls again: it gets a new certificate and the current server addresses, and
+keeps its configuration, its node ID and its tasks.
+"""
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
-from nomadpy.cli.cluster.files import Addresses, key_of, make_folders, write
-from nomadpy.cli.cluster.machine import Machine, configuration, defaults_text
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+
+from nomadpy.agent.home_cluster import stored_cluster_id
+from nomadpy.cli.cluster import service
+from nomadpy.cli.cluster.adoption import describe_adoption
+from nomadpy.cli.cluster.files import make_folders, private_key, write
+from nomadpy.cli.cluster.machine import Machine
 from nomadpy.cli.cluster.newcomer import ask_admission, find_authority
+from nomadpy.cli.cluster.plan import Plan, warn_of_ignored_flags
 from nomadpy.cli.cluster.preflight import preflight
-from nomadpy.cli.cluster.service import running
-from nomadpy.cli.cluster.standing import Member, how_it_runs, member, start, wait_for_leader
+from nomadpy.cli.cluster.standing import (
+    Member,
+    how_it_runs,
+    member,
+    raft_dir,
+    say_already_member,
+    start,
+    wait_for_leader,
+)
 from nomadpy.cli.errors import CliError
 from nomadpy.cli.output import say, warn
 from nomadpy.config.cluster_defaults import new_cluster_settings
+from nomadpy.models.joining import INTRO_TOKEN_FILE
 from nomadpy.pki.join_token import JoinText
-from nomadpy.pki.requests import fingerprint, signing_request
+from nomadpy.pki.requests import signing_request
+
+RECONNECT_S = 10.0
+"""How long a member gets to reach the cluster on its own before it enrolls again."""
 
 
 def enter(machine: Machine, said: JoinText, *, now: float, as_service: bool) -> None:
-    """Make this machine a member of the token's cluster. now: seconds since 1970."""
+    """Join the cluster of the token `said`. now: Unix time in seconds."""
     known = member(machine)
-    if known is not None:
-        _say_what_is_there(known, said, as_service=as_service)
+    trusted = known is not None and _trusts(known.ca_file, said)
+    if known is not None and trusted and _resume(known, requested=machine, as_service=as_service):
         return
     authority = find_authority(said, now=now).certificate
+    plan = Plan(machine)
+    machine, config = plan.machine, plan.config
+    if config.region != said.region:
+        raise CliError(
+            f'{config.origin("region")}This host is in region "{config.region}", but the token is for "{said.region}".'
+        )
+    ca_file = Path(config.tls.ca_file)
+    changes_ca = not plan.is_new and ca_file.exists() and not _trusts(ca_file, said)
+    home = _home_cluster(plan) if changes_ca else ""
     make_folders(machine)
-    addresses = Addresses(machine, configuration(machine))
-    preflight(addresses.network, machine.config_dir)
-    request = signing_request(key_of(machine), addresses.names)
-    admission = ask_admission(said, authority, role=machine.role, signing_request=request)
-    machine = machine._replace(dc=machine.dc or _unusual(admission["Datacenter"]))
-    write(machine.ca, authority)
-    write(machine.certificate, admission["Certificate"])
-    _inherit(machine, admission.get("Settings") or {})
-    write(machine.config_file, configuration(machine, admission["Servers"]))
-    start(machine, as_service=as_service)
-    node = Member(machine, addresses.http)
-    wait_for_leader(node, as_service=as_service)
+    describe_adoption(plan)
+    if plan.is_new:
+        preflight(plan.addresses.network, machine.config_dir)
+    request = signing_request(private_key(Path(config.tls.key_file)), plan.addresses.names)
+    node_facts = {"NodeName": config.name, "NodePool": config.client.node_pool}
+    admission = ask_admission(
+        said,
+        authority,
+        role=machine.role,
+        signing_request=request,
+        node=node_facts if machine.client else None,
+    )
+    if home and home != admission.get("ClusterID"):
+        raise _in_another_cluster(plan)
+    service.stop(machine, as_service=as_service)
+    if not _trusts(ca_file, said):
+        write(ca_file, authority)
+    _install(plan, admission)
+    node = Member(machine, plan.addresses.http, config)
+    wait_for_leader(node, as_service=as_service, process=start(machine, as_service=as_service))
     say(
-        f"This machine has joined the cluster as {machine.what}: https://{node.address}\n"
+        f"This host has {'joined' if plan.is_new else 'rejoined'} the cluster as a {machine.what}: https://{node.address}\n"
         f"{how_it_runs(machine, as_service=as_service)}"
     )
     if machine.server:
-        say("It votes as soon as it has kept up for ten seconds: nomadpy operator raft list-peers")
+        say("It becomes a voter after 10 seconds in sync:  nomadpy operator raft list-peers")
 
 
-def _inherit(machine: Machine, settings: dict[str, Any]) -> None:
+def _resume(node: Member, *, requested: Machine, as_service: bool) -> bool:
+    """Start a member's agent if needed. Returns whether it is connected to the cluster."""
+    was_running = service.running(node.machine)
+    try:
+        process = start(node.machine, as_service=as_service)
+        if process is not None:
+            node.wait_until_started(process)
+        wait_for_leader(node, as_service=as_service, process=process, timeout_s=RECONNECT_S)
+    except CliError:
+        return False
+    if node.config is not None:
+        warn_of_ignored_flags(requested, node.config)
+    changes = [] if was_running else ["Its agent was not running and was started."]
+    say_already_member(node, "this", changes)
+    return True
+
+
+def _install(plan: Plan, admission: dict[str, Any]) -> None:
+    """Write the server's response to disk. The configuration comes last, because it marks the host as a member."""
+    write(Path(plan.config.tls.cert_file), admission["Certificate"])
+    if introduction := admission.get("Introduction"):
+        state_dir = Path(plan.config.client.state_dir)
+        state_dir.mkdir(mode=0o711, parents=True, exist_ok=True)
+        write(state_dir / INTRO_TOKEN_FILE, introduction, 0o600)
+    settings = admission.get("Settings") or {}
     if unknown := sorted(settings.keys() - new_cluster_settings().keys()):
         warn(
             f"Warning: this version does not support the cluster's settings {', '.join(unknown)}. "
             "Upgrade nomadpy on this host, then copy them from a server."
         )
-    if settings and not machine.defaults_file.exists():
-        write(machine.defaults_file, defaults_text(settings))
+    plan.write_defaults(settings)
+    plan.write(admission["Servers"], datacenter=admission["Datacenter"])
+    # Left by an interrupted `cluster init`, it would let this server bootstrap alone.
+    plan.machine.first_start.unlink(missing_ok=True)
 
 
-def _unusual(datacenter: str) -> str:
-    return "" if datacenter == "dc1" else datacenter
+def _trusts(ca_file: Path, token: JoinText) -> bool:
+    """Return whether the file contains the CA that the token pins."""
+    try:
+        certificates = x509.load_pem_x509_certificates(ca_file.read_bytes())
+    except (FileNotFoundError, ValueError, x509.InvalidVersion):
+        return False
+    return any(one.fingerprint(hashes.SHA256()) == token.authority for one in certificates)
 
 
-def _say_what_is_there(node: Member, said: JoinText, *, as_service: bool) -> None:
-    if fingerprint(node.machine.ca.read_bytes()) != said.authority:
-        raise CliError(
-            f"This machine is part of another cluster, as {node.machine.what}: https://{node.address}\n"
-            "Nothing was changed. To move it, drain it and stop its agent, then remove "
-            f"{node.machine.config_file} and {node.machine.data_dir}."
-        )
-    was_running = running(node.machine)
-    start(node.machine, as_service=as_service)
-    say(
-        f"This machine is part of this cluster already, as {node.machine.what}: https://{node.address}\n"
-        f"{'Nothing was changed.' if was_running else 'Its agent did not run, and was started.'}"
+def _home_cluster(plan: Plan) -> str:
+    """Return the cluster ID that the token's cluster must have for this host to accept another CA; "" for any.
+
+    A cluster restored under a new CA keeps its ID. Any other cluster would stop this node's tasks.
+    """
+    if plan.machine.server and raft_dir(plan.config).exists():
+        raise _in_another_cluster(plan)
+    home = stored_cluster_id(Path(plan.config.client.state_dir))
+    if home == "":
+        raise _in_another_cluster(plan)
+    return home or ""
+
+
+def _in_another_cluster(plan: Plan) -> CliError:
+    machine = plan.machine
+    if machine.server and raft_dir(plan.config).exists():
+        steps = f"stop its agent, rename {raft_dir(plan.config)} to keep it"
+    else:
+        steps = f"drain it, stop its agent, rename {machine.config_file} to {machine.config_file.name}.old"
+    return CliError(
+        f"This host is a {machine.what} in another cluster. Nothing was changed.\n"
+        "If that cluster lost its servers, bring it back with `nomadpy cluster init -restore FILE`.\n"
+        f"To move this host instead, {steps}, and rerun this command. Its host volumes stay in place."
     )

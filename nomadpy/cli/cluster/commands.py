@@ -1,13 +1,13 @@
-"""`cluster init` and `cluster join`: from a fresh machine to a member of a cluster, in one command each."""
+"""`cluster init` and `cluster join`: turn a host into a cluster member with one command."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from nomadpy.cli.cluster.machine import Machine, configuration, defaults_text
+from nomadpy.cli.cluster.machine import ADOPTED_CONFIG, Machine, configuration, defaults_text
 from nomadpy.cli.command import Call, command
 from nomadpy.cli.errors import CliError, UsageError
 from nomadpy.cli.flags import Flag, text
@@ -16,107 +16,133 @@ from nomadpy.errors import NomadError
 
 _SHARED = (
     text(
+        "adopt",
+        "Use an existing Nomad configuration directory. Adds files that turn on TLS and ACLs, and never modifies yours.",
+        "path",
+    ),
+    text(
         "advertise",
-        "IP address or host name that other hosts use to reach this one. Defaults to the -bind address, or else to the "
+        "IP address or hostname that other hosts use to reach this one. Defaults to the -bind address, or else to the "
         "address of the interface with the default route.",
         "addr",
     ),
-    text("bind", "The address to listen on; all of the machine's without the flag.", "addr"),
-    text("config-dir", "/etc/nomadpy without the flag, or DATA/config beside -data-dir.", "path"),
+    text("bind", "Address to listen on. Defaults to all addresses.", "addr"),
     text(
-        "data-dir",
-        "/var/lib/nomadpy without the flag; for users other than root ~/.nomadpy.",
+        "config-dir",
+        "Configuration directory. Defaults to /etc/nomadpy, or to config/ inside -data-dir.",
         "path",
     ),
-    text("dc", "The datacenter; dc1, or that of the server.", "datacenter"),
-    Flag("dry-run", "Show the files that would be written, and change nothing."),
-    text("node", "The node's name; the host's without the flag.", "name"),
-    Flag("no-service", "Start the agent in the background instead of as a service of systemd."),
-    Flag("raw-exec", "Let jobs start plain processes. Always so where the agent is not root."),
+    text(
+        "data-dir",
+        "Data directory. Defaults to /var/lib/nomadpy for root and ~/.nomadpy for other users.",
+        "path",
+    ),
+    text("dc", "Datacenter. Defaults to dc1, or when joining to the server's.", "datacenter"),
+    Flag("dry-run", "Print the configuration without changing anything."),
+    text("node", "Node name. Defaults to the hostname.", "name"),
+    Flag("no-service", "Run the agent in the background instead of as a systemd service."),
+    Flag("raw-exec", "Enable the raw_exec driver. This is the default for users other than root."),
 )
 
 
 @command(
     "cluster init [options]",
-    """Make this machine the first one of a cluster.
+    """Create a cluster with this host as its first server.
 
-It gets a certificate authority, a configuration, access control and a running agent. The command prints how to log in, and
-the line that lets the next machine join. Repeated, it goes on where it was interrupted; a finished cluster is left alone.
-
-Without -server and -client the machine is both: a server, and an agent that runs jobs.""",
+Creates a CA and a configuration, bootstraps ACLs, starts the agent, and prints the command that adds the next host. The
+host is both a server and a client unless you pass -server. It is safe to rerun: an interrupted run resumes, and a
+working cluster is left as it is.""",
+    examples=(
+        "nomadpy cluster init",
+        "nomadpy cluster init -server -restore backup.snap",
+        "nomadpy cluster init -adopt /etc/nomad.d",
+    ),
     flags=(
-        Flag("client", "Run jobs on this machine; needs -server as well."),
-        text("region", "The region; global without the flag.", "region"),
-        Flag("server", "Make it a server; alone, this machine runs no jobs."),
+        Flag("client", "With -server, also run jobs on this host."),
+        text("region", "Region name. Defaults to global.", "region"),
+        text(
+            "restore",
+            "Recover a cluster that lost all its servers from this snapshot, with its CA, keyring, tokens and state. "
+            "Clients reconnect and keep their tasks.",
+            "file",
+        ),
+        Flag("server", "Run only a server, unless -client is also passed."),
         *_SHARED,
     ),
     general=False,
 )
 def init(call: Call) -> int:
-    """Found a cluster."""
+    """Create or restore a cluster."""
+    from nomadpy.cli.cluster.founding import found
+    from nomadpy.cli.cluster.restoring import Backup
+
     server, client = call.options.on("server"), call.options.on("client")
     if client and not server:
-        raise UsageError("The first machine of a cluster is a server: add -server")
-    machine = _machine(
-        call,
-        server=True,
-        client=client or not server,
-        region=call.options.text("region") or "global",
-        dc=call.options.text("dc"),
-    )
-    if call.options.on("dry-run"):
-        from nomadpy.config.cluster_defaults import new_cluster_settings
+        raise UsageError("The first host of a cluster must be a server: add -server")
+    region, snapshot = call.options.text("region"), call.options.text("restore")
+    with _explained("restoring the cluster" if snapshot else "creating the cluster"):
+        backup = Backup(Path(snapshot)) if snapshot else None
+        if backup is not None:
+            region = region or backup.region
+            if not backup.is_of_region(region):
+                raise UsageError(f'-region is "{region}", but the snapshot is of "{backup.region}"')
+        machine = _machine(call, server=server, client=client, region=region, founding=True)
+        if not (machine.server or machine.client):
+            machine = machine._replace(server=True, client=True)
+        elif not machine.server:
+            raise CliError(
+                f"{machine.config_dir} configures only a client. Add -server to start a cluster on this host, "
+                "or use `nomadpy cluster join -adopt`."
+            )
+        if call.options.on("dry-run"):
+            from nomadpy.config.cluster_defaults import new_cluster_settings
 
-        say(f"# {machine.defaults_file}\n{defaults_text(new_cluster_settings())}")
-        return _show(machine, configuration(machine))
-    from nomadpy.cli.cluster.founding import found
-
-    with _explained("making the cluster"):
-        found(machine, as_service=_as_service(call))
+            say(f"# {machine.defaults_file}\n{defaults_text(new_cluster_settings())}")
+            return _show(machine)
+        found(machine, as_service=_as_service(call), backup=backup)
     return 0
 
 
 @command(
     "cluster join [options] <token>",
-    """Make this machine a member of a cluster, with a token of `nomadpy cluster init` or `nomadpy cluster token create`.
+    """Add this host to a cluster, using a token from `nomadpy cluster init` or `nomadpy cluster token create`.
 
-Its key is made here and never leaves it. Nothing is sent before a server has proven that it belongs to the cluster of the
-token. Repeated, the command goes on where it was interrupted; a machine that has joined is left alone.
+Verifies the server against the token, gets a certificate, starts the agent, and waits until the cluster accepts it. The
+private key never leaves this host. The token's role determines whether it becomes a server or a client.
 
-Without -server and -client the machine becomes what the token is for: a server, or an agent that runs jobs.""",
+It is safe to rerun. A member that is cut off, for example by an expired certificate, rejoins with its configuration,
+node ID and tasks. A working member is left as it is.""",
+    examples=(
+        "nomadpy cluster join $JOIN_TOKEN",
+        "nomadpy cluster join -adopt /etc/nomad.d $JOIN_TOKEN",
+    ),
     flags=(
-        Flag("client", "Make it an agent, which runs jobs."),
-        Flag("server", "Make it a server; with -client both."),
+        Flag("client", "Run a client, which runs jobs."),
+        Flag("server", "Run a server. Requires a server token. Add -client to run both."),
         *_SHARED,
     ),
     operands=(1, 1),
     general=False,
 )
 def join(call: Call) -> int:
-    """Join."""
+    """Join or rejoin a cluster."""
+    from nomadpy.cli.cluster.admission import enter
     from nomadpy.pki.join_token import decode
 
-    try:
-        said = decode(call.operand())
-    except NomadError as error:
-        raise CliError(f"Error joining: {error.message}.") from error
-    server, client = call.options.on("server"), call.options.on("client")
-    if not (server or client):
-        server, client = said.role == "server", said.role == "client"
-    if server and said.role != "server":
-        raise CliError(
-            "Error joining: this token is for agents, not for servers.\n"
-            "On a machine of the cluster: nomadpy cluster token create -server"
-        )
-    machine = _machine(
-        call, server=server, client=client, region=said.region, dc=call.options.text("dc")
-    )
-    if call.options.on("dry-run"):
-        return _show(machine, configuration(machine, [f"RPC ADDRESS OF {s}" for s in said.servers]))
-    from nomadpy.cli.cluster.admission import enter
-
-    with _explained("joining"):
-        enter(machine, said, now=now_ns() / 1e9, as_service=_as_service(call))
+    with _explained("joining the cluster"):
+        token = decode(call.operand())
+        server, client = call.options.on("server"), call.options.on("client")
+        machine = _machine(call, server=server, client=client, region=token.region, founding=False)
+        if not (machine.server or machine.client):
+            machine = machine._replace(server=token.role == "server", client=token.role == "client")
+        if machine.server and token.role != "server":
+            raise CliError(
+                "Error joining the cluster: this token is for clients, not for servers.\n"
+                "Create a server token with: nomadpy cluster token create -server"
+            )
+        if call.options.on("dry-run"):
+            return _show(machine, [f"RPC ADDRESS OF {one}" for one in token.servers])
+        enter(machine, token, now=now_ns() / 1e9, as_service=_as_service(call))
     return 0
 
 
@@ -130,29 +156,37 @@ def _explained(doing: str) -> Iterator[None]:
         raise CliError(f"Error {doing}: {error.filename}: {error.strerror}") from error
 
 
-def _machine(call: Call, *, server: bool, client: bool, region: str, dc: str) -> Machine:
+def _machine(call: Call, *, server: bool, client: bool, region: str, founding: bool) -> Machine:
+    """Return the machine that the flags and any adopted files describe. It has no role if neither names one."""
     options = call.options
     root = os.geteuid() == 0
-    data = options.text("data-dir")
+    data, adopted = options.text("data-dir"), options.text("adopt")
+    if adopted and options.text("config-dir"):
+        raise UsageError("-adopt names the configuration directory, so omit -config-dir")
     usual = Path("/var/lib/nomadpy") if root else Path.home() / ".nomadpy"
     data_dir = Path(os.path.abspath(data)) if data else usual
-    config = options.text("config-dir")
-    if config:
+    if config := adopted or options.text("config-dir"):
         config_dir = Path(os.path.abspath(config))
     else:
         config_dir = data_dir / "config" if data or not root else Path("/etc/nomadpy")
-    return Machine(
+    machine = Machine(
         config_dir=config_dir,
         data_dir=data_dir,
         server=server,
         client=client,
-        region=region,
-        dc=dc,
+        region=region or "global",
+        dc=options.text("dc"),
         node=options.text("node"),
         bind=options.text("bind"),
-        raw_exec=options.on("raw-exec") or not root,
+        raw_exec=options.on("raw-exec"),
         advertise=_advertised_host(options.text("advertise")),
     )
+    if adopted or (config_dir / ADOPTED_CONFIG).exists():
+        from nomadpy.cli.cluster.adoption import adopt
+
+        return adopt(machine, own_data_dir=bool(data), own_region=bool(region), founding=founding)
+    # Without root, raw_exec is the only built-in way to run a process.
+    return machine._replace(raw_exec=machine.raw_exec or not root)
 
 
 def _advertised_host(address: str) -> str:
@@ -178,11 +212,17 @@ def _as_service(call: Call) -> bool:
     return has_systemd() and not call.options.on("no-service")
 
 
-def _show(machine: Machine, text_: str) -> int:
+def _show(machine: Machine, servers: Sequence[str] = ()) -> int:
+    from nomadpy.cli.cluster.adoption import describe_adoption
+    from nomadpy.cli.cluster.plan import Plan
     from nomadpy.cli.cluster.service import has_systemd, program, service_user
     from nomadpy.cli.cluster.units import unit
 
-    say(f"# {machine.config_file}\n{text_}")
+    if machine.adopted or machine.config_file.exists():
+        plan = Plan(machine)
+        describe_adoption(plan)
+        machine = plan.machine
+    say(f"# {machine.config_file}\n{configuration(machine, servers)}")
     say(f"# Certificates and keys: {machine.ca}, {machine.tls_dir}/")
     if has_systemd():
         shown = unit(machine, start=program(), user=service_user(machine))

@@ -1,14 +1,13 @@
-"""Write the files of a machine so that a command that was interrupted can be repeated."""
+"""Write a host's files atomically, so that an interrupted command can be rerun."""
 
 from __future__ import annotations
 
 import os
-import tempfile
 from pathlib import Path
 
 from nomadpy.cli.cluster.machine import Machine
 from nomadpy.cli.errors import CliError
-from nomadpy.config.addresses import is_loopback, split_host_port
+from nomadpy.config.check import check_tls
 from nomadpy.config.interfaces import host_network
 from nomadpy.config.load import load
 from nomadpy.errors import NomadError
@@ -16,86 +15,60 @@ from nomadpy.pki.requests import Names, new_key
 
 
 def make_folders(machine: Machine) -> None:
-    """Folders for configuration and data. Raises CliError when that cannot be."""
+    """Create the configuration and data directories. Raises CliError."""
     try:
         machine.config_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
-        for folder in (machine.data_dir, machine.tls_dir):
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for directory in (machine.data_dir, machine.tls_dir):
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as cause:
         raise CliError(
-            f"{cause.filename} cannot be made: {cause.strerror}.\n"
-            "Run this as root, or name folders of your own with -data-dir and -config-dir."
+            f"Cannot create {cause.filename}: {cause.strerror}.\n"
+            "Run this command as root, or choose other directories with -data-dir and -config-dir."
         ) from cause
 
 
 def write(path: Path, content: bytes | str, mode: int = 0o644) -> None:
-    """Write a whole file or nothing. It has its final mode from the beginning."""
+    """Replace a file atomically. It has its final permissions from the start. Raises CliError."""
     data = content.encode() if isinstance(content, str) else content
-    aside = path.with_name(f".{path.name}.new")
+    temporary = path.with_name(f".{path.name}.new")
     try:
-        aside.unlink(missing_ok=True)
-        descriptor = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+        temporary.unlink(missing_ok=True)
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
         with os.fdopen(descriptor, "wb") as file:
             os.fchmod(descriptor, mode)
             file.write(data)
             file.flush()
             os.fsync(descriptor)
-        aside.replace(path)
+        temporary.replace(path)
     except OSError as cause:
-        raise CliError(f"{path} cannot be written: {cause.strerror}.") from cause
+        raise CliError(f"Cannot write {path}: {cause.strerror}.") from cause
 
 
 def key_of(machine: Machine) -> bytes:
-    """This machine's key, made when there is none yet: a repeated command asks for the same one."""
-    if not machine.key.exists():
-        write(machine.key, new_key(), 0o600)
-    return machine.key.read_bytes()
+    """Return the host's private key, creating it on first use. A rerun reuses it, so it counts as one use of a token."""
+    return private_key(machine.key)
+
+
+def private_key(path: Path) -> bytes:
+    """Return the private key in `path`, creating it if it does not exist."""
+    if not path.exists():
+        write(path, new_key(), 0o600)
+    return path.read_bytes()
 
 
 class Addresses:
-    """How this host is reached. http: host:port. names: what its certificate must cover. network: see HostNetwork."""
+    """How other hosts will reach this one.
+
+    config: the agent's full configuration. http: the advertised host:port. names: what the certificate must cover.
+    """
 
     def __init__(self, machine: Machine, text: str) -> None:
-        """text: the configuration that is about to be written. Raises CliError when it is invalid."""
-        own = {machine.config_file, machine.first_start}
-        more = [
-            str(file)
-            for pattern in ("*.hcl", "*.json")
-            for file in sorted(machine.config_dir.glob(pattern))
-            if file not in own
-        ]
+        """text: the contents that `machine.config_file` is about to get. Raises CliError if the result is invalid."""
         try:
-            with tempfile.NamedTemporaryFile("w", suffix=".hcl") as file:
-                file.write(text)
-                file.flush()
-                config = load([file.name, *more], {})
-            self.network = host_network(config)
+            self.config = load([str(machine.config_dir)], {}, planned={machine.config_file: text})
+            check_tls(self.config)
+            self.network = host_network(self.config)
             self.http = self.network.advertise("http")
-            rpc = self.network.advertise("rpc")
+            self.names = Names(*self.network.certificate_names())
         except NomadError as error:
             raise CliError(f"The configuration is invalid: {error.message}") from error
-        hosts = [split_host_port(address)[0] for address in (self.http, rpc)]
-        if not is_loopback(hosts[0]):
-            own_addresses = self.network.interfaces.values()
-            hosts += [one for found in own_addresses for one in found if not is_loopback(one)]
-        hosts = [host.partition("%")[0] for host in dict.fromkeys(hosts)]
-        ips = tuple(host for host in dict.fromkeys(hosts) if _is_ip(host) and host != "127.0.0.1")
-        names = dict.fromkeys([*(h for h in hosts if not _is_ip(h)), config.name])
-        self.names = Names(dns=tuple(filter(_is_name, names)), ips=ips[:MAX_ADDRESSES])
-
-
-MAX_ADDRESSES = 32
-
-
-def _is_ip(host: str) -> bool:
-    import ipaddress
-
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
-
-
-def _is_name(name: str) -> bool:
-    return name.isascii() and name != "localhost" and bool(name.replace("-", "").replace(".", ""))

@@ -1,11 +1,12 @@
-"""What one machine is in a cluster: where its files are, and the configuration that is written for it. Pure.
+"""A host's role in a cluster, the paths of its files, and the configuration generated for it. Pure.
 
-The configuration is short on purpose. Other files of the same folder are read as well, so an operator's settings have a
-place that no command touches.
+The generated file is short on purpose. The agent loads every file in the directory, so operators keep their own settings
+in files that no command touches.
 """
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -17,10 +18,18 @@ DEFAULTS = "00-cluster-defaults.hcl"
 FIRST_START = "first-start.hcl"
 ADMIN = "admin.env"
 CA = "nomad-agent-ca.pem"
+SERVERS = "nomadpy-servers.hcl"
+ADOPTED_CONFIG = "zz-nomadpy.hcl"
+"""Sorts last, so that it overrides the files of an adopted directory."""
+GENERATED = "# Written by `nomadpy cluster`."
+"""How every generated configuration file begins."""
 
 
 class Machine(NamedTuple):
-    """Choices that the command line makes. bind, advertise, node, dc: "" takes the agent's own default."""
+    """The choices made on the command line. For bind, advertise, node and dc, "" means the agent's default.
+
+    adopted: `config_dir` was written for Nomad, so our files have names that its owner is unlikely to use.
+    """
 
     config_dir: Path
     data_dir: Path
@@ -32,22 +41,23 @@ class Machine(NamedTuple):
     bind: str = ""
     raw_exec: bool = False
     advertise: str = ""
+    adopted: bool = False
 
     @property
     def role(self) -> str:
-        """The role in its certificate: a server is one also when it runs jobs."""
+        """The role in the host's certificate. A server that also runs jobs has the server role."""
         return "server" if self.server else "client"
 
     @property
     def what(self) -> str:
-        """What it is, for people."""
-        kinds = [name for name, on in (("server", self.server), ("agent", self.client)) if on]
-        return " and ".join(kinds)
+        """The host's roles, for messages."""
+        roles = [name for name, on in (("server", self.server), ("client", self.client)) if on]
+        return " and ".join(roles)
 
     @property
     def config_file(self) -> Path:
-        """What `cluster init` and `cluster join` write."""
-        return self.config_dir / CONFIG
+        """The file that `cluster init` and `cluster join` generate."""
+        return self.config_dir / (ADOPTED_CONFIG if self.adopted else CONFIG)
 
     @property
     def defaults_file(self) -> Path:
@@ -55,44 +65,48 @@ class Machine(NamedTuple):
         return self.config_dir / DEFAULTS
 
     @property
+    def servers_file(self) -> Path:
+        """More server addresses, for a host whose `config_file` was edited by hand."""
+        return self.config_dir / SERVERS
+
+    @property
     def first_start(self) -> Path:
-        """Lets the first server form a cluster alone. It is gone when that is done: a server that lost its disk must not
-        form another one."""
-        return self.config_dir / FIRST_START
+        """Lets the first server bootstrap alone. Removed afterward, so that losing its disk does not start a second cluster."""
+        return self.config_dir / (f"zz-nomadpy-{FIRST_START}" if self.adopted else FIRST_START)
 
     @property
     def admin_file(self) -> Path:
-        """The first management token, and how to reach the cluster."""
+        """Shell variables with the cluster's address and its first management token."""
         return self.config_dir / ADMIN
 
     @property
     def ca(self) -> Path:
-        """The certificate of the authority, for this node and for users."""
-        return self.config_dir / CA
+        """The CA certificate, for this agent and for users."""
+        return self.config_dir / ("nomadpy-ca.pem" if self.adopted else CA)
 
     @property
     def tls_dir(self) -> Path:
-        """Where the agent replaces its certificate."""
-        return self.data_dir / "tls"
+        """The directory in which the agent renews its certificate."""
+        return self.data_dir / ("nomadpy-tls" if self.adopted else "tls")
 
     @property
     def ca_key(self) -> Path:
-        """The authority's key, until the cluster has it."""
+        """The CA's private key, until the cluster has stored it."""
         return self.tls_dir / "nomad-agent-ca-key.pem"
 
     @property
     def certificate(self) -> Path:
-        """The node's certificate."""
+        """The agent's certificate."""
         return self.tls_dir / f"{self.region}-{self.role}-nomad.pem"
 
     @property
     def key(self) -> Path:
-        """The node's key, which is made here and never leaves."""
+        """The agent's private key, which never leaves this host."""
         return self.tls_dir / f"{self.region}-{self.role}-nomad-key.pem"
 
 
 def configuration(machine: Machine, servers: Sequence[str] = ()) -> str:
-    """The text of `nomadpy.hcl`. servers: rpc addresses of the cluster, none for its first machine."""
+    """Return the contents of `machine.config_file`. servers: the cluster's RPC addresses; none for the first server."""
     known = ", ".join(map(quoted, servers))
     top = {
         "name": machine.node,
@@ -101,11 +115,16 @@ def configuration(machine: Machine, servers: Sequence[str] = ()) -> str:
         "data_dir": str(machine.data_dir),
         "bind_addr": machine.bind,
     }
-    said = {name: value for name, value in top.items() if value}
-    width = max(map(len, said))
+    settings = {name: value for name, value in top.items() if value}
+    width = max(map(len, settings))
+    advice = (
+        "It overrides the other files in this directory."
+        if machine.adopted
+        else "Put your own settings in another .hcl file in this directory."
+    )
     lines = [
-        "# Written by `nomadpy cluster`. For settings of your own, add another .hcl file to this folder.",
-        *(f"{name.ljust(width)} = {quoted(value)}" for name, value in said.items()),
+        f"{GENERATED} {advice}",
+        *(f"{name.ljust(width)} = {quoted(value)}" for name, value in settings.items()),
         "",
     ]
     if machine.advertise:
@@ -135,14 +154,24 @@ def configuration(machine: Machine, servers: Sequence[str] = ()) -> str:
         f"  ca_file    = {quoted(str(machine.ca))}",
         f"  cert_file  = {quoted(str(machine.certificate))}",
         f"  key_file   = {quoted(str(machine.key))}",
-        "}",
-        "",
     ]
-    return "\n".join(lines)
+    if machine.adopted:
+        lines += [
+            "",
+            "  # Joining hosts and users have no client certificate. ACLs protect the API.",
+            "  verify_https_client = false",
+        ]
+    return "\n".join([*lines, "}", ""])
+
+
+def servers_text(machine: Machine, servers: Sequence[str]) -> str:
+    """Return the contents of `machine.servers_file`. The agent appends these addresses to those in other files."""
+    block, name = ("server", "retry_join") if machine.server else ("client", "servers")
+    return f"{GENERATED}\n{block} {{\n  {name} = {quoted(list(servers))}\n}}\n"
 
 
 def defaults_text(settings: Mapping[str, Any]) -> str:
-    """Return the text of the defaults file. settings: by dotted name, see config/cluster_defaults.py."""
+    """Return the contents of the defaults file. settings: by dotted name, see config/cluster_defaults.py."""
     return (
         "# Cluster-wide defaults. Hosts that join inherit the server's values.\n"
         "# To change one, edit it here or set it in another .hcl file in this directory.\n\n"
@@ -150,7 +179,7 @@ def defaults_text(settings: Mapping[str, Any]) -> str:
     )
 
 
-FIRST_START_TEXT = """# The first start forms the cluster; then this file is removed.
+FIRST_START_TEXT = """# Bootstraps the cluster. `nomadpy cluster init` removes this file when it finishes.
 server {
   bootstrap_expect = 1
 }
@@ -158,12 +187,6 @@ server {
 
 
 def admin_text(address: str, ca: Path, token: str) -> str:
-    """Lines for a shell: how to reach the cluster, as somebody who may do everything."""
+    """Return shell commands that point the CLI at the cluster with a management token."""
     values = {"NOMAD_ADDR": f"https://{address}", "NOMAD_CACERT": str(ca), "NOMAD_TOKEN": token}
-    return "".join(f"export {name}={_shell(value)}\n" for name, value in values.items())
-
-
-def _shell(text: str) -> str:
-    import shlex
-
-    return shlex.quote(text)
+    return "".join(f"export {name}={shlex.quote(value)}\n" for name, value in values.items())

@@ -1,7 +1,7 @@
-"""What a machine asks of a cluster that it is about to join.
+"""The HTTP requests that a joining host sends to the cluster.
 
-The first request is without any trust: it fetches the certificate of the authority, and nothing is sent with it. Only when
-its digest is the token's, and a server has proven itself by that authority, does the secret of the token leave this machine.
+The first request is unauthenticated and carries no data: it fetches the CA certificate. The token's secret is sent only
+after that certificate matches the token's fingerprint and a server has authenticated with it.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import email.utils
 import http.client
 import json
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple, TypeVar
 
 from nomadpy.cli.errors import CliError
@@ -22,46 +22,54 @@ from nomadpy.pki.requests import fingerprint
 CONNECT_S = 10.0
 MAX_ANSWER = 1 << 20
 CLOCK_S = 240.0
-"""By how much clocks may differ: certificates begin five minutes before they are made."""
+"""The maximum clock skew. Certificates are backdated by five minutes."""
 
 T = TypeVar("T")
 
 
 class RefusedError(Exception):
-    """A server answered, and the answer is no."""
+    """A server rejected the request."""
 
 
 class Authority(NamedTuple):
-    """certificate: PEM. server_time: of the machine that told it, seconds since 1970; 0 unknown."""
+    """The cluster's CA. certificate: PEM. server_time: the responding server's Unix time, or 0 if unknown."""
 
     certificate: bytes
     server_time: float
 
 
 def find_authority(said: JoinText, *, now: float) -> Authority:
-    """The cluster's authority, from the first server that answers. Raises CliError when it is not the token's, or the clocks
-    of that server and this machine differ."""
+    """Fetch the CA from the first server that responds. Raises CliError if it does not match the token, or on clock skew."""
     found = _first(said, lambda address: _ask_authority(address, said))
     if found.server_time and abs(found.server_time - now) > CLOCK_S:
         minutes = round(abs(found.server_time - now) / 60)
         raise CliError(
-            f"This machine's clock is {minutes} minutes {'behind' if found.server_time > now else 'ahead of'} the cluster's, "
+            f"This host's clock is {minutes} minutes {'behind' if found.server_time > now else 'ahead of'} the cluster's, "
             "so certificates would not be valid. Nothing was changed.\n"
-            "Set the clock (timedatectl set-ntp true), then run the same command again."
+            "Set the clock (timedatectl set-ntp true), then rerun this command."
         )
     return found
 
 
 def ask_admission(
-    said: JoinText, authority: bytes, *, role: str, signing_request: bytes
+    said: JoinText,
+    authority: bytes,
+    *,
+    role: str,
+    signing_request: bytes,
+    node: Mapping[str, str] | None = None,
 ) -> dict[str, Any]:
-    """Send the token's secret and a signing request to a server that proves itself. Raises CliError."""
+    """Send the token's secret and a signing request to an authenticated server. Raises CliError.
+
+    node: a client's NodeName and NodePool, for its introduction token.
+    """
     context = verifying_context(cadata=authority.decode("ascii"))
     body = {
         "ID": said.id,
         "Secret": said.secret.hex(),
         "Role": role,
         "SigningRequest": signing_request.decode("ascii"),
+        **(node or {}),
     }
 
     def ask(address: str) -> dict[str, Any]:
@@ -73,23 +81,25 @@ def ask_admission(
 
 
 def _first(said: JoinText, ask: Callable[[str], T]) -> T:
-    """Ask the servers in turn; one that cannot be reached leads to the next."""
+    """Try the token's servers in order, skipping those that are unreachable."""
     reasons = []
     for address in said.servers:
         try:
             return ask(address)
         except RefusedError as error:
-            raise CliError(f"Error joining: {address} says: {error}") from error
+            raise CliError(
+                f"Error joining the cluster: {address} rejected the request: {error}"
+            ) from error
         except ssl.SSLCertVerificationError as error:
             raise CliError(
-                f"{address} is no server of this cluster ({error.verify_message}). Nothing was sent to it."
+                f"{address} is not a server of this cluster ({error.verify_message}). Nothing was sent to it."
             ) from error
         except (OSError, http.client.HTTPException) as error:
             reasons.append(f"  {address}: {getattr(error, 'strerror', '') or error}")
     raise CliError(
-        "No server of the cluster can be reached:\n"
-        + "\n".join(reasons or ["  the token names none"])
-        + "\nIs port 4646 of the servers open for this machine? A new token names the servers that run now: "
+        "Cannot reach any server of the cluster:\n"
+        + "\n".join(reasons or ["  the token lists no servers"])
+        + "\nCheck that this host can reach the servers on port 4646. If their addresses have changed, create a new token: "
         "nomadpy cluster token create"
     )
 
@@ -106,9 +116,9 @@ def _ask_authority(address: str, said: JoinText) -> Authority:
         same = False
     if not same:
         raise CliError(
-            f"What answers at {address} does not belong to the cluster of this token: its authority is another one. "
+            f"The server at {address} has a different CA than the token. "
             "Nothing was sent to it.\n"
-            "Somebody may stand between, or the cluster was made anew: take a new token from one of its machines."
+            "Either the connection is being intercepted, or the CA has changed. Create a new token: nomadpy cluster token create"
         )
     return Authority(certificate, date)
 
@@ -116,7 +126,7 @@ def _ask_authority(address: str, said: JoinText) -> Authority:
 def _exchange(
     address: str, method: str, path: str, context: ssl.SSLContext, name: str, body: object
 ) -> tuple[dict[str, Any], float]:
-    """One request on a connection of its own: the JSON object of the answer, and its date."""
+    """Send one request on a new connection. Returns the response's JSON object and its date."""
     host, _, port = address.rpartition(":")
     connection = _Connection(host.strip("[]"), int(port), context, name)
     try:
@@ -133,12 +143,12 @@ def _exchange(
     except ValueError:
         answer = None
     if not isinstance(answer, dict):
-        raise RefusedError("something that no server of a cluster says")
+        raise RefusedError("the response is not a JSON object")
     return answer, _seconds(response.headers["Date"] or "")
 
 
 def _seconds(date: str) -> float:
-    """A Date header as seconds since 1970, 0 when it is none."""
+    """Return a Date header as Unix time, or 0 if it is invalid."""
     try:
         return email.utils.parsedate_to_datetime(date).timestamp()
     except ValueError:
@@ -146,7 +156,7 @@ def _seconds(date: str) -> float:
 
 
 class _Connection(http.client.HTTPConnection):
-    """TLS with a server that must have this name; "" asks for none."""
+    """A TLS connection that verifies the given server name instead of the address; "" skips the check."""
 
     def __init__(self, host: str, port: int, context: ssl.SSLContext, name: str) -> None:
         super().__init__(host, port, timeout=CONNECT_S)
@@ -154,6 +164,6 @@ class _Connection(http.client.HTTPConnection):
         self._name = name
 
     def connect(self) -> None:
-        """Connect, and let the server prove itself."""
+        """Connect and complete the TLS handshake."""
         super().connect()
         self.sock = self._context.wrap_socket(self.sock, server_hostname=self._name or None)

@@ -1,4 +1,4 @@
-"""`cluster token ...`: who may join. A secret is printed only for who made the token."""
+"""`cluster token`: create, list and delete join tokens. A secret is shown only once, when its token is created."""
 
 from __future__ import annotations
 
@@ -11,16 +11,22 @@ from nomadpy.cli.output import parse_duration, say, stamp_text, table
 
 @command(
     "cluster token create [options]",
-    "Print the line that makes another machine a member of this cluster: an agent, or with -server a server.",
+    "Create a join token, and print the command that adds a host to this cluster.",
+    examples=(
+        "nomadpy cluster token create",
+        "nomadpy cluster token create -server -uses 2 -ttl 30m",
+    ),
     flags=(
-        Flag("server", "Let machines become servers; they may also become agents."),
-        text("ttl", "How long it is good; 1h without the flag, at most 168h.", "duration"),
-        number("uses", "How many machines it lets in; any number without the flag.", "num"),
+        Flag("server", "Allow hosts to join as servers as well as clients."),
+        text(
+            "ttl", "How long the token is valid. Defaults to 1h; the maximum is 168h.", "duration"
+        ),
+        number("uses", "How many hosts can use the token. Defaults to unlimited.", "num"),
         JSON,
     ),
 )
 def create(call: Call) -> int:
-    """Make a token."""
+    """Create a join token."""
     ttl = parse_duration(call.options.text("ttl") or "1h")
     if ttl is None:
         raise UsageError("-ttl must be a duration such as 30m or 24h")
@@ -29,21 +35,24 @@ def create(call: Call) -> int:
         "TTL": ttl,
         "Uses": call.options.number("uses") or 0,
     }
-    made = call.client.put("/v1/cluster/join-token", body, doing="making a join token")
+    made = call.client.put("/v1/cluster/join-token", body, doing="creating a join token")
     if not call.formatted(made):
-        what = "a server" if made["Role"] == "server" else "an agent"
+        what = "a server" if made["Role"] == "server" else "a client"
         say(
-            f"To make a machine {what}, paste this there before {stamp_text(made['ExpirationTime'])}:\n\n"
+            f"To add {what}, run this on it before {stamp_text(made['ExpirationTime'])}:\n\n"
             f"    nomadpy cluster join {made['Token']}"
         )
     return 0
 
 
 @command(
-    "cluster token list [options]", "List the join tokens, without their secrets.", flags=(JSON,)
+    "cluster token list [options]",
+    "List join tokens. Secrets are not shown.",
+    examples=("nomadpy cluster token list",),
+    flags=(JSON,),
 )
 def list_(call: Call) -> int:
-    """List."""
+    """List join tokens."""
     found = call.client.get("/v1/cluster/join-tokens", doing="listing join tokens")
     if call.formatted(found):
         return 0
@@ -52,13 +61,13 @@ def list_(call: Call) -> int:
         return 0
     say(
         table(
-            "ID|For|Good Until|Uses|Joined",
+            "ID|Role|Expires|Max Uses|Joined",
             [
                 [
                     one["ID"],
-                    "servers" if one["Role"] == "server" else "agents",
+                    one["Role"],
                     stamp_text(one["ExpirationTime"]),
-                    one["Uses"] or "any",
+                    one["Uses"] or "unlimited",
                     one["Joined"],
                 ]
                 for one in found
@@ -70,14 +79,15 @@ def list_(call: Call) -> int:
 
 @command(
     "cluster token delete <id>",
-    "Delete a join token: it lets nobody in any more. Machines that have joined stay.",
+    "Delete a join token. Hosts that have already joined are not affected.",
+    examples=("nomadpy cluster token delete 3f9a1c07",),
     operands=(1, 1),
 )
 def delete(call: Call) -> int:
-    """Delete."""
+    """Delete a join token."""
     name = call.operand()
     if not name.strip():
-        raise CliError("The ID of a join token is needed; see: nomadpy cluster token list")
+        raise CliError("A join token ID is required. To find it, run: nomadpy cluster token list")
     call.client.delete(f"/v1/cluster/join-token/{escaped(name)}", doing="deleting the join token")
     say(f"Deleted join token {name}")
     return 0

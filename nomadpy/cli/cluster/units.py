@@ -1,6 +1,6 @@
-"""The units of systemd, for a server and for a machine that runs jobs. Pure.
+"""Generate the systemd units for servers and clients. Pure.
 
-config/nomadpy-server.service and config/nomadpy-agent.service are the same, for who installs by hand.
+config/nomadpy-server.service and config/nomadpy-agent.service are copies for manual installations.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ WantedBy=multi-user.target
 """
 
 _SERVER = """
-# A server needs its data and two ports above 1024, and no rights.
+# A server needs only its data directory and two unprivileged ports.
 User={user}
 StateDirectory=nomadpy nomadpy-snapshots
 StateDirectoryMode=0700
@@ -72,12 +72,12 @@ SystemCallFilter=~@privileged
 """
 
 _AGENT = """
-# An agent is root and not confined: the host and Docker must see its mounts, and tasks inherit what it may not do.
+# A client runs as root without a sandbox: the host and Docker must see its mounts, and tasks would inherit any restriction.
 """
 
 
 def unit(machine: Machine, *, start: Sequence[str] = (EXECUTABLE,), user: str = USER) -> str:
-    """The unit for a machine. start: the words that run nomadpy. user: of a server that runs no jobs."""
+    """Return the unit file. start: the command that runs nomadpy. user: runs a server that is not also a client."""
     command = shlex.join([*start, "agent", "-config", str(machine.config_dir)])
     writable = "" if machine.data_dir == DATA_DIR else f"ReadWritePaths={machine.data_dir}\n"
     return _UNIT.format(

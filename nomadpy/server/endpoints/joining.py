@@ -16,10 +16,12 @@ from nomadpy.fsm import commands
 from nomadpy.models import calls, joining
 from nomadpy.models.envelope import Answer
 from nomadpy.models.gotime import from_ns
+from nomadpy.models.node import DEFAULT_POOL
 from nomadpy.models.root_key import RootKey
 from nomadpy.pki import requests
 from nomadpy.pki.authority import load_ca
 from nomadpy.pki.ca import certify
+from nomadpy.pki.identity import sign_introduction
 from nomadpy.pki.join_token import SECRET_BYTES, JoinText, encode, secret_hash
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import joining as methods
@@ -178,6 +180,7 @@ class Joining:
         log.info(
             "machine let in", role=role, token=asked.id, key=machine, told_by=context.peer.name
         )
+        cluster = core.snapshot().cluster_metadata()
         admission = joining.Admission(
             certificate=certificate.decode(),
             authority=self._signer().ca_certificate_pem.decode(),
@@ -185,8 +188,26 @@ class Joining:
             datacenter=core.settings.datacenter,
             servers=[server.rpc for server in self._members.addresses()],
             settings=core.settings.inherited_settings,
+            cluster_id=cluster.cluster_id if cluster is not None else "",
+            introduction=self._introduction(asked),
         )
         return written(admission)
+
+    def _introduction(self, asked: joining.JoinRequest) -> str:
+        """Return an introduction token for a joining client: its join token is an administrator's permission to register."""
+        core = self._core
+        key = core.snapshot().active_root_key()
+        if not asked.node_name or key is None:
+            return ""
+        return sign_introduction(
+            self._keyring.open(key),
+            region=core.settings.region,
+            node_name=asked.node_name,
+            node_pool=asked.node_pool or DEFAULT_POOL,
+            ttl_ns=round(core.settings.introduction_ttl_s * _NS),
+            now_ns=core.clock.now_ns(),
+            token_id=core.entropy.uuid(),
+        )
 
     async def renew(self, context: CallContext, request: joining.Renewal) -> joining.Renewed:
         """The next certificate of the node that asks, for the role that its present one proves."""

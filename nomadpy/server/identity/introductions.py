@@ -28,9 +28,9 @@ def check_home(snapshot: Snapshot, node: Node, cluster_id: str) -> None:
         return
     if here is None or here.cluster_id != cluster_id:
         raise ConflictError(
-            f"node {node.name} runs tasks of another cluster, {cluster_id}. Restore the snapshot of that cluster here. "
-            "Or let the node join as a new one, which ends its tasks: stop its agent, delete client/client.db in its "
-            "data_dir and start it again"
+            f"node {node.name} runs tasks of another cluster, {cluster_id}. Restore that cluster's snapshot here. "
+            "To register it as a new node instead, which stops its tasks: stop its agent, rename client/client.db in its "
+            "data_dir, and start it again"
         )
 
 
