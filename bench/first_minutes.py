@@ -51,7 +51,7 @@ def demo(command: Path) -> float:
     assert process.stdout is not None
     try:
         for line in process.stdout:
-            if found := re.search(r"Web interface +(http://\S+/ui/)", line):
+            if found := re.search(r"Web UI +(http://\S+/ui/)", line):
                 with urllib.request.urlopen(found[1]) as answer:
                     assert b"<script" in answer.read()
                 return time.monotonic() - began

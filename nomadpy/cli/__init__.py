@@ -1,1 +1,1 @@
-"""The command line. It talks to an agent over HTTP only; nothing heavy is imported before a command needs it."""
+"""The command-line interface. It talks to agents only over HTTP and defers heavy imports until a command needs them."""

@@ -1,4 +1,4 @@
-"""`chaos`: break something on purpose while a probe asks your service, and say what each fault did to it."""
+"""The `chaos` command, which injects faults while probing a service and reports the impact of each one."""
 
 from __future__ import annotations
 
@@ -32,77 +32,93 @@ _NAMED = re.compile(r"([A-Za-z0-9][\w.-]{0,63}):\s+(.+)", re.ASCII | re.DOTALL)
 
 @command(
     "chaos [options]",
-    "Break something on purpose while requests go to your service, and say for each fault how many of them failed, "
-    "how slow the others were, and when the service was well again.\n\n"
-    "A fault is two commands for your shell: one begins it, one undoes it. The second always runs, also after Ctrl-C "
-    "and when this command is killed. Nodes of a cluster break themselves where their configuration allows it: such a fault "
-    f"is named in -schedule or -fault, as {FORMS}. If one of them is refused, none begins.\n\n"
-    "Exit codes: 0 the service was well again after each fault; 1 it was not, the workload's history is not consistent, "
-    "or the run was given up by -abort-if; "
-    "2 a fault did not strike or may still be at work; 3 no verdict: wrong options, no answer before the first fault, "
-    "an undecided workload, or interrupted.",
+    "Inject faults while sending requests to your service. "
+    "For each fault, report the number of failed requests, the latency, and the recovery time.\n\n"
+    "A custom fault is a pair of shell commands: one starts it and one stops it. "
+    "The stop command always runs, even if you press Ctrl-C or this command is killed.\n\n"
+    "Nodes can also inject built-in faults if their configuration allows it. "
+    f"Specify these in -schedule or -fault as {FORMS}. "
+    "If a node rejects any of them, no faults are started.\n\n"
+    "Exit codes:\n\n"
+    "  0  The service recovered from every fault.\n"
+    "  1  The service did not recover, the workload history is inconsistent, or\n"
+    "     -abort-if stopped the run.\n"
+    "  2  A fault failed to start or may still be active.\n"
+    "  3  No verdict: invalid options, no response before the first fault, an\n"
+    "     inconclusive workload, or an interrupted run.",
     flags=(
-        many("probe", "What to ask, with GET; may be given several times.", "url"),
+        many("probe", "A URL to probe with GET requests. Can be repeated.", "url"),
         text(
             "rate",
-            "Requests a second to each probe, sent whether or not earlier ones were answered; 10 without the flag.",
+            "Requests per second for each probe. Requests are sent without waiting for earlier "
+            "responses. Defaults to 10.",
             "num",
         ),
-        text("timeout", "How long a request may take; 5s without the flag.", "duration"),
+        text("timeout", "The timeout for each request. Defaults to 5s.", "duration"),
         text(
             "expect",
-            "Statuses that are good answers, such as 200,204; without the flag all below 400.",
+            "The HTTP status codes that count as success, such as 200,204. Defaults to any code below 400.",
             "statuses",
         ),
         many(
             "fault-start",
-            "A fault: its name, a colon, a blank and the command that begins it.",
+            "A fault name and the command that starts it, as 'NAME: COMMAND'.",
             "name: command",
         ),
-        many("fault-stop", "The command that undoes the fault of this name.", "name: command"),
         many(
-            "fault", "A fault of a node that strikes by chance, such as partition=leader.", "fault"
+            "fault-stop",
+            "A fault name and the command that stops it, as 'NAME: COMMAND'.",
+            "name: command",
+        ),
+        many(
+            "fault",
+            "A built-in node fault to inject at random times, such as partition=leader.",
+            "fault",
         ),
         text(
             "schedule",
-            "When which fault strikes: NAME@10s+5s, NAME@20s. A fault lasts 5s where nothing is said.",
+            "When to inject each fault, such as NAME@10s+5s, NAME@20s. Faults last 5s by default.",
             "schedule",
         ),
         number(
             "seed",
-            "Without -schedule, the number that decides which fault strikes when. The same number repeats a run.",
+            "The random seed used to generate a schedule when -schedule is not set. "
+            "Reuse a seed to repeat a run.",
             "number",
         ),
         text(
             "time-limit",
-            "How long the run lasts; without the flag 10s more than the schedule, or 1m.",
+            "The duration of the run. Defaults to 10s longer than the schedule, or 1m without a schedule.",
             "duration",
         ),
         many(
             "abort-if",
-            "Undo everything and end when this is so: 'errors > 5 %', 'errors > 5 % over 30s', 'p99 > 500ms'. The window is 10s where nothing is said.",
+            "Stop all faults and exit when a condition is met, such as 'errors > 5 %', 'errors > 5 % "
+            "over 30s', or 'p99 > 500ms'. The default window is 10s.",
             "condition",
         ),
         text(
             "workload",
-            "Also read and write at the cluster's servers, and check that their answers are consistent: register, counter, append, jobs-set, lock or blocking.",
+            "Also run a read/write workload against the servers and check it for consistency: "
+            "register, counter, append, jobs-set, lock, or blocking.",
             "name",
         ),
         Flag(
-            "stale", "Let the workload read stale data, to see what a client with ?stale can get."
+            "stale",
+            "Allow stale reads in the workload, to show what an API client that uses ?stale can observe.",
         ),
         text(
             "clean",
-            "Only remove what the -workload of an earlier run wrote below chaos/RUN.",
+            "Remove the data that an earlier -workload run wrote under chaos/RUN, and exit.",
             "run",
         ),
-        text("report", "Also write the report, with pictures, into this HTML file.", "path"),
+        text("report", "Also write an HTML report with charts to this file.", "path"),
         JSON,
     ),
     error_status=NO_VERDICT,
 )
 def chaos(call: Call) -> int:
-    """Check everything, run, report."""
+    """Inject faults to test a service's resilience."""
     import asyncio
 
     from nomadpy.chaos.run import ChaosRun, not_answering
@@ -117,13 +133,14 @@ def chaos(call: Call) -> int:
     settings = _settings(call)
     _allow_requests(settings)
     if refused := chaos_cluster.refusals(call, settings):
-        raise CliError("\n".join([*refused, "No fault was begun."]), status=NOT_STRUCK)
+        raise CliError("\n".join([*refused, "No faults were started."]), status=NOT_STRUCK)
     settings = chaos_cluster.with_cluster(call, settings, call.options.number("seed") or 0)
 
     async def run() -> Outcome:
         if found := await not_answering(settings.targets):
             raise CliError(
-                f"{found}, before any fault. Start the service, or name its good statuses with -expect"
+                f"{found} before any fault was injected. Start the service, or list its expected status "
+                "codes with -expect"
             )
         return await ChaosRun(settings, SystemClock(), warn).run()
 
@@ -144,7 +161,8 @@ def _allow_requests(settings: Settings) -> None:
     waiting = settings.rate * sum(target.timeout_s for target in settings.targets)
     if waiting > MOST_OPEN:
         raise UsageError(
-            f"{waiting:.0f} requests could wait at once, and {MOST_OPEN} may: lower -rate or -timeout"
+            f"Up to {waiting:.0f} requests could be in flight, but the limit is {MOST_OPEN}. "
+            "Lower -rate or -timeout."
         )
     try:
         allow_files(int(waiting))
@@ -153,11 +171,11 @@ def _allow_requests(settings: Settings) -> None:
 
 
 def judged(outcome: Outcome, found: list[Row]) -> tuple[int, str]:
-    """The exit code, and the run in a sentence."""
+    """Return the exit code and a one-sentence summary of the run."""
     failed = sum(call.done.type != "ok" for call in outcome.calls)
     told = f"{failed} of {len(outcome.calls)} requests failed."
     stuck = list(dict.fromkeys(strike.fault for strike in outcome.strikes if strike.stuck))
-    # The service cannot recover from a fault that was not undone, nor from any that follows it.
+    # The service cannot recover from a fault that is still active, or from any later fault.
     stuck_s = min((s.end_ns / 1e9 for s in outcome.strikes if s.stuck), default=float("inf"))
     judged_rows = [row for row in found if row.fault not in stuck and row.end_s < stuck_s]
     unwell = list(dict.fromkeys(row.fault for row in judged_rows if row.well_after_s is None))
@@ -169,18 +187,18 @@ def judged(outcome: Outcome, found: list[Row]) -> tuple[int, str]:
     if outcome.interrupted:
         return NO_VERDICT, " ".join([f"Interrupted; {told}", *trouble])
     if outcome.given_up:
-        return UNWELL, " ".join([f"Given up, {outcome.given_up}. In all, {told}", *trouble])
+        return UNWELL, " ".join([f"Aborted: {outcome.given_up}. In total, {told}", *trouble])
     if unwell:
-        verdict = f"The service was not well again after {', '.join(unwell)}."
+        verdict = f"The service did not recover from {', '.join(unwell)}."
         return UNWELL, " ".join([verdict, *trouble, told])
     if stuck:
-        verdict = f"{', '.join(stuck)} may still be at work, so the service was not judged."
+        verdict = f"{', '.join(stuck)} may still be active, so recovery was not evaluated."
         return NOT_STRUCK, " ".join([verdict, *trouble, told])
     if trouble or outcome.left_behind:
         return NOT_STRUCK, " ".join([*trouble, told])
     if undecided := [check.summary for check in outcome.checks if check.valid is None]:
-        return NO_VERDICT, f"No verdict on consistency: {undecided[0]}. {told}"
-    return 0, f"The service was well after every fault. {told}" if outcome.strikes else told
+        return NO_VERDICT, f"The consistency check was inconclusive: {undecided[0]}. {told}"
+    return 0, f"The service recovered from every fault. {told}" if outcome.strikes else told
 
 
 def _as_json(outcome: Outcome, found: list[Row], status: int, verdict: str) -> Any:
@@ -213,7 +231,7 @@ def _show(outcome: Outcome, found: list[Row], verdict: str) -> None:
         if row.failed
     ]
     if failed:
-        say(f"\nFailed because\n{each_line(failed)}")
+        say(f"\nFailure reasons\n{each_line(failed)}")
     if outcome.checks:
         say("\nConsistency")
     for check in outcome.checks:
@@ -226,14 +244,14 @@ def _show(outcome: Outcome, found: list[Row], verdict: str) -> None:
 
 
 def _check_report(call: Call) -> None:
-    """Find out before the run, not after it, that the file cannot be written."""
+    """Check that the report file is writable before the run starts."""
     if path := call.options.text("report"):
         try:
             with open(path, "a", encoding="utf-8"):
                 pass
         except OSError as error:
             raise UsageError(
-                f'-report "{path}" cannot be written: {error.strerror}. Check its folder and permissions'
+                f'Cannot write -report "{path}": {error.strerror}. Check the directory and its permissions.'
             ) from error
 
 
@@ -257,9 +275,9 @@ def _settings(call: Call) -> Settings:
     options = call.options
     urls = options.many("probe")
     if not urls:
-        raise UsageError("-probe says what to ask, such as -probe http://127.0.0.1:8080/health")
+        raise UsageError("Specify a URL to probe, such as -probe http://127.0.0.1:8080/health")
     if len(urls) > MOST_PROBES:
-        raise UsageError(f"{len(urls)} probes are given, and {MOST_PROBES} may be")
+        raise UsageError(f"Too many probes: {len(urls)} (the limit is {MOST_PROBES})")
     rate = _rate(options.text("rate", "10"))
     timeout_s = _seconds(call, "timeout", 5.0)
     statuses = _statuses(options.text("expect"))
@@ -270,14 +288,17 @@ def _settings(call: Call) -> Settings:
     last_s = max((step.end_s for step in steps), default=0.0)
     limit_s = limit_s or (last_s + AFTER_LAST_S if options.text("schedule") else RANDOM_S)
     if last_s > limit_s:
-        raise UsageError(f"The schedule ends at {last_s:g} s, after -time-limit {limit_s:g}s")
+        raise UsageError(
+            f"The schedule ends at {last_s:g}s, which exceeds -time-limit {limit_s:g}s"
+        )
     if options.text("workload") and limit_s > LONGEST_WORKLOAD_S:
-        raise UsageError("A run with -workload lasts at most 1h: lower -time-limit")
+        raise UsageError("A run with -workload is limited to 1h. Lower -time-limit.")
     if options.on("stale") and not options.text("workload"):
-        raise UsageError("-stale needs a -workload")
+        raise UsageError("-stale requires -workload")
     if rate * limit_s * len(urls) > MOST_REQUESTS:
         raise UsageError(
-            f"These would be {rate * limit_s * len(urls):.0f} requests, and {MOST_REQUESTS} may be: lower -rate or -time-limit"
+            f"This run would send {rate * limit_s * len(urls):.0f} requests, but the limit is "
+            f"{MOST_REQUESTS}. Lower -rate or -time-limit."
         )
     try:
         return Settings(
@@ -300,23 +321,25 @@ def _faults(starts: list[str], stops: list[str]) -> dict[str, Fault]:
 
     begin, end = _by_name("fault-start", starts), _by_name("fault-stop", stops)
     if alone := sorted(set(end) - set(begin)):
-        raise UsageError(f"-fault-stop names {alone[0]}, which has no -fault-start")
+        raise UsageError(f"-fault-stop {alone[0]} has no matching -fault-start")
     return {name: Fault(name, line, end.get(name, "")) for name, line in begin.items()}
 
 
 def _of_nodes(call: Call, own: dict[str, Fault]) -> dict[str, Fault]:
-    """The faults that nodes of a cluster carry out on themselves. They get their commands once the servers are known."""
+    """Return the built-in node faults. Their commands are filled in once the servers are known."""
     from nomadpy.chaos.keeper import Fault
     from nomadpy.models.faults import KINDS
 
     listed, written = call.options.many("fault"), call.options.text("schedule")
     if listed and written:
-        raise UsageError("-fault and -schedule exclude each other: name the fault in the schedule")
+        raise UsageError(
+            "-fault and -schedule are mutually exclusive. Add the fault to the schedule instead."
+        )
     names = listed or [entry.rpartition("@")[0].strip() for entry in written.split(",")]
     for name in names:
         is_meant = listed or "=" in name or (name in KINDS and name not in own)
         if is_meant and not parse_fault(name):
-            raise UsageError(f'"{name[:80]}" is no fault of a node: use {FORMS}')
+            raise UsageError(f'Unknown node fault "{name[:80]}". Use {FORMS}')
     return {name: Fault(name, "", own_timer=True) for name in names if parse_fault(name)}
 
 
@@ -329,7 +352,7 @@ def _by_name(flag: str, values: list[str]) -> dict[str, str]:
                 f"-{flag} \"{value[:80]}\" has no name. Write it as -{flag} 'db: docker pause db'"
             )
         if named[1] in found:
-            raise UsageError(f"-{flag} names {named[1]} twice")
+            raise UsageError(f"-{flag} {named[1]} is specified more than once")
         if len(named[2]) > MOST_COMMAND:
             raise UsageError(f"-{flag} {named[1]} is longer than {MOST_COMMAND} characters")
         found[named[1]] = named[2]
@@ -341,7 +364,7 @@ def _steps(call: Call, faults: dict[str, Fault], limit_s: float) -> list[Step]:
 
     written, seed = call.options.text("schedule"), call.options.number("seed")
     if written and seed is not None:
-        raise UsageError("-schedule and -seed exclude each other")
+        raise UsageError("-schedule and -seed are mutually exclusive")
     if written:
         try:
             return parse_schedule(written, faults)
@@ -353,10 +376,10 @@ def _steps(call: Call, faults: dict[str, Fault], limit_s: float) -> list[Step]:
         from nomadpy.entropy import SystemEntropy
 
         seed = int(SystemEntropy().uniform(1, MOST_SEED))
-        warn(f"The faults strike by chance. To repeat this run: -seed {seed}")
+        warn(f"Using a random fault schedule. To repeat this run, pass -seed {seed}")
     steps = schedule(seed, sorted(faults), limit_s or RANDOM_S)
     if not steps:
-        raise UsageError(f"-time-limit is too short for a fault, which strikes after {GRACE_S:g} s")
+        raise UsageError(f"-time-limit is too short: the first fault starts after {GRACE_S:g}s")
     return steps
 
 
@@ -366,7 +389,7 @@ def _rate(words: str) -> float:
     except ValueError:
         rate = 0.0
     if not 0.01 <= rate <= MOST_RATE:
-        raise UsageError(f'-rate "{words}" is not a number from 0.01 to {MOST_RATE:g}')
+        raise UsageError(f'-rate must be a number from 0.01 to {MOST_RATE:g}, not "{words}"')
     return rate
 
 
@@ -376,7 +399,7 @@ def _seconds(call: Call, name: str, default: float) -> float:
         return default
     ns = parse_duration(words)
     if ns is None or not 0 < ns <= 86400 * 10**9:
-        raise UsageError(f'-{name} "{words}" is not a duration such as 10s, of at most 24h')
+        raise UsageError(f'-{name} must be a duration such as 10s (at most 24h), not "{words}"')
     return ns / 1e9
 
 
@@ -385,5 +408,5 @@ def _statuses(words: str) -> frozenset[int]:
         return frozenset()
     found = [word.strip() for word in words.split(",")]
     if not all(re.fullmatch(r"[1-5]\d\d", word, re.ASCII) for word in found):
-        raise UsageError(f'-expect "{words}" is not a list of statuses such as 200,204')
+        raise UsageError(f'-expect must be a list of status codes such as 200,204, not "{words}"')
     return frozenset(map(int, found))

@@ -1,4 +1,4 @@
-"""What `chaos` needs of a cluster: its servers, their consent to each fault, and clients for a workload."""
+"""Cluster access for `chaos`: server discovery, fault permission checks, and workload clients."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ _VARIABLES = {
 
 
 class _ServerClient(NodeClient):
-    """A workload's client with the command's token, namespace and TLS settings."""
+    """A workload client that uses the command's token, namespace, and TLS settings."""
 
     def __init__(self, name: str, client: Client, timeout_s: float) -> None:
         super().__init__(name, client.host, None, timeout_s)
@@ -63,22 +63,22 @@ class _ServerClient(NodeClient):
 
 
 class Servers:
-    """The agents that a workload asks (workers.Nodes)."""
+    """The agents that a workload sends requests to. Implements workers.Nodes."""
 
     def __init__(self, call: Call, addresses: Mapping[str, str]) -> None:
-        """addresses: by name; without any, the agent of -address is asked."""
+        """`addresses` maps server names to addresses. If it is empty, use the agent at -address."""
         self._settings = call.client.settings
         self._addresses = addresses or {call.client.host: self._settings.address}
         self.names: Sequence[str] = sorted(self._addresses)
 
     def client(self, name: str, timeout_s: float) -> NodeClient:
-        """A new client of one of them."""
+        """Return a new client for one server."""
         settings = self._settings._replace(address=self._addresses[name])
         return _ServerClient(name, Client(settings), timeout_s)
 
 
 def refusals(call: Call, settings: Settings) -> list[str]:
-    """Ask about every fault of nodes in the schedule, without any of them beginning; return why some are refused."""
+    """Dry-run every node fault in the schedule and return the reasons for any rejections."""
     found = []
     for name in settings.faults:
         wanted = parse_fault(name)
@@ -89,7 +89,7 @@ def refusals(call: Call, settings: Settings) -> list[str]:
             for length_s in {min(lengths), max(lengths)}:
                 FaultApi(call.client.settings).check(wanted, round(length_s * 1e9))
         except ApiError as error:
-            # Older nodes know no such question; their refusal shows when the fault is due.
+            # Older nodes do not support dry runs, so their rejection surfaces when the fault is due.
             if error.code in (400, 403):
                 found.append(f"{name}: {error}")
         except CliError as error:
@@ -98,7 +98,7 @@ def refusals(call: Call, settings: Settings) -> list[str]:
 
 
 def with_cluster(call: Call, settings: Settings, seed: int) -> Settings:
-    """The settings with the commands of the nodes' faults, and with the workload."""
+    """Return the settings with the node fault commands and the workload added."""
     of_nodes = [name for name, fault in settings.faults.items() if fault.own_timer]
     if not of_nodes and not call.options.text("workload"):
         return settings
@@ -115,12 +115,10 @@ def with_cluster(call: Call, settings: Settings, seed: int) -> Settings:
 
 
 def clean(call: Call) -> None:
-    """Remove what the workload of the run in -clean wrote."""
+    """Remove the workload data of the run specified by -clean."""
     run = call.options.text("clean")
     if not re.fullmatch(r"[0-9a-f]{8}", run):
-        raise UsageError(
-            f'-clean "{run[:80]}" is not the id of a run, which has 8 hexadecimal digits'
-        )
+        raise UsageError(f'-clean must be a run ID of 8 hexadecimal digits, not "{run[:80]}"')
     try:
         remove_written(Servers(call, {}), _workload(call, run))
     except TimeoutError as error:
@@ -139,11 +137,12 @@ def _with_workload(call: Call, settings: Settings, servers: Servers, seed: int) 
     consistency = Consistency(workload, servers, seed, SystemClock())
     if why := consistency.obstacle():
         raise CliError(
-            f"The workload {workload.name} cannot run: {why}\n"
-            "The token must read, write, list and destroy the variables chaos/*; for jobs-set and blocking also jobs."
+            f"Cannot run the {workload.name} workload: {why}\n"
+            "The token needs read, write, list, and destroy on the variables chaos/*. "
+            "The jobs-set and blocking workloads also need access to jobs."
         )
     warn(
-        f"The workload {workload.name} writes below {workload.prefix}, at {', '.join(servers.names)}"
+        f"The {workload.name} workload writes under {workload.prefix} through {', '.join(servers.names)}"
     )
     cleaning = shlex.join([*_PROGRAM, *_cleaning(call, run)])
     return msgspec.structs.replace(settings, consistency=consistency, cleaning=cleaning)
@@ -152,13 +151,13 @@ def _with_workload(call: Call, settings: Settings, servers: Servers, seed: int) 
 def _workload(call: Call, run: str) -> Workload:
     name = call.options.text("workload")
     if name not in API_WORKLOADS:
-        raise UsageError(f'-workload "{name[:80]}" is none of {", ".join(API_WORKLOADS)}')
+        raise UsageError(f'Unknown -workload "{name[:80]}". Use one of: {", ".join(API_WORKLOADS)}')
     stale = call.options.on("stale")
     return API_WORKLOADS[name](f"chaos/{run}", "stale" if stale else "default")
 
 
 def _reachable_servers(call: Call) -> dict[str, str]:
-    """The servers' own addresses by name, where they answer from here. Behind a load balancer there may be none."""
+    """Return the addresses of directly reachable servers, by name. There may be none behind a load balancer."""
     settings = call.client.settings
     try:
         advertised = FaultApi(settings).listed()["Servers"]
@@ -169,18 +168,18 @@ def _reachable_servers(call: Call) -> dict[str, str]:
     found = {}
     for name, place in advertised.items():
         address = f"{scheme}://{place}"
-        # Seen through a tunnel, the address may be that of another cluster, which must not get the token.
+        # Through a tunnel, the address may belong to another cluster, which must not receive the token.
         stranger = Client(settings._replace(address=address, token=""), answer_s=5.0)
         try:
             if sorted(stranger.get("/v1/status/peers")) == peers:
                 found[name] = address
         except CliError:
-            warn(f"{name} does not answer at {address}, and is not asked")
+            warn(f"Skipping {name}: no response from {address}")
     return found
 
 
 def _hand_on(call: Call) -> None:
-    """Let the commands of faults ask the same agent: by the environment, where no other user reads a token."""
+    """Point fault commands at the same agent. Use the environment, where other users cannot read the token."""
     for flag, variable in _VARIABLES.items():
         if call.options.text(flag):
             os.environ[variable] = call.options.text(flag)

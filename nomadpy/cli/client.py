@@ -1,4 +1,4 @@
-"""The HTTP client of every command: http.client, with the connection kept open."""
+"""The HTTP client shared by all commands, built on http.client with a persistent connection."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 
 DEFAULT_ADDRESS = "http://127.0.0.1:4646"
 CONNECT_S = 10.0
-ANSWER_S = 330.0  # the longest blocking query and its jitter
+ANSWER_S = 330.0  # the longest blocking query plus jitter
 _IN_TARGETS = "%/?&=:@!$'()*+,;~[]"
 
 Query = dict[str, Any]
 
 
 class Settings(NamedTuple):
-    """Where the agent is, and who asks."""
+    """The agent's address and the caller's credentials."""
 
     address: str = DEFAULT_ADDRESS
     region: str = ""
@@ -41,7 +41,7 @@ class Settings(NamedTuple):
 
 
 class Answered(NamedTuple):
-    """A whole answer."""
+    """A complete HTTP response."""
 
     status: int
     headers: dict[str, str]
@@ -49,24 +49,24 @@ class Answered(NamedTuple):
 
     @property
     def nomad_index(self) -> int:
-        """X-Nomad-Index, 0 without it."""
+        """The X-Nomad-Index header, or 0 if it is missing."""
         text = self.headers.get("x-nomad-index", "0")
         return int(text) if text.isdecimal() else 0
 
 
 def settings_from(options: Options) -> Settings:
-    """Flags first, then the environment. Raises CliError for a token that no header can carry."""
+    """Read settings from flags, then the environment. Raises CliError if the token is not a valid header value."""
 
     def choose(flag: str, variable: str, default: str = "") -> str:
-        # A file of variables with Windows line ends leaves a carriage return in each.
+        # An environment file with Windows line endings leaves a carriage return in each value.
         return options.text(flag) or os.environ.get(variable, "").rstrip("\r") or default
 
     skip = os.environ.get("NOMAD_SKIP_VERIFY", "").strip().lower() in ("1", "t", "true")
-    # `$(cat FILE)` keeps a byte-order mark; that of UTF-16 arrives as two undecodable bytes.
+    # `$(cat FILE)` keeps the byte order mark. A UTF-16 mark arrives as two undecodable bytes.
     token = choose("token", "NOMAD_TOKEN")
     token = token.removeprefix("\ufeff").removeprefix("\udcff\udcfe").strip()
     if not (token.isascii() and token.isprintable()):
-        raise CliError("The token has characters that no token has. Correct NOMAD_TOKEN or -token.")
+        raise CliError("The token contains invalid characters. Check NOMAD_TOKEN or -token.")
     return Settings(
         address=choose("address", "NOMAD_ADDR", DEFAULT_ADDRESS).rstrip("/"),
         region=choose("region", "NOMAD_REGION"),
@@ -82,10 +82,10 @@ def settings_from(options: Options) -> Settings:
 
 
 class Client:
-    """Asks one agent. `doing` completes the sentence "Error ..." when it fails."""
+    """Sends requests to one agent. On failure, `doing` completes the message "Error ..."."""
 
     def __init__(self, settings: Settings, *, answer_s: float = ANSWER_S) -> None:
-        """answer_s: how long an answer may be silent."""
+        """`answer_s` is the read timeout."""
         self.settings = settings
         self._answer_s = answer_s
         if "://" not in settings.address:
@@ -93,37 +93,37 @@ class Client:
         self._parts = urlsplit(self.settings.address)
         if self._parts.scheme not in ("http", "https", "unix"):
             raise CliError(
-                f"The address {settings.address} is not usable: it must begin with http://, https:// or unix://.\n"
-                f"Correct -address or NOMAD_ADDR, e.g. NOMAD_ADDR={DEFAULT_ADDRESS}"
+                f"Invalid address {settings.address}: it must start with http://, https://, or unix://.\n"
+                f"Check -address or NOMAD_ADDR. For example: NOMAD_ADDR={DEFAULT_ADDRESS}"
             )
         self._connection: http.client.HTTPConnection | None = None
 
     def get(
         self, path: str, query: Query | None = None, *, doing: str = "querying the agent"
     ) -> Any:
-        """The JSON of a GET. Raises ApiError for any status but 2xx."""
+        """Send a GET and return the JSON body. Raises ApiError for any status other than 2xx."""
         return self.ask("GET", path, query=query, doing=doing)[0]
 
     def get_indexed(
         self, path: str, query: Query | None = None, *, doing: str = "querying the agent"
     ) -> tuple[Any, int]:
-        """The JSON of a GET and its index, for a blocking query that follows."""
+        """Send a GET and return the JSON body and the index for a subsequent blocking query."""
         return self.ask("GET", path, query=query, doing=doing)
 
     def put(
         self, path: str, body: Any = None, query: Query | None = None, *, doing: str = "writing"
     ) -> Any:
-        """The JSON of a PUT; None when the answer is empty."""
+        """Send a PUT and return the JSON body, or None if it is empty."""
         return self.ask("PUT", path, body=body, query=query, doing=doing)[0]
 
     def delete(self, path: str, query: Query | None = None, *, doing: str = "deleting") -> Any:
-        """The JSON of a DELETE; None when the answer is empty."""
+        """Send a DELETE and return the JSON body, or None if it is empty."""
         return self.ask("DELETE", path, query=query, doing=doing)[0]
 
     def ask(
         self, method: str, path: str, *, body: Any = None, query: Query | None = None, doing: str
     ) -> tuple[Any, int]:
-        """The JSON of an answer and its index. Raises ApiError, or CliError when no answer came."""
+        """Return a response's JSON body and index. Raises ApiError, or CliError if there is no response."""
         data = None if body is None else json.dumps(body, default=_base64).encode()
         answer = self.raw(method, path, data=data, query=query)
         if not 200 <= answer.status < 300:
@@ -134,12 +134,13 @@ class Client:
             return json.loads(answer.body), answer.nomad_index
         except ValueError as cause:
             raise CliError(
-                f"Error {doing}: what answers at {self.settings.address} is not a Nomad agent "
-                f"(its answer is not JSON).\nCheck NOMAD_ADDR."
+                f"Error {doing}: the server at {self.settings.address} is not a Nomad agent (the response "
+                "is not JSON).\n"
+                "Check NOMAD_ADDR."
             ) from cause
 
     def failed(self, answer: Answered, doing: str) -> ApiError:
-        """The error that an answer is. What was refused is explained, which may ask the agent whose the token is."""
+        """Convert a response to an error. Explaining a permission error may require looking up the token."""
         text, advice = answer.body.decode("utf-8", "replace"), ""
         if answer.status == 403:
             from nomadpy.cli.refusals import advice_for
@@ -156,14 +157,14 @@ class Client:
         query: Query | None = None,
         headers: dict[str, str] | None = None,
     ) -> Answered:
-        """Any request, any status. Raises CliError when no answer came."""
+        """Send a request and return the response, whatever its status. Raises CliError if there is no response."""
         fresh = self._connection is None
         try:
             response = self._send(method, path, data, query, headers)
             return Answered(response.status, _lower(response), response.read())
         except (http.client.RemoteDisconnected, BrokenPipeError, ConnectionResetError) as error:
             self._connection = None
-            # A kept connection may have been closed meanwhile; only what changes nothing is sent again.
+            # The agent may have closed the idle connection. Retry only read-only requests.
             if not fresh and method == "GET":
                 return self.raw(method, path, data=data, query=query, headers=headers)
             raise self._unreachable(error) from error
@@ -175,7 +176,7 @@ class Client:
     def stream(
         self, path: str, query: Query | None = None, *, doing: str
     ) -> Iterator[Iterator[bytes]]:
-        """The body of a GET as it comes, on a connection of its own."""
+        """Stream the body of a GET over a dedicated connection."""
         connection = self._connect(timeout_s=None)
         try:
             connection.request("GET", self._target(path, query), headers=self._headers())
@@ -191,7 +192,7 @@ class Client:
             connection.close()
 
     def open_socket(self) -> socket.socket:
-        """A connected socket (TLS done), for the websocket."""
+        """Return a connected socket for a WebSocket, with the TLS handshake complete."""
         connection = self._connect(timeout_s=CONNECT_S)
         try:
             connection.connect()
@@ -202,7 +203,7 @@ class Client:
 
     @property
     def host(self) -> str:
-        """What the Host header says."""
+        """The value of the Host header."""
         return "localhost" if self._parts.scheme == "unix" else self._parts.netloc
 
     def target(self, path: str, query: Query | None = None) -> str:
@@ -224,7 +225,7 @@ class Client:
         return self._connection.getresponse()
 
     def _target(self, path: str, query: Query | None) -> str:
-        # What a user typed for `operator api` may hold what no request line can.
+        # A path passed to `operator api` may contain characters that are invalid in a request line.
         path = quote(path, safe=_IN_TARGETS)
         words = {k: _word(v) for k, v in (query or {}).items() if v is not None}
         if self.settings.namespace:
@@ -246,7 +247,7 @@ class Client:
             port = self._parts.port or (443 if self._parts.scheme == "https" else 80)
         except ValueError as cause:
             raise CliError(
-                f"The address {self.settings.address} is not usable: {cause}.\nCorrect NOMAD_ADDR."
+                f"Invalid address {self.settings.address}: {cause}.\nCheck NOMAD_ADDR."
             ) from cause
         if self._parts.scheme == "http":
             return _PlainConnection(host, port, timeout_s)
@@ -269,8 +270,8 @@ class Client:
                 f for f in (mine.ca_cert, mine.ca_path, mine.client_cert, mine.client_key) if f
             )
             raise CliError(
-                f"The TLS files cannot be used ({files}): {cause}.\n"
-                "Check NOMAD_CACERT, NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY: each names a PEM file."
+                f"Cannot load the TLS files ({files}): {cause}.\n"
+                "Check that NOMAD_CACERT, NOMAD_CLIENT_CERT, and NOMAD_CLIENT_KEY point to PEM files."
             ) from cause
         if mine.skip_verify:
             context.check_hostname = False
@@ -282,50 +283,49 @@ class Client:
         name = type(error).__name__
         if isinstance(error, ConnectionRefusedError | FileNotFoundError):
             return CliError(
-                f"No agent answers at {address}: connection refused.\n"
-                "Start one with: nomadpy agent -dev, or set NOMAD_ADDR to where one runs.",
+                f"Cannot connect to the agent at {address}: connection refused.\n"
+                "Set NOMAD_ADDR to the address of a running agent, or start one with: nomadpy agent -dev",
                 away=True,
             )
         if isinstance(error, socket.gaierror):
             return CliError(
-                f"No agent answers at {address}: the host name cannot be resolved.\nCorrect NOMAD_ADDR."
+                f"Cannot connect to the agent at {address}: the hostname cannot be resolved.\nCheck NOMAD_ADDR."
             )
         if name == "SSLCertVerificationError":
             return CliError(
-                f"The certificate of {address} is not trusted: {str(getattr(error, 'verify_message', error)).rstrip('.')}.\n"
-                "Set NOMAD_CACERT to the cluster's CA (nomad-agent-ca.pem), and NOMAD_TLS_SERVER_NAME "
-                "(e.g. server.global.nomad) when the address is not in the certificate."
+                f"The certificate of {address} is not trusted: "
+                f"{str(getattr(error, 'verify_message', error)).rstrip('.')}.\n"
+                "Set NOMAD_CACERT to the cluster's CA certificate (nomad-agent-ca.pem). "
+                "If the certificate does not include this address, also set NOMAD_TLS_SERVER_NAME (for "
+                "example, server.global.nomad)."
             )
         if name.startswith("SSL"):
             return CliError(
-                f"TLS with {address} failed: {error}.\n"
-                "If the agent demands client certificates, set NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY; "
-                "if it speaks plain HTTP, use http:// in NOMAD_ADDR."
+                f"TLS connection to {address} failed: {error}.\n"
+                "If the agent requires client certificates, set NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY. "
+                "If it uses plain HTTP, use http:// in NOMAD_ADDR."
             )
         if isinstance(error, TimeoutError):
             return CliError(
-                f"The agent at {address} did not answer in time.\nIs the address right, and no firewall between?",
+                f"The request to the agent at {address} timed out.\n"
+                "Check the address and any firewalls between you and the agent.",
                 away=True,
             )
         if isinstance(error, http.client.IncompleteRead):
-            return CliError(
-                f"The answer of {address} broke off and is incomplete.\nTry again.", away=True
-            )
+            return CliError(f"The response from {address} was cut off.\nTry again.", away=True)
         if isinstance(error, http.client.HTTPException | ConnectionResetError | BrokenPipeError):
-            advice = "If the agent speaks TLS, use https:// in NOMAD_ADDR and set NOMAD_CACERT."
+            advice = "If the agent uses TLS, use https:// in NOMAD_ADDR and set NOMAD_CACERT."
             if address.startswith("https:"):
-                advice = "It may demand a client certificate: set NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY."
+                advice = "The agent may require a client certificate. Set NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY."
                 if self.settings.client_cert:
-                    advice = (
-                        "Is the client certificate issued by the cluster's CA, and not expired?"
-                    )
-            text = f"{address} closed the connection without an answer.\n{advice}"
+                    advice = "Check that the client certificate was issued by the cluster's CA and has not expired."
+            text = f"{address} closed the connection without responding.\n{advice}"
             return CliError(text, away=True)
-        return CliError(f"The agent at {address} cannot be reached: {error}.\nCheck NOMAD_ADDR.")
+        return CliError(f"Cannot connect to the agent at {address}: {error}.\nCheck NOMAD_ADDR.")
 
 
 class _PlainConnection(http.client.HTTPConnection):
-    """Connects within CONNECT_S, then waits as long as the answer may take."""
+    """An HTTP connection with separate connect (CONNECT_S) and read timeouts."""
 
     def __init__(self, host: str, port: int, timeout_s: float | None) -> None:
         super().__init__(host, port, timeout=CONNECT_S)
@@ -337,7 +337,7 @@ class _PlainConnection(http.client.HTTPConnection):
 
 
 class _TLSConnection(_PlainConnection):
-    """TLS whose expected name may differ from the host."""
+    """A TLS connection whose expected server name can differ from the host."""
 
     default_port = 443
 
@@ -356,7 +356,7 @@ class _TLSConnection(_PlainConnection):
 
 
 class _UnixConnection(http.client.HTTPConnection):
-    """HTTP over a unix socket."""
+    """An HTTP connection over a Unix socket."""
 
     def __init__(self, path: str, timeout_s: float | None) -> None:
         super().__init__("localhost", timeout=CONNECT_S)
@@ -371,7 +371,7 @@ class _UnixConnection(http.client.HTTPConnection):
 
 
 def escaped(name: str) -> str:
-    """A name for a path: nothing in it separates, and `..` is a name like any other to whatever stands between."""
+    """Escape a name as a single path segment, so that proxies do not interpret slashes or `..`."""
     return name.replace(".", "%2E") if name.strip(".") == "" else quote(name, safe="")
 
 
@@ -386,9 +386,9 @@ def _lower(response: http.client.HTTPResponse) -> dict[str, str]:
 
 
 def _base64(value: object) -> str:
-    """[]byte of a job (a dispatch payload) on its way into JSON."""
+    """Encode a job's []byte field (a dispatch payload) for JSON."""
     import base64
 
     if isinstance(value, bytes):
         return base64.b64encode(value).decode()
-    raise TypeError(f"{type(value).__name__} is not JSON")
+    raise TypeError(f"{type(value).__name__} is not JSON serializable")

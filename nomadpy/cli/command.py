@@ -1,4 +1,4 @@
-"""The definition of a command, and the context that it runs in."""
+"""Command definitions and the context that commands run in."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from nomadpy.cli.errors import CliError, UnknownFlagError, UsageError
-from nomadpy.cli.flags import Flag, Options, help_lines, parse, text
+from nomadpy.cli.flags import Flag, Options, help_lines, parse, text, wrapped
 from nomadpy.cli.output import say, say_json
 
 if TYPE_CHECKING:
@@ -16,42 +16,60 @@ if TYPE_CHECKING:
 GENERAL = (
     text(
         "address",
-        "The agent's address. Overrides NOMAD_ADDR; http://127.0.0.1:4646 without both.",
+        "The agent's address. Overrides NOMAD_ADDR. Defaults to http://127.0.0.1:4646.",
         "addr",
     ),
-    text("region", "The region to ask. Overrides NOMAD_REGION.", "region"),
+    text("region", "The target region. Overrides NOMAD_REGION.", "region"),
     text(
         "namespace",
-        "The namespace to ask; * is all of them where a list is shown. Overrides NOMAD_NAMESPACE.",
+        "The target namespace. List commands accept * for all namespaces. Overrides NOMAD_NAMESPACE.",
         "namespace",
     ),
-    text("token", "The token of the request. Overrides NOMAD_TOKEN.", "token"),
+    text("token", "The ACL token to authenticate with. Overrides NOMAD_TOKEN.", "token"),
     text(
         "ca-cert",
-        "File with the CA that signed the agent's certificate. Overrides NOMAD_CACERT.",
+        "The CA certificate file used to verify the agent. Overrides NOMAD_CACERT.",
         "path",
     ),
-    text("ca-path", "Folder with CA certificates. Overrides NOMAD_CAPATH.", "path"),
-    text("client-cert", "File with the client certificate. Overrides NOMAD_CLIENT_CERT.", "path"),
-    text("client-key", "File with its key. Overrides NOMAD_CLIENT_KEY.", "path"),
+    text(
+        "ca-path",
+        "A directory of CA certificates used to verify the agent. Overrides NOMAD_CAPATH.",
+        "path",
+    ),
+    text(
+        "client-cert",
+        "The client certificate file for mutual TLS. Overrides NOMAD_CLIENT_CERT.",
+        "path",
+    ),
+    text(
+        "client-key",
+        "The private key file for the client certificate. Overrides NOMAD_CLIENT_KEY.",
+        "path",
+    ),
     text(
         "tls-server-name",
-        "The name the agent's certificate must have. Overrides NOMAD_TLS_SERVER_NAME.",
+        "The server name to expect in the agent's certificate. Overrides NOMAD_TLS_SERVER_NAME.",
         "name",
     ),
-    Flag("tls-skip-verify", "Do not check the agent's certificate. Overrides NOMAD_SKIP_VERIFY."),
-    Flag("no-color", "No colours on a terminal. NO_COLOR and NOMAD_CLI_NO_COLOR do the same."),
-    Flag("force-color", "Colours everywhere. NOMAD_CLI_FORCE_COLOR does the same."),
+    Flag(
+        "tls-skip-verify",
+        "Skip verification of the agent's certificate. Overrides NOMAD_SKIP_VERIFY.",
+    ),
+    Flag("no-color", "Disable colored output. You can also set NO_COLOR or NOMAD_CLI_NO_COLOR."),
+    Flag(
+        "force-color",
+        "Use colored output even when not writing to a terminal. You can also set NOMAD_CLI_FORCE_COLOR.",
+    ),
 )
 
-JSON = Flag("json", "Print the API's JSON.")
-TEMPLATE = text("t", "Print the API's data by a template of Go's text/template.", "template")
-VERBOSE = Flag("verbose", "Show whole ids and more columns.")
-DETACH = Flag("detach", "Return at once instead of monitoring; the evaluation's id is printed.")
+JSON = Flag("json", "Print the output as JSON.")
+TEMPLATE = text("t", "Format the output with a Go template.", "template")
+VERBOSE = Flag("verbose", "Show full IDs and additional details.")
+DETACH = Flag("detach", "Print the evaluation ID and exit instead of monitoring progress.")
 
 
 class Call:
-    """One run of a command: its flags, its operands and the agent it talks to."""
+    """A single command invocation: its flags, operands, and API client."""
 
     def __init__(self, options: Options, operands: list[str]) -> None:
         self.options = options
@@ -59,13 +77,13 @@ class Call:
 
     @cached_property
     def client(self) -> Client:
-        """The HTTP client, made when it is first needed."""
+        """The HTTP client, created on first use."""
         from nomadpy.cli.client import Client, settings_from
 
         return Client(settings_from(self.options))
 
     def operand(self, place: int = 0) -> str:
-        """The operand at a place, or ""."""
+        """Return the operand at an index, or "" if there is none."""
         return self.operands[place] if place < len(self.operands) else ""
 
     @property
@@ -74,10 +92,10 @@ class Call:
         return self.options.on("json") or "t" in self.options.given
 
     def formatted(self, value: Any) -> bool:
-        """Print what the API answered as -json or -t want it; False, and nothing, without them."""
+        """Print a value as -json or -t requests. Return False without printing if neither flag is set."""
         if "t" in self.options.given:
             if self.options.on("json"):
-                raise UsageError("-json and -t exclude each other")
+                raise UsageError("-json and -t are mutually exclusive")
             say(by_template(self.options.text("t"), value, "-t"))
         elif self.options.on("json"):
             say_json(value)
@@ -85,12 +103,12 @@ class Call:
 
     @property
     def id_length(self) -> int:
-        """How much of an id is shown."""
+        """The number of ID characters to display."""
         return 36 if self.options.on("verbose") else 8
 
 
 def by_template(template: str, value: Any, flag: str) -> str:
-    """A value as a template of Go's text/template shows it. flag: for the error."""
+    """Render a value with a Go template. `flag` is the flag to cite in errors."""
     import gotpl
 
     try:
@@ -130,7 +148,7 @@ class Command(NamedTuple):
             from nomadpy.cli.not_offered import flag_reason
 
             if why := flag_reason(self.name, error.flag):
-                text_ = f"`nomadpy {self.name}` has no flag -{error.flag}. {why}"
+                text_ = f"`nomadpy {self.name}` does not support -{error.flag}. {why}"
                 raise CliError(text_, status=self.error_status) from error
             raise CliError(f"{error}\n{self._hint}", status=self.error_status) from error
         except UsageError as error:
@@ -146,17 +164,17 @@ class Command(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The words that call it."""
+        """The command's name, such as `job run`."""
         return " ".join(w for w in self.usage.split() if not w.startswith(("[", "<", "-")))
 
     @property
     def all_flags(self) -> tuple[Flag, ...]:
-        """Its own flags, and the general ones of every command that asks an agent."""
+        """The command's flags, plus the general flags if it talks to an agent."""
         own = (*self.flags, TEMPLATE) if JSON in self.flags else self.flags
         return (*own, *GENERAL) if self.general else own
 
     def help_text(self) -> str:
-        """What -help prints."""
+        """Return the text that -help prints."""
         lines = [f"Usage: nomadpy {self.usage}", "", *_indented(self.help), ""]
         if self.examples:
             lines += ["Examples:", "", *(f"  {example}" for example in self.examples), ""]
@@ -168,7 +186,7 @@ class Command(NamedTuple):
         return "\n".join(lines).rstrip()
 
     def _own_words(self, line: list[str]) -> list[str]:
-        """The words before `--`, and before the command that is to be run elsewhere."""
+        """Return this command's own arguments, excluding anything after `--` or belonging to a nested command."""
         own = line[: line.index("--")] if "--" in line else line
         if self.flags_end_after is None:
             return own
@@ -191,7 +209,7 @@ def command(
     operands: tuple[int, int | None] = (0, 0),
     **more: Any,
 ) -> Callable[[Callable[[Call], int]], Command]:
-    """Make a function a command."""
+    """Return a decorator that turns a function into a command."""
 
     def made(function: Callable[[Call], int]) -> Command:
         return Command(usage, help_, flags, operands, function, **more)
@@ -200,13 +218,20 @@ def command(
 
 
 def _indented(text_: str) -> list[str]:
-    return [f"  {line}".rstrip() for line in text_.strip().splitlines()]
+    """Indent and wrap each paragraph. A paragraph that is already indented keeps its line breaks."""
+    lines: list[str] = []
+    for paragraph in text_.strip().split("\n\n"):
+        if paragraph.startswith(" "):
+            lines += [*(f"  {line}" for line in paragraph.splitlines()), ""]
+        else:
+            lines += [*wrapped(paragraph, indent=2), ""]
+    return lines[:-1]
 
 
 def _count(least: int, most: int | None) -> str:
     words = {0: "no arguments", 1: "one argument", 2: "two arguments"}
     if most is None:
-        return f"at least {words.get(least, str(least))}" if least else "any arguments"
+        return f"at least {words.get(least, str(least))}" if least else "any number of arguments"
     if least == most:
         return words.get(least, f"{least} arguments")
     if (least, most) == (0, 1):

@@ -1,7 +1,7 @@
-"""Find what may come next in a command line: commands, flags, their values, and ids that a server knows.
+"""Shell completion for commands, flags, flag values, and object IDs.
 
-A shell calls `nomadpy __complete SHELL WORDS...`. The answer has one candidate a line, with a tab before its description;
-the line FILES asks the shell for names of files. Nothing here may fail aloud, or take longer than a person waits.
+The shell calls `nomadpy __complete SHELL WORDS...`. The output has one candidate per line, with a tab before its
+description. The line FILES tells the shell to complete file names. Completion must be fast and must never print errors.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from nomadpy.printable import one_line
 
 FILES = ":files"
 ANSWER_S = 0.15
-"""How long servers have to answer."""
+"""The timeout for server queries."""
 _FILE_WORDS = ("path", "file", "filename", "input")
 _CONTEXTS = {
     "job": "jobs",
@@ -37,7 +37,7 @@ _CONTEXTS = {
     "volume": "host_volumes",
     "identifier": "all",
 }
-"""What the usage of a command calls something, and the context of /v1/search that has it."""
+"""Maps usage placeholders to /v1/search contexts."""
 _LONG_IDS = ("allocs", "evals", "deployment", "nodes", "all")
 _SHORT = 8
 
@@ -46,7 +46,7 @@ Search = Callable[[Options, str, str], Iterable[str]]
 
 
 def complete(words: Sequence[str], search: Search) -> list[Candidate]:
-    """Return what the last word may become, with descriptions. search: ids by options, context and prefix."""
+    """Return completions and descriptions for the last word. `search` finds IDs by options, context, and prefix."""
     *before, current = words or [""]
     name, rest = find(list(before))
     if not name or (not rest and any(c.startswith(f"{name} ") for c in (*COMMANDS, *ALIASES))):
@@ -59,7 +59,7 @@ def complete(words: Sequence[str], search: Search) -> list[Candidate]:
 
 
 def main(line: list[str]) -> int:
-    """Answer a shell. line: its name and the words, for bash the text of the line up to the cursor."""
+    """Print completions. `line` is the shell name and the words, or for bash, the text up to the cursor."""
     shell, *words = line or ["bash"]
     typed = " ".join(words)
     if shell == "bash":
@@ -80,9 +80,9 @@ def main(line: list[str]) -> int:
 
 
 def for_bash(text: str, typed: str) -> str:
-    """A candidate as bash puts it into the line: what stands behind the last `=`, `:` or `@`, which begin a word there.
+    """Return the quoted part of a candidate after the last `=`, `:`, or `@`, which bash treats as word breaks.
 
-    Other shells quote by themselves. A name that somebody gave a job must not become a command here.
+    Other shells quote candidates themselves. Quoting keeps a malicious job name from running as a command.
     """
     word = re.split(r"(?<!\\)\s", typed)[-1]
     last = re.split(r"(?<!\\)[=:@]", word)[-1]
@@ -91,7 +91,7 @@ def for_bash(text: str, typed: str) -> str:
 
 
 def split(text: str) -> list[str]:
-    """The words of an unfinished line, the last one as far as it is typed."""
+    """Split a partial command line into words, including the unfinished last word."""
     words, word, quote, begun = [], "", "", False
     letters = iter(text)
     for letter in letters:
@@ -111,7 +111,7 @@ def split(text: str) -> list[str]:
 
 
 def _commands(before: Sequence[str], current: str) -> list[Candidate]:
-    """The next words of commands that begin so."""
+    """Return the next word of each command that starts with these words."""
     if any(word.startswith("-") for word in before):
         return []
     group = " ".join(before)
@@ -138,7 +138,7 @@ def _of_command(
         flags_end_after=command.flags_end_after,
     )
     if command.flags_end_after is not None and len(operands) >= command.flags_end_after:
-        return [(FILES, "")]  # it belongs to another command
+        return [(FILES, "")]  # part of a nested command
     if pending:
         return _values(pending.name, pending.value, options, current, search)
     if current.startswith("-") and "--" not in before:
@@ -155,14 +155,14 @@ def _of_command(
 
 
 def _pending(flags: dict[str, Flag], before: list[str]) -> Flag | None:
-    """The flag whose value the current word is."""
+    """Return the flag that the current word is a value for."""
     last = before[-1] if before else ""
     flag = flags.get(last.lstrip("-")) if last.startswith("-") else None
     return flag if flag is not None and flag.kind != "switch" else None
 
 
 def _placeholder(usage: str, place: int) -> str:
-    """What a usage calls its operand at a place; the last one may be repeated."""
+    """Return the usage placeholder for an operand position. The last placeholder may repeat."""
     words = [
         w for w in usage.split() if w.startswith(("<", "[")) and w not in ("[options]", "[flags]")
     ]
@@ -176,7 +176,7 @@ def _placeholder(usage: str, place: int) -> str:
 def _values(
     flag: str, what: str, options: Options, current: str, search: Search, *, command: str = ""
 ) -> list[Candidate]:
-    """Candidates for something that is called `what`."""
+    """Return candidates for the placeholder `what`."""
     if command.startswith("var ") and what == "path":
         return [(text, "") for text in search(options, "vars", current)]
     if what.partition("|")[0] in _FILE_WORDS and flag != "job":
@@ -195,7 +195,7 @@ def _values(
 
 
 def _shortened(identity: str, others: list[str]) -> str:
-    """The first digits of a UUID where they name it alone."""
+    """Shorten UUIDs whose prefix is unique."""
     if not re.fullmatch(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", identity):
         return identity
     head = identity[:_SHORT]
@@ -203,7 +203,7 @@ def _shortened(identity: str, others: list[str]) -> str:
 
 
 def _searched(options: Options, context: str, prefix: str) -> list[str]:
-    """Ask the servers; nothing when they do not answer in time."""
+    """Query the servers, returning nothing on timeout."""
     found: list[str] = []
 
     def ask() -> None:

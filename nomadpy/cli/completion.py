@@ -1,4 +1,4 @@
-"""`completion`: the scripts that let bash, zsh and fish complete command lines, and where they are installed."""
+"""The `completion` command, and the completion scripts and installer for bash, zsh, and fish."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from nomadpy.cli.errors import CliError, UsageError
 from nomadpy.cli.output import say
 
 _BASH = """\
-# Completes nomadpy in bash. To use it now: source <(nomadpy completion bash)
+# nomadpy completion for bash. To enable it in this shell: source <(nomadpy completion bash)
 _nomadpy() {
     local IFS=$'\\n'
     COMPREPLY=($(nomadpy __complete bash "${COMP_LINE:0:COMP_POINT}" 2>/dev/null))
@@ -24,7 +24,7 @@ complete -F _nomadpy nomadpy
 """
 _ZSH = """\
 #compdef nomadpy
-# Completes nomadpy in zsh. To use it now: source <(nomadpy completion zsh)
+# nomadpy completion for zsh. To enable it in this shell: source <(nomadpy completion zsh)
 _nomadpy() {
     local -a found
     local tab=$'\\t' line
@@ -46,7 +46,7 @@ else
 fi
 """
 _FISH = """\
-# Completes nomadpy in fish. To use it now: nomadpy completion fish | source
+# nomadpy completion for fish. To enable it in this shell: nomadpy completion fish | source
 function __nomadpy_complete
     set -l words (commandline -opc)
     set -l current (commandline -ct)
@@ -68,23 +68,23 @@ _MARK = "# nomadpy completion"
 
 @command(
     "completion <bash|zsh|fish>",
-    "Print the script that lets a shell complete commands, flags, ids and names.\n"
-    "To install it for all shells that you use: nomadpy -autocomplete-install",
+    "Print a shell script that enables tab completion for commands, flags, IDs, and names.\n\n"
+    "To install completion for all of your shells, run `nomadpy -autocomplete-install`.",
     operands=(1, 1),
     general=False,
     examples=("nomadpy completion bash",),
 )
 def completion(call: Call) -> int:
-    """Print."""
+    """Print a shell completion script."""
     shell = call.operand()
     if shell not in SCRIPTS:
-        raise UsageError(f'There is no completion for "{shell}"; it is one of {", ".join(SCRIPTS)}')
+        raise UsageError(f'Unsupported shell "{shell}". Use one of: {", ".join(SCRIPTS)}')
     print(SCRIPTS[shell], end="")
     return 0
 
 
 def install() -> int:
-    """`-autocomplete-install`: for every shell that has a file of settings in the home folder."""
+    """Install completion for every shell that has a configuration file in the home directory."""
     done = []
     for shell, (settings, script) in _places().items():
         if not (settings.parent if shell == "fish" else settings).exists():
@@ -96,17 +96,15 @@ def install() -> int:
         done.append(shell)
     if not done:
         raise CliError(
-            "No shell is set up here: there is no .bashrc, .zshrc or .config/fish in your home folder.\n"
-            "Print a script with: nomadpy completion bash"
+            "No shell configuration found: your home directory has no .bashrc, .zshrc, or .config/fish.\n"
+            "To print a completion script, run: nomadpy completion bash"
         )
-    say(
-        f"Completion is installed for {', '.join(done)}. It works in shells that are started from now on."
-    )
+    say(f"Installed completion for {', '.join(done)}. Start a new shell to use it.")
     return 0
 
 
 def uninstall() -> int:
-    """`-autocomplete-uninstall`: take back what `install` did."""
+    """Undo `install`."""
     done = []
     for shell, (settings, script) in _places().items():
         there = script.exists()
@@ -118,16 +116,12 @@ def uninstall() -> int:
             _write(settings, "".join(kept))
         if there or _MARK in text:
             done.append(shell)
-    say(
-        f"Completion is removed from {', '.join(done)}."
-        if done
-        else "Completion was not installed."
-    )
+    say(f"Removed completion from {', '.join(done)}." if done else "Completion was not installed.")
     return 0
 
 
 def _places() -> dict[str, tuple[pathlib.Path, pathlib.Path]]:
-    """For each shell its settings and the script's place. fish reads a folder of scripts itself."""
+    """Return each shell's configuration file and script path. fish loads its script directory automatically."""
     home = pathlib.Path.home()
     data = pathlib.Path(os.environ.get("XDG_DATA_HOME") or home / ".local/share") / "nomadpy"
     config = pathlib.Path(os.environ.get("XDG_CONFIG_HOME") or home / ".config") / "fish"
@@ -149,7 +143,7 @@ def _read(path: pathlib.Path) -> str:
     except FileNotFoundError:
         return ""
     except OSError as cause:
-        raise CliError(f"{path} cannot be read: {cause.strerror}") from cause
+        raise CliError(f"Cannot read {path}: {cause.strerror}") from cause
 
 
 def _write(path: pathlib.Path, text: str) -> None:
@@ -164,4 +158,4 @@ def _tried(act: Callable[[], object], path: pathlib.Path) -> None:
     try:
         act()
     except OSError as cause:
-        raise CliError(f"{path} cannot be written: {cause.strerror}") from cause
+        raise CliError(f"Cannot write {path}: {cause.strerror}") from cause

@@ -1,6 +1,6 @@
-"""`config validate`: check files of every kind on this machine, by what they contain.
+"""The `config validate` command, which detects each file's type and validates it locally.
 
-Files of an agent's configuration are checked together, as the agent reads them; each of the others by itself.
+Agent configuration files are validated together, the way the agent loads them. Other files are validated individually.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from nomadpy.cli.output import say, warn
 
 
 class Kind(NamedTuple):
-    """A kind of file. marks: top-level names of which only this kind has one. check: raises CliError."""
+    """A file type. `marks` are top-level names unique to it, and `check` raises CliError for an invalid file."""
 
     name: str
     marks: frozenset[str]
@@ -26,14 +26,14 @@ class Kind(NamedTuple):
 
 @command(
     "config validate <path>...",
-    "Check files without an agent: its own configuration (files, or folders of them), job files, policies of access\n"
-    "control, and specifications of namespaces, node pools, quotas, variables and volumes.",
+    "Validate files without contacting an agent. Supports agent configuration files and directories, job "
+    "files, ACL policies, and namespace, node pool, quota, variable, and volume specifications.",
     operands=(1, None),
     general=False,
     examples=("nomadpy config validate server.hcl",),
 )
 def validate(call: Call) -> int:
-    """Check each; all faults are told."""
+    """Validate every file and report all errors."""
     kinds = {path: _kind_of(path) for path in call.operands}
     status = 0
     for path, kind in kinds.items():
@@ -117,11 +117,11 @@ KINDS = (
         _namespace,
     ),
 )
-"""The first whose mark a file has; without one it is configuration of an agent."""
+"""The first type with a matching mark wins. A file with no match is agent configuration."""
 
 
 def kind_of(names: Iterable[str], *, labelled_rules: bool = False) -> Kind | None:
-    """The kind of a file with these top-level names. labelled_rules: whether something in it has `policy =`."""
+    """Detect a file's type from its top-level names. `labelled_rules` is whether it contains `policy =`."""
     known = set(names)
     if labelled_rules and known <= {*POLICY.marks, "node_pool", "quota", "plugin"}:
         return POLICY
@@ -129,7 +129,7 @@ def kind_of(names: Iterable[str], *, labelled_rules: bool = False) -> Kind | Non
 
 
 def _top_level_names(text: str) -> list[str]:
-    """The names of the outermost blocks and attributes. In a damaged file, those that are not indented."""
+    """Return the top-level block and attribute names, or the unindented names if the file does not parse."""
     from nomadpy.hcl import scanner
     from nomadpy.hcl.faults import FaultError
 

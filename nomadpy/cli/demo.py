@@ -1,4 +1,4 @@
-"""`demo`: a cluster on this machine, to look at."""
+"""The `demo` command, which runs a demo cluster on this machine."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ from nomadpy.cli.flags import Flag
 
 @command(
     "demo [options]",
-    "Run three servers, three agents and a web service on this machine, until Ctrl-C. Needs neither root nor Docker.",
-    flags=(Flag("once", "End and clean up as soon as all of it works."),),
+    "Run three servers, three clients, and a web service on this machine until you press Ctrl-C. "
+    "Does not require root or Docker.",
+    flags=(Flag("once", "Clean up and exit as soon as the demo is running."),),
     general=False,
 )
 def demo(call: Call) -> int:
-    """Run it."""
+    """Run a demo cluster on this machine."""
     from nomadpy.demo.show import show
 
     return show(once=call.options.on("once"))

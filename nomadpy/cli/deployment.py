@@ -1,4 +1,4 @@
-"""`deployment list`, `status`, `fail`, `pause`, `promote`, `resume`, `unblock`; `job deployments` and `job promote`."""
+"""The `deployment` commands, plus `job deployments` and `job promote`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from nomadpy.cli.web import UI, job_page, open_page
 Row = dict[str, Any]
 
 _PROMOTE = (
-    many("group", "Only this group's; may be given more than once.", "group"),
+    many("group", "Promote only this task group. Can be repeated.", "group"),
     DETACH,
     VERBOSE,
 )
@@ -29,10 +29,10 @@ _PROMOTE = (
 @command(
     "deployment list [options]",
     "List deployments.",
-    flags=(text("filter", "Only those that match this expression.", "filter"), JSON, VERBOSE),
+    flags=(text("filter", "Filter the results with an expression.", "filter"), JSON, VERBOSE),
 )
 def list_(call: Call) -> int:
-    """List."""
+    """List deployments."""
     query = {"filter": call.options.text("filter") or None}
     rows = call.client.get("/v1/deployments", query, doing="querying deployments")
     if not call.formatted(rows):
@@ -42,26 +42,26 @@ def list_(call: Call) -> int:
 
 @command(
     "deployment status [options] [<deployment>]",
-    "Show a deployment: its groups and allocations.",
+    "Show a deployment's status, including its task groups and allocations.",
     flags=(
         JSON,
-        Flag("monitor", "Follow it to its end."),
+        Flag("monitor", "Monitor the deployment until it finishes."),
         UI,
         VERBOSE,
-        text("wait", "Accepted: changes are shown as they happen.", "duration"),
+        text("wait", "Ignored. Updates are shown as they happen.", "duration"),
     ),
     operands=(0, 1),
     examples=("nomadpy deployment status -monitor 8c2d41b7",),
 )
 def status(call: Call) -> int:
-    """Show or follow."""
+    """Show a deployment's status."""
     if not call.operands:
         rows = call.client.get("/v1/deployments", doing="querying deployments")
         if not call.formatted(rows):
             _say_all(call, rows)
         return 0
     stub = find_deployment(call.client, call.operand())
-    # A list does not say what a deployment waits for.
+    # The list response does not include what a deployment is waiting for.
     found = call.client.get(f"/v1/deployment/{stub['ID']}", doing="querying deployment")
     page = job_page({"ID": found["JobID"], "Namespace": found["Namespace"]})
     open_page(call, f"{page}/deployments")
@@ -99,17 +99,17 @@ def status(call: Call) -> int:
 
 @command(
     "job deployments [options] <job>",
-    "List the deployments of a job.",
+    "List a job's deployments.",
     flags=(
-        Flag("all", "Also those of an earlier job with the same id."),
+        Flag("all", "Include deployments from earlier jobs with the same ID."),
         JSON,
-        Flag("latest", "Show the latest one."),
+        Flag("latest", "Show only the latest deployment."),
         VERBOSE,
     ),
     operands=(1, 1),
 )
 def of_job(call: Call) -> int:
-    """List, or show one."""
+    """List a job's deployments."""
     stub = find_job(call.client, call.operand())
     path, place = f"/v1/job/{escaped(stub['ID'])}", in_namespace(stub)
     if call.options.on("latest"):
@@ -126,13 +126,13 @@ def of_job(call: Call) -> int:
 
 @command(
     "deployment fail [options] <deployment>",
-    "Mark a deployment as failed; a group with auto_revert goes back to the last stable version.",
+    "Mark a deployment as failed. If a group sets auto_revert, the job rolls back to its last stable version.",
     flags=(DETACH, VERBOSE),
     operands=(1, 1),
     examples=("nomadpy deployment fail 8c2d41b7",),
 )
 def fail(call: Call) -> int:
-    """Fail and follow."""
+    """Mark a deployment as failed."""
     found = find_deployment(call.client, call.operand())
     body = {"DeploymentID": found["ID"]}
     answer = call.client.put(f"/v1/deployment/fail/{found['ID']}", body, doing="failing deployment")
@@ -147,36 +147,36 @@ def fail(call: Call) -> int:
 
 @command(
     "deployment pause [options] <deployment>",
-    "Hold a deployment.",
+    "Pause a deployment.",
     flags=(VERBOSE,),
     operands=(1, 1),
 )
 def pause(call: Call) -> int:
-    """Pause."""
+    """Pause a deployment."""
     return _hold(call, hold=True)
 
 
 @command(
     "deployment promote [options] <deployment>",
-    "Let healthy canaries take the place of the old version.",
+    "Promote a deployment's healthy canaries so that the new version replaces the old one.",
     flags=_PROMOTE,
     operands=(1, 1),
     examples=("nomadpy deployment promote 8c2d41b7",),
 )
 def promote(call: Call) -> int:
-    """Promote and follow."""
+    """Promote a deployment's canaries."""
     return _promote(call, find_deployment(call.client, call.operand()))
 
 
 @command(
     "job promote [options] <job>",
-    "Let the healthy canaries of a job's latest deployment take the place of the old version.",
+    "Promote the healthy canaries in a job's latest deployment so that the new version replaces the old one.",
     flags=_PROMOTE,
     operands=(1, 1),
     examples=("nomadpy job promote web",),
 )
 def promote_job(call: Call) -> int:
-    """Promote and follow."""
+    """Promote a job's canaries."""
     stub = find_job(call.client, call.operand())
     path = f"/v1/job/{escaped(stub['ID'])}/deployment"
     found = call.client.get(path, in_namespace(stub), doing="querying deployment")
@@ -199,23 +199,23 @@ def _promote(call: Call, found: Row) -> int:
 
 @command(
     "deployment resume [options] <deployment>",
-    "Let a held deployment go on.",
+    "Resume a paused deployment.",
     flags=(DETACH, VERBOSE),
     operands=(1, 1),
 )
 def resume(call: Call) -> int:
-    """Resume."""
+    """Resume a paused deployment."""
     return _hold(call, hold=False)
 
 
 @command(
     "deployment unblock [options] <deployment>",
-    "Let a deployment go on that waits for other regions. Deployments of a single region never do.",
+    "Unblock a multiregion deployment that is waiting for other regions.",
     flags=(DETACH, VERBOSE),
     operands=(1, 1),
 )
 def unblock(call: Call) -> int:
-    """Unblock and follow."""
+    """Unblock a multiregion deployment."""
     found = find_deployment(call.client, call.operand())
     body = {"DeploymentID": found["ID"]}
     answer = call.client.put(

@@ -1,4 +1,4 @@
-"""Format devices: those of a node, those assigned to a task, and their statistics."""
+"""Formatting for node devices, task device assignments, and device statistics."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Row = dict[str, Any]
 
 
 def utilization(groups: Iterable[Row] | None) -> list[tuple[str, str]]:
-    """`nvidia/gpu/T4[GPU-1]` and its summary, for each device that is measured."""
+    """Return the name, such as `nvidia/gpu/T4[GPU-1]`, and summary of each device that reports statistics."""
     return [
         (f"{name_of(group)}[{device}]", figure(stats.get("Summary")))
         for group in groups or ()
@@ -21,7 +21,7 @@ def utilization(groups: Iterable[Row] | None) -> list[tuple[str, str]]:
 
 
 def figures(groups: Iterable[Row] | None) -> list[tuple[str, list[tuple[str, str]]]]:
-    """Every device that is measured, with all its figures by name."""
+    """Return all statistics, by name, for each device that reports them."""
     return [
         (f"{name_of(group)}[{device}]", _flat(stats.get("Stats") or {}, ""))
         for group in groups or ()
@@ -30,7 +30,7 @@ def figures(groups: Iterable[Row] | None) -> list[tuple[str, list[tuple[str, str
 
 
 def instances(groups: Iterable[Row] | None) -> list[list[object]]:
-    """Model, id, health, its description and the PCI bus of each device of a node."""
+    """Return the model, ID, health, health description, and PCI bus of each device on a node."""
     return [
         [
             name_of(group),
@@ -45,7 +45,7 @@ def instances(groups: Iterable[Row] | None) -> list[list[object]]:
 
 
 def attributes(group: Row) -> list[tuple[str, str]]:
-    """The attributes of the devices of one model, as a job would write them."""
+    """Return a device model's attributes, in job file syntax."""
     return [
         (
             name,
@@ -64,7 +64,7 @@ def attributes(group: Row) -> list[tuple[str, str]]:
 
 
 def assigned(groups: Iterable[Row] | None) -> list[list[object]]:
-    """Model, ids and share of what a task was given."""
+    """Return the model, IDs, and share of the devices assigned to a task."""
     return [
         [
             name_of(group),
@@ -76,12 +76,12 @@ def assigned(groups: Iterable[Row] | None) -> list[list[object]]:
 
 
 def name_of(group: Row) -> str:
-    """`nvidia/gpu/T4`."""
+    """Return a device name such as `nvidia/gpu/T4`."""
     return f"{group['Vendor']}/{group['Type']}/{group['Name']}"
 
 
 def figure(value: Row | None) -> str:
-    """`300 / 16384 MiB`, `45 %`, `P0`; `<none>` without one."""
+    """Format a statistic, such as `300 / 16384 MiB`, `45 %`, or `P0`. Return `<none>` if it is missing."""
     if not value:
         return "<none>"
     if value.get("StringVal") is not None:

@@ -28,17 +28,14 @@ REQUEST_TIMEOUT_S = 15.0
 
 @command(
     "doctor [options]",
-    """Check this host and its cluster, and explain how to fix each problem. Nothing is changed.
-
-Host checks cover cgroups, Docker, CNI, the firewall, the clock, the advertised address and disk space. If an agent is
-installed, its certificates, backups and security settings are checked too. Cluster checks cover the leader, quorum and nodes.
-Without NOMAD_ADDR or -address, they query the installed agent and use its admin.env file, if there is one.
-
-The exit code is 1 if a check fails. Warnings do not affect it.
-
-Example:
-
-  sudo nomadpy doctor""",
+    "Check this host and its cluster, and explain how to fix each problem. "
+    "This command makes no changes.\n\n"
+    "Host checks cover cgroups, Docker, CNI, the firewall, the clock, the advertised address, and disk "
+    "space. If an agent is installed, its certificates, backups, and security settings are checked too, "
+    "which may require root. Cluster checks cover the leader, quorum, and nodes. "
+    "Without NOMAD_ADDR or -address, they query the installed agent and use its admin.env file, if there "
+    "is one.\n\n"
+    "The exit code is 1 if a check fails. Warnings do not affect it.",
     flags=(
         many(
             "config",
@@ -50,7 +47,7 @@ Example:
     examples=("nomadpy doctor", "nomadpy doctor -config /etc/nomadpy"),
 )
 def doctor(call: Call) -> int:
-    """Run all checks."""
+    """Check this host and its cluster for problems."""
     findings = list(dict.fromkeys(_findings(call)))
     report = [{key.title(): value for key, value in one._asdict().items()} for one in findings]
     counts = Counter(finding.status for finding in findings)
@@ -112,7 +109,7 @@ def _findings(call: Call) -> Iterator[Finding]:
         yield from check_servers(host.config)
         yield from check_settings(host.config, now_s=now_ns() / 1e9)
         if not remote:
-            with contextlib.suppress(ConfigError):  # The address check has reported it.
+            with contextlib.suppress(ConfigError):  # The address check already reported this.
                 settings = _local_agent(settings, host, paths)
     yield from _cluster(settings, "Check `systemctl status nomadpy` and `journalctl -u nomadpy`.")
 

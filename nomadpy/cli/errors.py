@@ -1,17 +1,17 @@
-"""Errors that end a command: a message for the user and an exit code."""
+"""Errors that stop a command with a message and an exit code."""
 
 from __future__ import annotations
 
 import re
 
 _CODED = re.compile(r"RPC Error:: \d{3},")
-"""How the API shows errors that a server sent with a status of their own."""
+"""The prefix that the API adds to server errors that carry their own status code."""
 
 
 class CliError(Exception):
-    """Ends the command. The message says what, where, why and what to do next.
+    """An error that stops the command. The message states what failed, why, and what to do next.
 
-    away: whether the agent did not answer, which may pass.
+    `away` is true if the agent did not respond, which may be temporary.
     """
 
     def __init__(self, message: str, *, status: int = 1, away: bool = False) -> None:
@@ -21,7 +21,7 @@ class CliError(Exception):
 
 
 class UsageError(CliError):
-    """The command line itself is wrong."""
+    """The command line is invalid."""
 
 
 class UnknownFlagError(UsageError):
@@ -33,23 +33,27 @@ class UnknownFlagError(UsageError):
 
 
 class ApiError(CliError):
-    """The agent answered with an error. code: its HTTP status; body: its text. advice: what to do about it, where known."""
+    """An error response from the agent, with its HTTP status (`code`), text (`body`), and optional `advice`."""
 
     def __init__(self, code: int, body: str, doing: str, advice: str = "") -> None:
-        text = _CODED.sub("", body.strip()) or f"no explanation (HTTP {code})"
+        text = _CODED.sub("", body.strip()) or f"empty response (HTTP {code})"
         hint = f"\n{advice}" if advice else ""
         if body == "ACL support disabled":
             hint = (
-                "\nThis cluster has no access control: add `acl { enabled = true }` to the configuration of every "
-                "server, and restart them."
+                "\nACLs are not enabled on this cluster. "
+                "Add `acl { enabled = true }` to each server's configuration and restart the servers."
             )
         elif body.startswith("ACL bootstrap already done"):
             hint = (
-                "\nSet NOMAD_TOKEN to a management token. If none is left, write the reset index into the file "
-                "acl-bootstrap-reset in the leader's folder DATA_DIR/server, and try again."
+                "\nSet NOMAD_TOKEN to a management token. "
+                "If you have lost all of them, write the reset index to "
+                "DATA_DIR/server/acl-bootstrap-reset on the leader and try again."
             )
         elif body == "No cluster leader":
-            hint = "\nThe servers are electing one, or most of them are down: see `nomadpy server members`."
+            hint = (
+                "\nAn election is in progress, or a majority of the servers are down. "
+                "Check `nomadpy server members`."
+            )
         super().__init__(f"Error {doing}: {text}{hint}")
         self.code = code
         self.body = body

@@ -16,13 +16,13 @@ from nomadpy.cli.web import UI, open_page
 
 @command(
     "eval status [options] <evaluation>",
-    "Show an evaluation, and why it could not place what it could not.",
-    flags=(JSON, Flag("monitor", "Follow it to its end."), UI, VERBOSE),
+    "Show an evaluation's status and the reasons for any placement failures.",
+    flags=(JSON, Flag("monitor", "Monitor the evaluation until it finishes."), UI, VERBOSE),
     operands=(1, 1),
     examples=("nomadpy eval status 2b7e90d4",),
 )
 def status(call: Call) -> int:
-    """Show or follow."""
+    """Show an evaluation's status."""
     found = find_eval(call.client, call.operand())
     length = call.id_length
     open_page(call, f"evaluations?currentEval={found['ID']}")
@@ -71,18 +71,18 @@ def status(call: Call) -> int:
     "eval list [options]",
     "List evaluations.",
     flags=(
-        text("filter", "Only those that match this expression.", "filter"),
-        text("job", "Only of this job.", "job"),
+        text("filter", "Filter the results with an expression.", "filter"),
+        text("job", "Show only results for this job.", "job"),
         JSON,
-        text("page-token", "Begin at this token.", "token"),
-        number("per-page", "How many."),
-        text("status", "Only with this status.", "status"),
+        text("page-token", "The pagination token to start from.", "token"),
+        number("per-page", "The number of results per page."),
+        text("status", "Show only evaluations with this status.", "status"),
         UI,
         VERBOSE,
     ),
 )
 def list_(call: Call) -> int:
-    """List."""
+    """List evaluations."""
     options = call.options
     query = {
         "filter": options.text("filter") or None,
@@ -104,29 +104,27 @@ def list_(call: Call) -> int:
 
 @command(
     "eval delete [options] [<evaluation>]",
-    """\
-Delete one evaluation, or all that match a filter, in every namespace. It is meant for servers that have far more of them
-than they can schedule. The broker must be paused first:
-
-    nomadpy operator scheduler set-config -pause-eval-broker=true
-
-What a living job still needs is not deleted.""",
+    "Delete one evaluation, or all evaluations in any namespace that match a filter. "
+    "Use this to recover when the servers have more evaluations than they can process. "
+    "Evaluations that active jobs still need are kept.\n\n"
+    "Pause the eval broker first:\n\n"
+    "  nomadpy operator scheduler set-config -pause-eval-broker=true",
     flags=(
-        text("filter", "Delete those that match this expression.", "filter"),
-        Flag("yes", "Do not ask before deleting by filter."),
+        text("filter", "Delete the evaluations that match this expression.", "filter"),
+        Flag("yes", "Skip the confirmation prompt when deleting by filter."),
     ),
     operands=(0, 1),
 )
 def delete(call: Call) -> int:
-    """Delete."""
+    """Delete evaluations."""
     expression, client = call.options.text("filter"), call.client
     if bool(expression) == bool(call.operands):
-        raise UsageError("Name one evaluation, or give -filter")
+        raise UsageError("Specify either an evaluation ID or -filter")
     answer = client.get("/v1/operator/scheduler/configuration", doing="querying the scheduler")
     if not answer["SchedulerConfig"]["PauseEvalBroker"]:
         raise CliError(
-            "The eval broker is not paused, and evaluations can only be deleted while it is.\n"
-            "Pause it with: nomadpy operator scheduler set-config -pause-eval-broker=true"
+            "The eval broker must be paused before you can delete evaluations.\n"
+            "To pause it, run: nomadpy operator scheduler set-config -pause-eval-broker=true"
         )
     count = 1
     if call.operands:
@@ -138,13 +136,13 @@ def delete(call: Call) -> int:
             say("No evaluations match the filter")
             return 0
         if not call.options.on("yes") and not agreed(f"Delete {_evaluations(count)}?"):
-            say("Cancelled; nothing was deleted")
+            say("Canceled. Nothing was deleted.")
             return 0
         body = {"Filter": expression}
     done, _ = client.ask("DELETE", "/v1/evaluations", body=body, doing="deleting evaluations")
     say(f"Deleted {_evaluations(done['Count'])}")
     if left := count - done["Count"]:
-        say(f"Left {_evaluations(left)} that living jobs still need")
+        say(f"Kept {_evaluations(left)} that active jobs still need")
     return 0
 
 

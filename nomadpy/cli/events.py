@@ -1,4 +1,4 @@
-"""`event stream`: what changes in the cluster, one line an event, until the user ends it."""
+"""The `event stream` command, which prints one line per cluster event until interrupted."""
 
 from __future__ import annotations
 
@@ -22,18 +22,19 @@ Row = dict[str, Any]
 
 @command(
     "event stream [options] [<topic>[:<key>]...]",
-    "Show what changes in the cluster, as it happens: first what the server still has, then what is new. A topic is Job, "
-    "Evaluation, Allocation, Deployment, Node or another of the manual's list; a key is the id of an object or of its job. "
-    "Without topics, everything is shown; with access control that needs a management token.",
+    "Stream cluster events, starting with those still in the server's buffer.\n\n"
+    "Topics include Job, Evaluation, Allocation, Deployment, and Node. See the manual for the full list. "
+    "A key is the ID of an object or its job. If you specify no topics, all events are shown, which "
+    "requires a management token when ACLs are enabled.",
     flags=(
         Flag("json", "Print each event as one line of JSON."),
-        number("index", "Begin with the changes at this index.", "index"),
+        number("index", "Start streaming at this Raft index.", "index"),
     ),
     operands=(0, None),
     examples=("nomadpy event stream Job:web Deployment",),
 )
 def stream(call: Call) -> int:
-    """Follow; a connection that breaks is made again, and goes on behind the last event."""
+    """Stream events, reconnecting and resuming after the last event if the connection drops."""
     index, left = call.options.number("index") or 0, RETRIES
     while True:
         try:
@@ -41,7 +42,7 @@ def stream(call: Call) -> int:
                 left = RETRIES
                 _show(call, frame)
                 index = frame.get("Index", index - 1) + 1
-            reason = "the agent has ended the stream"
+            reason = "the agent closed the stream"
         except ApiError as error:
             if error.code < 500 or left == RETRIES:
                 raise
@@ -49,15 +50,15 @@ def stream(call: Call) -> int:
         except ConnectionError as error:
             reason = str(error)
         if left == 0:
-            raise CliError(f"The stream has ended: {reason}")
+            raise CliError(f"Event stream closed: {reason}")
         if left == RETRIES:
-            warn(f"{reason}; going on from index {index}")
+            warn(f"{reason}; resuming from index {index}")
         left -= 1
         threading.Event().wait(RETRY_S)
 
 
 def _frames(call: Call, index: int) -> Iterator[Row]:
-    """The lines of one connection. Raises CliError for the text that ends a stream, ConnectionError when it breaks."""
+    """Yield one connection's lines. Raises CliError on a server error and ConnectionError on a disconnect."""
     path = "/v1/event/stream?" + urlencode([("topic", topic) for topic in call.operands])
     begun, pending = False, b""
     try:
@@ -70,7 +71,7 @@ def _frames(call: Call, index: int) -> Iterator[Row]:
     except ApiError:
         raise
     except _EndedError as error:
-        raise CliError(f"The stream has ended: {error}") from error
+        raise CliError(f"Event stream closed: {error}") from error
     except CliError as error:
         if not begun and index == 0:
             raise
@@ -78,7 +79,7 @@ def _frames(call: Call, index: int) -> Iterator[Row]:
 
 
 class _EndedError(CliError):
-    """The server has said why."""
+    """The server closed the stream with an error message."""
 
 
 def _decoded(line: bytes) -> Row:
@@ -91,9 +92,9 @@ def _decoded(line: bytes) -> Row:
 
 def _show(call: Call, frame: Row) -> None:
     if until := frame.get("MissedUntil"):
-        warn(f"Events up to index {until} are not kept any more.")
+        warn(f"Events up to index {until} are no longer available.")
     events = frame.get("Events") or []
-    # What one entry of the log changed happened at one time.
+    # All changes from one log entry share a timestamp.
     when = max(map(_happened, events), default="")
     for event in events:
         as_json = call.options.on("json")
@@ -101,11 +102,11 @@ def _show(call: Call, frame: Row) -> None:
 
 
 def _happened(event: Row) -> str:
-    """When it was, if the object that was changed tells; else ""."""
+    """Return the event's time from the changed object, or "" if it has none."""
     (shown,) = (event.get("Payload") or {"": {}}).values()
     index = event["Index"]
     if shown.get("ModifyIndex") != index:
-        return ""  # it is gone, and tells of an earlier change
+        return ""  # a deleted object carries the time of an earlier change
     if event["Topic"] == "Job":
         when = shown.get("SubmitTime") if shown.get("JobModifyIndex") == index else None
     elif event["Topic"] == "Node":
@@ -122,7 +123,7 @@ def _happened(event: Row) -> str:
 
 
 def line_of(event: Row, when: str) -> str:
-    """An event on one line: time, index, type, topic, key, and what is most worth knowing of the object."""
+    """Format an event as one line: time, index, type, topic, key, and a summary of the object."""
     place = f"{event['Namespace']}/" if event.get("Namespace") not in ("", None, "default") else ""
     key = event["Key"]
     if event["Topic"] in ("Allocation", "Evaluation", "Deployment", "Node"):

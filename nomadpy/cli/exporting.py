@@ -1,4 +1,4 @@
-"""`export`: write jobs as a Compose file or as Kubernetes manifests."""
+"""The `export` command, which converts jobs to a Compose file or Kubernetes manifests."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from nomadpy.importers.export.registry import TARGETS, export
 
 @command(
     "export [options] <format> <job>...",
-    f"""Print jobs of the cluster, or job files, for another orchestrator. Formats: {", ".join(TARGETS)}.
-
-A report on standard error names each setting that is not taken. Variables are never exported.""",
+    "Convert registered jobs or job files to another orchestrator's format and print the result. "
+    f"Supported formats: {', '.join(TARGETS)}.\n\n"
+    "Settings that cannot be converted are reported on stderr. Variables are never exported.",
     flags=(STRICT, *VARIABLES),
     operands=(2, None),
     examples=("nomadpy export compose web",),
 )
 def export_(call: Call) -> int:
-    """Read, convert, print."""
+    """Convert jobs to Compose or Kubernetes files."""
     try:
         text, report = export(call.operand(), [_job(call, one) for one in call.operands[1:]])
     except NomadError as error:

@@ -1,8 +1,8 @@
-"""Flags as Go's `flag` package reads them, but anywhere in the line: -name value, -name=value, --name, -switch=false.
+"""Go-style flag parsing (-name value, -name=value, --name, -switch=false), with flags allowed anywhere on the line.
 
-argparse and click read `-json` as five short flags and have no `-switch=false`, so scripts written for Nomad's command
-line would fail. What follows `--` is never a flag. A command that runs another command (`alloc exec`) ends flags after
-its own operands.
+argparse and click read `-json` as a group of short flags and do not support `-switch=false`, which would break scripts
+written for Nomad. Nothing after `--` is a flag. For a command that runs another command, such as `alloc exec`, flag
+parsing stops after its own operands.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False"})
 
 
 class Flag(NamedTuple):
-    """kind: switch (bool), text, number (int), many (repeatable text). value: what the help calls it."""
+    """A flag definition. `kind` is switch, text, number, or many (repeatable). `value` is the placeholder in help."""
 
     name: str
     help: str
@@ -28,50 +28,50 @@ class Flag(NamedTuple):
 
 
 def text(name: str, help_: str, value: str = "value") -> Flag:
-    """A flag with one text."""
+    """Define a string flag."""
     return Flag(name, help_, "text", value)
 
 
 def number(name: str, help_: str, value: str = "number") -> Flag:
-    """A flag with a whole number."""
+    """Define an integer flag."""
     return Flag(name, help_, "number", value)
 
 
 def many(name: str, help_: str, value: str = "value") -> Flag:
-    """A flag that may be given several times."""
+    """Define a repeatable string flag."""
     return Flag(name, help_, "many", value)
 
 
 class Options:
-    """The flags of one line. Absent ones are False, "", None or []."""
+    """Parsed flag values. Unset flags read as False, "", None, or []."""
 
     def __init__(self, given: dict[str, Any]) -> None:
         self.given = given
 
     def on(self, name: str) -> bool:
-        """A switch."""
+        """Return a boolean flag's value."""
         return bool(self.given.get(name, False))
 
     def text(self, name: str, default: str = "") -> str:
-        """A text flag."""
+        """Return a string flag's value."""
         return str(self.given.get(name, default))
 
     def number(self, name: str) -> int | None:
-        """A number flag; None when it was not given."""
+        """Return an integer flag's value, or None if it is not set."""
         value = self.given.get(name)
         return value if isinstance(value, int) else None
 
     def many(self, name: str) -> list[str]:
-        """A repeatable flag."""
+        """Return a repeatable flag's values."""
         return list(self.given.get(name, []))
 
 
 def parse(
     flags: Sequence[Flag], line: Sequence[str], *, flags_end_after: int | None = None
 ) -> tuple[Options, list[str]]:
-    """Split a line into flags and operands. Raises UsageError that names the flag.
+    """Split a command line into flags and operands. Raises UsageError for an invalid flag.
 
-    flags_end_after: this many operands end the flags; the rest of the line is taken as it stands.
+    After `flags_end_after` operands, the rest of the line is passed through unparsed.
     """
     known = {flag.name: flag for flag in flags}
     given: dict[str, Any] = {}
@@ -104,7 +104,7 @@ def parse(
             value = rest.pop(0)
         if flag.kind == "number":
             if not re.fullmatch(r"[+-]?\d{1,18}", value):
-                raise UsageError(f'invalid value "{value}" for flag -{name}: not a whole number')
+                raise UsageError(f'invalid value "{value}" for flag -{name}: must be an integer')
             given[name] = int(value)
         elif flag.kind == "many":
             given.setdefault(name, []).append(value)
@@ -114,12 +114,20 @@ def parse(
 
 
 def help_lines(flags: Sequence[Flag]) -> list[str]:
-    """The flags for a help text."""
+    """Format flags for help text."""
     lines: list[str] = []
     for flag in sorted(flags):
         value = f"=<{flag.value}>" if flag.value else ""
-        lines += [f"  -{flag.name}{value}", f"      {flag.help}", ""]
+        lines += [f"  -{flag.name}{value}", *wrapped(flag.help, indent=6), ""]
     return lines
+
+
+def wrapped(paragraph: str, indent: int) -> list[str]:
+    """Wrap a paragraph of help text to 80 columns without splitting flags or paths."""
+    import textwrap  # imported only for help
+
+    lines = textwrap.wrap(paragraph, 80 - indent, break_long_words=False, break_on_hyphens=False)
+    return [" " * indent + line for line in lines]
 
 
 def _switch(name: str, value: str) -> bool:
@@ -131,7 +139,7 @@ def _switch(name: str, value: str) -> bool:
 
 
 def _near(name: str, known: dict[str, Flag]) -> str:
-    import difflib  # only a mistake pays for it
+    import difflib  # imported only on the error path
 
     close = difflib.get_close_matches(name, known, n=1)
     return f" (did you mean -{close[0]}?)" if close else ""

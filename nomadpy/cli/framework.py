@@ -1,4 +1,4 @@
-"""`framework ...`: show and tear down frameworks, and set the weights and reservations of roles."""
+"""The `framework` commands, which inspect and tear down frameworks and manage role weights and reservations."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ _WEIGHT = re.compile(r"[0-9]{0,9}\.?[0-9]{1,9}")
 
 
 @command(
-    "framework list [options]", "List frameworks with their shares of the cluster.", flags=(JSON,)
+    "framework list [options]", "List frameworks and their shares of the cluster.", flags=(JSON,)
 )
 def list_(call: Call) -> int:
-    """List."""
+    """List frameworks."""
     found = call.client.get("/v1/frameworks", doing="retrieving frameworks")
     if call.formatted(found):
         return 0
@@ -45,7 +45,7 @@ def list_(call: Call) -> int:
     operands=(1, 1),
 )
 def status(call: Call) -> int:
-    """Show it."""
+    """Show a framework and its tasks."""
     path = f"/v1/framework/{escaped(call.operand())}"
     found = call.client.get(path, doing="retrieving framework")
     tasks = call.client.put(f"{path}/reconcile", {}, doing="retrieving tasks")
@@ -78,9 +78,9 @@ def status(call: Call) -> int:
     operands=(1, 1),
 )
 def teardown(call: Call) -> int:
-    """Remove it."""
+    """Remove a framework and stop its tasks."""
     call.client.delete(f"/v1/framework/{escaped(call.operand())}", doing="tearing down framework")
-    say(f'Framework "{call.operand()}" is removed, and its tasks are stopping.')
+    say(f'Removed framework "{call.operand()}". Its tasks are stopping.')
     return 0
 
 
@@ -90,7 +90,7 @@ def teardown(call: Call) -> int:
     flags=(JSON,),
 )
 def role_list(call: Call) -> int:
-    """List."""
+    """List roles and their shares."""
     roles = call.client.get("/v1/framework-roles", doing="retrieving roles")
     if call.formatted(roles):
         return 0
@@ -117,33 +117,34 @@ def role_list(call: Call) -> int:
 
 @command(
     "framework role apply [options] <role>",
-    """Create a role, or change one. What no flag names stays as it is.
-
-The jobs of a namespace belong to the role of the same name.""",
+    "Create or update a role. Settings you omit are unchanged.\n\n"
+    "Jobs belong to the role that has the same name as their namespace.",
     flags=(
-        text("weight", "Its weight in fair sharing; 1 for a new role.", "number"),
+        text("weight", "The role's fair-share weight. Defaults to 1 for a new role.", "number"),
         many(
             "allow",
-            'A namespace whose frameworks may take the role; * is all, "" none. Replaces the list.',
+            'A namespace whose frameworks can use the role. Use * for all or "" for none. '
+            "Replaces the current list.",
             "namespace",
         ),
         many(
             "reserve",
-            'NODE:cpu=MHZ,memory=MIB,disk=MIB that only this role may use; "" is none. Replaces the list.',
+            'Resources to reserve for this role, as NODE:cpu=MHZ,memory=MIB,disk=MIB. Use "" for none. '
+            "Replaces the current list.",
             "reservation",
         ),
     ),
     operands=(1, 1),
 )
 def role_apply(call: Call) -> int:
-    """Write it."""
+    """Set a role's weight and reservations."""
     name, options = call.operand(), call.options
     roles = call.client.get("/v1/framework-roles", doing="retrieving roles")
     role: Row = next((one for one in roles if one["Name"] == name), {})
     if "weight" in options.given:
         if not _WEIGHT.fullmatch(options.text("weight")):
             raise CliError(
-                f'-weight takes a number such as 2 or 0.5, not "{options.text("weight")}"'
+                f'-weight must be a number such as 2 or 0.5, not "{options.text("weight")}"'
             )
         role["Weight"] = float(options.text("weight"))
     if "allow" in options.given:
@@ -159,11 +160,11 @@ def role_apply(call: Call) -> int:
 
 @command(
     "framework role delete [options] <role>",
-    "Delete a role with its reservations.",
+    "Delete a role and its reservations.",
     operands=(1, 1),
 )
 def role_delete(call: Call) -> int:
-    """Delete it."""
+    """Delete a role."""
     call.client.delete(f"/v1/framework-role/{escaped(call.operand())}", doing="deleting role")
     say(f'Successfully deleted role "{call.operand()}"!')
     return 0
@@ -174,7 +175,7 @@ def _reservation(client: Client, given: str) -> Row:
     found = [_AMOUNT.fullmatch(part.strip().lower()) for part in amounts.split(",")]
     if not node or not all(found):
         raise CliError(
-            f'-reserve takes a node and amounts, such as node-1:cpu=500,memory=256, not "{given}"'
+            f'-reserve must be a node and resource amounts, such as node-1:cpu=500,memory=256, not "{given}"'
         )
     resources = {_RESOURCES[one[1]]: int(one[2]) for one in found if one}
     return {"NodeID": find_node(client, node)["ID"], "Resources": resources}

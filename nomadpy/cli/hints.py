@@ -1,4 +1,4 @@
-"""Commands that the output proposes: pasted into a shell, they ask the same cluster, region and namespace."""
+"""Builds suggested commands that target the same cluster, region, and namespace when pasted into a shell."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ def proposed(
     namespace: str | None = None,
     usual: str = "",
 ) -> str:
-    """Return `nomadpy COMMAND WORDS...`, quoted for a shell, with -address, -namespace and -region where they matter.
+    """Return `nomadpy COMMAND WORDS...`, shell-quoted, with -address, -namespace, and -region added as needed.
 
-    namespace: that of the object that the command is for; the one that the user chose without it.
-    usual: the namespace that the command takes without the flag, such as the one in a job file.
+    `namespace` is the target object's namespace and defaults to the user's. `usual` is the namespace the command would
+    use without the flag, such as the one in a job file.
     """
     flags: list[str] = []
     if _place(settings.address) != _place(os.environ.get("NOMAD_ADDR") or DEFAULT_ADDRESS):
@@ -38,5 +38,5 @@ def proposed(
 
 
 def _place(address: str) -> str:
-    """An address as it is compared: http:// may be left out."""
+    """Normalize an address for comparison. The http:// prefix is optional."""
     return address.removeprefix("http://").rstrip("/")

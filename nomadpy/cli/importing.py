@@ -1,4 +1,4 @@
-"""`import`: turn the files of another orchestrator into job files; print, write or run them."""
+"""The `import` command, which converts another orchestrator's files to jobs and prints, writes, or runs them."""
 
 from __future__ import annotations
 
@@ -20,38 +20,37 @@ from nomadpy.importers.model import slug
 from nomadpy.importers.registry import FORMATS, convert
 from nomadpy.importers.report import NOT_TAKEN, Finding
 
-STRICT = Flag("strict", "Do nothing, and exit with 1, if any field is not taken.")
+STRICT = Flag("strict", "Exit with code 1 and make no changes if any field cannot be converted.")
 APPLYING = (
-    Flag("detach", "Return when the jobs are registered, without following them."),
-    Flag("prune", "Remove the jobs of the stack that are no longer in the files."),
+    Flag("detach", "Exit after registering the jobs instead of monitoring them."),
+    Flag("prune", "Remove jobs in the stack that are no longer defined in the files."),
     STRICT,
 )
 
 
 @command(
     "import [options] <format> <file>...",
-    f"""Turn the files of another orchestrator into job files, and print them; - is standard input.
-
-Formats: {", ".join(FORMATS)}.
-A report on standard error names each field that is not taken, or has another effect here.""",
+    "Convert another orchestrator's files to job files and print them. Use - to read from stdin. "
+    f"Supported formats: {', '.join(FORMATS)}.\n\n"
+    "Fields that cannot be converted or that behave differently are reported on stderr.",
     flags=(
         Flag("apply", "Create the variables and volumes, and run the jobs."),
         text(
             "name",
-            "The name of the stack; without it, that of the Compose project or the first file.",
+            "The stack name. Defaults to the name of the Compose project or the first file.",
             "stack",
         ),
-        text("out", "Write the jobs, variables and volumes as files into this folder.", "folder"),
+        text("out", "Write the job, variable, and volume files to this directory.", "folder"),
         *APPLYING,
     ),
     operands=(2, None),
     examples=("nomadpy import compose compose.yaml",),
 )
 def import_(call: Call) -> int:
-    """Convert, then print, write or apply."""
+    """Convert another orchestrator's files to jobs."""
     options = call.options
     if not options.on("apply") and (options.on("prune") or options.on("detach")):
-        raise UsageError("-prune and -detach need -apply")
+        raise UsageError("-prune and -detach require -apply")
     stack = converted(call, call.operand(), call.operands[1:], options.text("name"))
     if options.text("out"):
         _write(stack, options.text("out"))
@@ -61,19 +60,22 @@ def import_(call: Call) -> int:
         say("\n".join(job.text for job in stack.jobs).rstrip("\n"))
         if len(stack.jobs) > 1 or stack.volumes or any(one.imported for one in stack.variables):
             warn(
-                "A job file holds one job, and no secrets or volumes: -out FOLDER writes all of them, -apply runs them."
+                "A job file holds a single job and no secrets or volumes. "
+                "Use -out DIR to write all the files, or -apply to run them."
             )
     for one in stack.variables:
         if one.supplied:
-            warn(f"Store the secrets that the files only name: {supply_command(one)}")
+            warn(
+                f"The files reference secrets without defining them. To store them, run: {supply_command(one)}"
+            )
     return 0
 
 
 def converted(call: Call, format_: str, paths: list[str], name: str) -> Stack:
-    """Read files and print the report. Raises CliError."""
+    """Convert the files and print the report. Raises CliError."""
     namespace = settings_from(call.options).namespace
     if namespace == "*":
-        raise UsageError("Name one namespace, not *")
+        raise UsageError("Specify a single namespace instead of *")
     try:
         stack, report = convert(
             format_, Inputs(paths, _load, now_ns(), name, namespace, os.environ)
@@ -85,12 +87,12 @@ def converted(call: Call, format_: str, paths: list[str], name: str) -> Stack:
 
 
 def show_report(call: Call, report: list[Finding]) -> None:
-    """Print it. Raises CliError with -strict when a field is not taken."""
+    """Print the report. With -strict, raise CliError if any field was not converted."""
     if report:
         warn(each_line(map(str, report)))
     if call.options.on("strict") and any(one.kind == NOT_TAKEN for one in report):
         raise CliError(
-            "Nothing was done, because fields are not taken: remove them, or leave out -strict."
+            "No changes were made because some fields cannot be converted. Remove them or omit -strict."
         )
 
 
@@ -102,7 +104,7 @@ def _load(path: str) -> bytes:
 
 
 def _files(stack: Stack) -> dict[str, tuple[str, str]]:
-    """By name: the command that takes the file, and its text."""
+    """Map each file name to the command that applies the file and the file's contents."""
 
     def name(namespace: str, own: str) -> str:
         return own if namespace == "default" else f"{slug(namespace)}.{own}"
@@ -130,7 +132,9 @@ def _files(stack: Stack) -> dict[str, tuple[str, str]]:
 def _write(stack: Stack, folder: str) -> None:
     files = {os.path.join(folder, name): one for name, one in _files(stack).items()}
     for path in filter(os.path.lexists, files):
-        raise CliError(f"{path} exists already, so nothing was written: name another folder")
+        raise CliError(
+            f"{path} already exists, so no files were written. Choose a different directory."
+        )
     try:
         os.makedirs(folder, exist_ok=True)
         for path, (_, content) in files.items():
@@ -138,8 +142,8 @@ def _write(stack: Stack, folder: str) -> None:
             with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
                 file.write(content.encode())
     except OSError as cause:
-        raise CliError(f"{cause.filename or folder} cannot be written: {cause.strerror}") from cause
-    say("The files are written. To run them:")
+        raise CliError(f"Cannot write {cause.filename or folder}: {cause.strerror}") from cause
+    say("Wrote the files. To apply them, run:")
     namespaces = sorted({job.namespace for job in stack.jobs} - {"default"})
     lines = [f"namespace apply {shlex.quote(one)}" for one in namespaces]
     lines += [words + shlex.quote(path) for path, (words, _) in files.items()]

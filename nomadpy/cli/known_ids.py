@@ -1,4 +1,4 @@
-"""Say which ids there are, after one that names nothing."""
+"""Suggests existing IDs when the one the user typed matches nothing."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _RUNNING = 'ClientStatus == "running"'
 
 
 class _Source(NamedTuple):
-    """A list: what it has, the command that shows it, the field that tells, a filter, and whether the newest come last."""
+    """How to list one object type: its label, list command, display field, filter, and sort order."""
 
     kind: str
     command: str
@@ -28,8 +28,8 @@ class _Source(NamedTuple):
 _SOURCES = {
     "/v1/allocations": _Source("Running", "job status", "Name", _RUNNING),
     "/v1/nodes": _Source("Nodes", "node status", "Name", by_time=False),
-    "/v1/evaluations": _Source("The newest", "eval list", "JobID"),
-    "/v1/deployments": _Source("The newest", "deployment list", "JobID"),
+    "/v1/evaluations": _Source("Most recent", "eval list", "JobID"),
+    "/v1/deployments": _Source("Most recent", "deployment list", "JobID"),
     "/v1/recommendations": _Source(
         "Recommendations", "recommendation list", "JobID", by_time=False
     ),
@@ -38,14 +38,14 @@ _SOURCES = {
 
 
 def known_ids(client: Client, path: str, typed: str) -> str:
-    """One line with the newest few of a list, and the command that shows all of it. typed: what was asked for."""
+    """Return a line with the most recent IDs and the command that lists them all. `typed` is the user's input."""
     source = _SOURCES[path]
-    see = f"See them with: {proposed(client.settings, source.command)}"
+    see = f"To list them, run: {proposed(client.settings, source.command)}"
     if path == "/v1/allocations" and re.fullmatch(r"[\w./-]+", typed):
-        # Whoever types the name of a job where an allocation belongs means one of its own.
+        # A job name in place of an allocation ID probably means one of that job's allocations.
         own = source._replace(chosen=f'JobID == "{typed}" and {_RUNNING}')
         if rows := _few(client, path, own):
-            return f'Of job "{typed}" there runs: {_named(rows, source)}'
+            return f'Running allocations of job "{typed}": {_named(rows, source)}'
     rows = _few(client, path, source)
     return f"{source.kind}: {_named(rows, source)}. {see}" if rows else see
 
@@ -60,7 +60,7 @@ def _few(client: Client, path: str, source: _Source) -> list[dict[str, Any]]:
     try:
         rows = client.get(path, query)
     except CliError:
-        return []  # the error that this belongs to is worth more
+        return []  # do not mask the original error
     return rows or []
 
 

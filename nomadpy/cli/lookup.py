@@ -1,4 +1,4 @@
-"""Resolve what the user typed to one object: IDs by prefix, jobs by name."""
+"""Resolves user input to a single object, by ID prefix or by job name."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ Row = dict[str, Any]
 def find_by_prefix(
     client: Client, path: str, prefix: str, what: str, columns: str, keys: tuple[str, ...]
 ) -> Row:
-    """The one object of a list route whose id, the first of `keys`, begins with `prefix`. Raises CliError for none or several.
+    """Return the object whose ID (the first of `keys`) starts with `prefix`. Raises CliError unless exactly one matches.
 
-    The list route wants whole bytes of a UUID, so an odd digit is compared here.
+    List routes match only whole bytes of a UUID, so a trailing odd digit is compared here.
     """
     typed = prefix.lower()
     if len(typed) < 2:
@@ -27,12 +27,12 @@ def find_by_prefix(
         )
     if set(typed) - set("0123456789abcdef-"):
         raise CliError(
-            f'"{prefix}" is no {what.lower()} id: ids are made of the digits 0-9, a-f and hyphens.\n'
+            f'Invalid {what.lower()} ID "{prefix}": IDs contain only 0-9, a-f, and hyphens.\n'
             f"{known_ids(client, path, prefix)}"
         )
     hexadecimal = typed.replace("-", "")
     sent = typed if len(hexadecimal) % 2 == 0 else typed.rstrip("-")[:-1]
-    # An allocation or evaluation is named by its id alone, whatever its namespace.
+    # Allocation and evaluation IDs are unique across namespaces.
     rows: list[Row] = client.get(
         path,
         {"prefix": sent, "namespace": client.settings.namespace or "*"},
@@ -51,12 +51,12 @@ def find_by_prefix(
         lines = table(
             columns, [[short(str(row.get(k, "")), length) for k in keys] for row in found]
         )
-        raise CliError(f"Prefix matched multiple {what.lower()}s; type more of the id\n\n{lines}")
+        raise CliError(f"Prefix matched multiple {what.lower()}s. Use a longer prefix.\n\n{lines}")
     return found[0]
 
 
 def find_alloc(client: Client, prefix: str) -> Row:
-    """The whole allocation."""
+    """Return the full allocation for an ID prefix."""
     stub = find_by_prefix(
         client,
         "/v1/allocations",
@@ -70,7 +70,7 @@ def find_alloc(client: Client, prefix: str) -> Row:
 
 
 def find_node(client: Client, prefix: str) -> Row:
-    """A node's stub, by a prefix of its id or by its whole name. `self` operands are the caller's business."""
+    """Return a node's stub by ID prefix or full name. The caller handles `self`."""
     if set(prefix.lower()) - set("0123456789abcdef-"):
         rows = client.get("/v1/nodes", doing="querying node")
         named: list[Row] = [row for row in rows if row["Name"] == prefix]
@@ -87,7 +87,7 @@ def find_node(client: Client, prefix: str) -> Row:
 
 
 def find_eval(client: Client, prefix: str) -> Row:
-    """The whole evaluation."""
+    """Return the full evaluation for an ID prefix."""
     stub = find_by_prefix(
         client,
         "/v1/evaluations",
@@ -101,7 +101,7 @@ def find_eval(client: Client, prefix: str) -> Row:
 
 
 def find_deployment(client: Client, prefix: str) -> Row:
-    """The whole deployment."""
+    """Return the full deployment for an ID prefix."""
     return find_by_prefix(
         client,
         "/v1/deployments",
@@ -113,12 +113,12 @@ def find_deployment(client: Client, prefix: str) -> Row:
 
 
 def check_namespace(client: Client) -> None:
-    """Raise CliError when the namespace that the user chose does not exist. For lists that came back empty."""
+    """Raise CliError if the selected namespace does not exist. Call this when a list is empty."""
     name = client.settings.namespace
     if name in ("", "*", "default"):
         return
     if client.raw("GET", f"/v1/namespace/{escaped(name)}").status != 404:
-        # It exists, or the caller may not know.
+        # Either it exists, or the caller lacks permission to check.
         return
     try:
         known = [row["Name"] for row in client.get("/v1/namespaces")]
@@ -127,18 +127,18 @@ def check_namespace(client: Client) -> None:
     if name not in known:
         from nomadpy.hcl.suggest import did_you_mean
 
-        hint = did_you_mean(name, known) or "See them with: nomadpy namespace list"
-        raise CliError(f'There is no namespace "{name}". {hint}')
+        hint = did_you_mean(name, known) or "To list namespaces, run: nomadpy namespace list"
+        raise CliError(f'Namespace "{name}" not found. {hint}')
 
 
 def say_none(client: Client, text: str) -> None:
-    """Say that a list is empty, or raise CliError when its namespace does not exist."""
+    """Report an empty list, or raise CliError if the namespace does not exist."""
     check_namespace(client)
     say(text)
 
 
 def find_job(client: Client, prefix: str) -> Row:
-    """A job's stub: the exact name wins, else the only one that begins so."""
+    """Return a job's stub by exact name, or else by unique prefix."""
     rows: list[Row] = client.get("/v1/jobs", {"prefix": prefix}, doing="querying jobs")
     exact = [row for row in rows if row["ID"] == prefix]
     found = exact or rows
@@ -146,7 +146,7 @@ def find_job(client: Client, prefix: str) -> Row:
         check_namespace(client)
         raise CliError(
             f'No job(s) with prefix or ID "{prefix}" found{_where(client)}.\n'
-            f"See them with: {proposed(client.settings, 'job status')}"
+            f"To list jobs, run: {proposed(client.settings, 'job status')}"
         )
     if len(found) > 1:
         lines = table(
@@ -158,7 +158,7 @@ def find_job(client: Client, prefix: str) -> Row:
 
 
 def in_namespace(row: Row) -> dict[str, str]:
-    """The query that reads the object a stub stands for."""
+    """Return the query parameters for reading the object behind a stub."""
     return {"namespace": row.get("Namespace", "default")}
 
 

@@ -1,6 +1,6 @@
-"""Run the command that a line names; only its module is imported.
+"""The CLI entry point, which imports and runs only the requested command.
 
-A command imports neither aiohttp nor any other part of the daemon: its start must cost little.
+To keep startup fast, commands do not import aiohttp or any other part of the daemon.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from nomadpy.cli.registry import ALIASES, COMMANDS, find
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run one command and return its exit code. Never raises but for a signal, never prints a traceback."""
+    """Run one command and return its exit code. Raises only for a signal, and never prints a traceback."""
     line = list(sys.argv[1:] if argv is None else argv)
     try:
         status = _dispatch(line)
@@ -31,10 +31,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         warn("interrupted")
         return 130
     except BrokenPipeError:
-        # Who read our output has gone (`| head`); a second failure at exit must stay silent.
+        # The reader closed the pipe (`| head`). Suppress a second error when stdout is flushed at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 0
-    except Exception as error:  # the process ends here, and a traceback is no answer to a user
+    except Exception as error:  # last resort: print a message instead of a traceback
         if os.environ.get("NOMADPY_DEBUG"):
             raise
         warn(_told(error))
@@ -42,12 +42,13 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _told(error: Exception) -> str:
-    """What nobody has caught: trouble with a file that somebody named or with its disk, or a fault of ours."""
+    """Describe an uncaught exception, which is either a file system error or a bug."""
     if isinstance(error, OSError) and error.filename is not None:
-        return f"{error.filename}: {error.strerror}. Check the path, its permissions and the space on the disk."
+        return f"{error.filename}: {error.strerror}. Check the path, its permissions, and the available disk space."
     return (
         f"Internal error: {type(error).__name__}: {error}\n"
-        "This is a fault of nomadpy. Set NOMADPY_DEBUG=1 to see where, and report it."
+        "This is a bug in nomadpy. Rerun with NOMADPY_DEBUG=1 to get a traceback, and include it in a "
+        "bug report."
     )
 
 
@@ -63,7 +64,7 @@ def _dispatch(line: list[str]) -> int:
 
         return completion.install() if line[0].endswith("-install") else completion.uninstall()
     if line and line[0] == "help":
-        # `help job run` is `job run -help`, and `help job` the list of its commands.
+        # `help job run` means `job run -help`, and `help job` lists the subcommands.
         line = [*line[1:], "-help"]
     if line and line[0].startswith("-"):
         line = _command_first(line)
@@ -76,23 +77,21 @@ def _dispatch(line: list[str]) -> int:
     words = [w for w in line if not w.startswith("-")]
     if words and line[0].startswith("-"):
         raise CliError(
-            f"The flag {line[0]} cannot stand before a command. Put it behind: nomadpy {' '.join(words)} {line[0]}"
+            f"The {line[0]} flag must come after the command: nomadpy {' '.join(words)} {line[0]}"
         )
     if why := reason(words):
-        raise CliError(f"`nomadpy {' '.join(words[:2])}` is not part of this version. {why}")
+        raise CliError(f"`nomadpy {' '.join(words[:2])}` is not supported. {why}")
     group = " ".join(_longest_group(words))
     text = overview(group)
     if len(words) == len(group.split()):
         say(text)
         return 0 if line else 127
     unknown = words[len(group.split())]
-    raise CliError(
-        f"There is no command `{unknown}`{_guess(unknown, group)}.\n\n{text}", status=127
-    )
+    raise CliError(f"Unknown command `{unknown}`{_guess(unknown, group)}.\n\n{text}", status=127)
 
 
 def _command_first(line: list[str]) -> list[str]:
-    """`-address X job status` as `job status -address X`: where the agent is may stand before the command."""
+    """Move leading general flags after the command, so that `-address X job status` works."""
     from nomadpy.cli.command import GENERAL
 
     takes_value = {flag.name: flag.kind != "switch" for flag in GENERAL}

@@ -1,4 +1,4 @@
-"""`monitor export`: print the log file of an agent."""
+"""The `monitor export` command, which prints an agent's log file."""
 
 from __future__ import annotations
 
@@ -13,22 +13,25 @@ from nomadpy.cli.lookup import find_node
 
 @command(
     "monitor export -on-disk [options]",
-    "Print the log file of an agent (its setting log_file): of the one that is asked, or of another node or server.",
+    "Print an agent's log file, as configured by log_file. "
+    "Use -node-id or -server-id to select an agent other than the one at -address.",
     flags=(
-        Flag("on-disk", "The file is wanted; nothing else is possible here."),
-        text("node-id", "The node whose file is wanted: its id, or a prefix of it.", "node-id"),
-        text("server-id", 'The server whose file is wanted: its name, or "leader".', "server-id"),
-        text("service-name", "The journal's unit; the agent refuses it.", "name"),
-        text("logs-since", "Accepted with -service-name.", "duration"),
-        Flag("follow", "Refused: `nomadpy monitor` follows the log."),
+        Flag("on-disk", "Export the log file on disk. This is the only supported source."),
+        text("node-id", "The ID or ID prefix of the node to export from.", "node-id"),
+        text("server-id", 'The name of the server to export from, or "leader".', "server-id"),
+        text(
+            "service-name", "Not supported. In Nomad, this selects a systemd journal unit.", "name"
+        ),
+        text("logs-since", "Not supported. In Nomad, this is used with -service-name.", "duration"),
+        Flag("follow", "Not supported. To follow the log, run `nomadpy monitor`."),
     ),
 )
 def export(call: Call) -> int:
-    """Export."""
+    """Print an agent's log file."""
     options = call.options
     node, server = options.text("node-id"), options.text("server-id")
     if node and server:
-        raise CliError("Name a node or a server, not both.")
+        raise CliError("-node-id and -server-id are mutually exclusive")
     query = {
         "on_disk": options.on("on-disk") or None,
         "follow": options.on("follow") or None,

@@ -1,4 +1,4 @@
-"""`namespace ...`: create, change, show and delete namespaces."""
+"""The `namespace` commands."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _PLACES: Schema = {
 
 
 def _ports(value: Any) -> list[str]:
-    """Ports and port ranges; a single port may be a number."""
+    """Read a list of ports and port ranges. A single port can be a number."""
     if isinstance(value, list) and all(type(one) in (str, int) for one in value):
         return [str(one) for one in value]
     raise ValueError('a list of ports and ranges, such as [443, "8000-8999"]')
@@ -60,24 +60,25 @@ SCHEMA: Schema = {
 
 @command(
     "namespace apply [options] <input>",
-    """Create a namespace, or change one.
-
-The input is a specification, HCL or JSON (- reads it from standard input), or the name of a namespace whose description and
-quota the flags set; all else of it stays.""",
+    "Create or update a namespace.\n\n"
+    "The input is an HCL or JSON specification file, - for stdin, or a namespace name. "
+    "With a name, the flags set the description and quota, and all other settings are unchanged.",
     flags=(
-        text("quota", 'The quota of the namespace; "" takes it away.', "quota"),
-        text("description", "What the namespace is for.", "text"),
-        Flag("json", "The file is JSON (also found out without the flag)."),
+        text("quota", 'The quota to attach to the namespace. Use "" to detach it.', "quota"),
+        text("description", "A description of the namespace.", "text"),
+        Flag("json", "Parse the file as JSON. The format is detected automatically by default."),
     ),
     operands=(1, 1),
     examples=('nomadpy namespace apply -description "Staging environment" staging',),
 )
 def apply(call: Call) -> int:
-    """Write it."""
+    """Create or update a namespace."""
     given, operand = call.options.given, call.operand()
     if operand == "-" or os.path.isfile(operand):
         if "quota" in given or "description" in given:
-            warn("-quota and -description have no effect beside a file: write them into it")
+            warn(
+                "-quota and -description cannot be used with a specification file. Set them in the file instead."
+            )
         namespace = read_spec(operand, SCHEMA)
     else:
         namespace = _known(call.client, operand) or {"Name": operand}
@@ -91,11 +92,11 @@ def apply(call: Call) -> int:
 
 @command(
     "namespace delete [options] <namespace>",
-    "Delete a namespace in which nothing is left: no jobs that run, no volumes, no variables.",
+    "Delete a namespace. It must have no running jobs, volumes, or variables.",
     operands=(1, 1),
 )
 def delete(call: Call) -> int:
-    """Delete it."""
+    """Delete a namespace."""
     name = call.operand()
     call.client.delete(f"/v1/namespace/{escaped(name)}", doing="deleting namespace")
     say(f'Successfully deleted namespace "{name}"!')
@@ -104,7 +105,7 @@ def delete(call: Call) -> int:
 
 @command("namespace list [options]", "List namespaces.", flags=(JSON,))
 def list_(call: Call) -> int:
-    """List."""
+    """List namespaces."""
     rows = call.client.get("/v1/namespaces", doing="retrieving namespaces")
     if not call.formatted(rows):
         say(_table(rows))
@@ -118,7 +119,7 @@ def list_(call: Call) -> int:
     operands=(1, 1),
 )
 def inspect(call: Call) -> int:
-    """Print it."""
+    """Print a namespace as JSON."""
     found = _find(call.client, call.operand())
     if not call.formatted(found):
         say_json(found)
@@ -127,12 +128,12 @@ def inspect(call: Call) -> int:
 
 @command(
     "namespace status [options] <namespace>",
-    "Show a namespace: its rules, and how much of its quota is used.",
+    "Show a namespace's rules and quota usage.",
     flags=(JSON,),
     operands=(1, 1),
 )
 def status(call: Call) -> int:
-    """Show it."""
+    """Show a namespace."""
     found = _find(call.client, call.operand())
     if call.formatted(found):
         return 0
@@ -208,13 +209,15 @@ def _known(client: Client, name: str) -> Row | None:
 
 
 def _find(client: Client, wanted: str) -> Row:
-    """The one namespace of this name, or whose name begins so. Raises CliError."""
+    """Return the namespace with this name or unique prefix. Raises CliError."""
     rows: list[Row] = client.get(
         "/v1/namespaces", {"prefix": wanted}, doing="retrieving namespaces"
     )
     found = [row for row in rows if row["Name"] == wanted] or rows
     if not found:
-        raise CliError(f'No namespace "{wanted}". See them with: nomadpy namespace list')
+        raise CliError(
+            f'Namespace "{wanted}" not found. To list namespaces, run: nomadpy namespace list'
+        )
     if len(found) > 1:
         raise CliError(f"Prefix matched multiple namespaces\n\n{_table(found)}")
     return found[0]

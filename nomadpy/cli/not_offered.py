@@ -1,37 +1,39 @@
-"""Commands and flags of Nomad that this version does not have, and why."""
+"""Nomad commands and flags that nomadpy does not support, with the reason for each."""
 
 from __future__ import annotations
 
-_CSI = "This version has no CSI volumes. It has host volumes: nomadpy volume create -help"
-_ENTERPRISE = "Only Nomad Enterprise has it."
-_CONSUL = "This version does not use Consul: services are part of it."
-_VAULT = "This version sets up nothing in Vault. The agent's configuration says how to reach it."
+_CSI = (
+    "CSI volumes are not available. To use host volumes instead, see: nomadpy volume create -help"
+)
+_ENTERPRISE = "It is available only in Nomad Enterprise."
+_CONSUL = "nomadpy has built-in service discovery and does not use Consul."
+_VAULT = "nomadpy does not configure Vault. Set the Vault connection in the agent configuration."
 _NO_GOSSIP_FILES = (
-    "The files of a server's log are not those of Nomad. See the cluster's view of it with: "
+    "The Raft log files use a different format from Nomad's. To see the Raft peers, run: "
     "nomadpy operator raft list-peers"
 )
 
 REASONS = {
-    "check": "It served health checks of old versions. Ask /v1/agent/health instead.",
+    "check": "It was a legacy health check. Query /v1/agent/health instead.",
     "license": _ENTERPRISE,
-    "operator client-state": "The state of an agent is read through it: nomadpy node status -self",
+    "operator client-state": "To see a client's state, run: nomadpy node status -self",
     "operator raft info": _NO_GOSSIP_FILES,
     "operator raft logs": _NO_GOSSIP_FILES,
-    "operator raft migrate-backend": "There is one kind of log, and nothing to migrate.",
-    "operator raft state": "See the state with: nomadpy operator snapshot save, then nomadpy operator snapshot state",
+    "operator raft migrate-backend": "There is only one Raft log backend, so no migration is needed.",
+    "operator raft state": "To see the state, run `nomadpy operator snapshot save` and then `nomadpy operator snapshot state`.",
     "operator utilization": _ENTERPRISE,
     "plugin": _CSI,
     "setup consul": _CONSUL,
     "volume deregister": _CSI,
     "volume detach": _CSI,
     "volume snapshot": _CSI,
-    "windows": "Agents run on Linux.",
+    "windows": "Agents run only on Linux.",
 }
-"""The first words of such commands."""
+"""The leading words of unsupported commands."""
 
-_IN_CONFIGURATION = "It is set in the configuration file."
-_EVENT_LOG = "Agents run on Linux."
-_PROFILES = "Agents have no Go profiles; their stacks are in goroutine.txt."
+_IN_CONFIGURATION = "Set it in the configuration file instead."
+_EVENT_LOG = "Agents run only on Linux."
+_PROFILES = "Agents do not have Go profiles. Stack traces are in goroutine.txt."
 FLAGS = {
     "agent": {
         "acl-replication-token": _IN_CONFIGURATION,
@@ -46,7 +48,7 @@ FLAGS = {
         "host-volume-plugin-dir": _IN_CONFIGURATION,
         "host-volumes-dir": _IN_CONFIGURATION,
         "log-include-location": _IN_CONFIGURATION,
-        "raft-protocol": "There is one.",
+        "raft-protocol": "Only one Raft protocol version is supported.",
         "vault-*": _IN_CONFIGURATION,
     },
     "job init": {"connect": _CONSUL},
@@ -61,26 +63,28 @@ FLAGS = {
     },
     "operator debug": {
         "consul-*": _CONSUL,
-        "log-lookback": "Logs are followed from now on; -log-file-export takes what was written.",
+        "log-lookback": "Logs are captured from the start of the command. Use -log-file-export to include earlier logs.",
         "pprof-duration": _PROFILES,
         "pprof-interval": _PROFILES,
-        "vault-*": "Nothing is gathered from Vault.",
+        "vault-*": "No data is collected from Vault.",
     },
     "setup vault": dict.fromkeys(("destroy", "jwks-ca-file", "jwks-url", "kv-path", "y"), _VAULT),
-    "tls cert create": {"domain": "Names of servers end in .nomad, by which they know each other."},
+    "tls cert create": {
+        "domain": "Server names must end in .nomad, because agents use them to verify each other."
+    },
     "var lock": {
-        "backoff": "Renewals are timed by the ttl.",
-        "out": "The output is that of the command.",
+        "backoff": "The renewal interval is derived from the TTL.",
+        "out": "The command's own output is passed through.",
     },
     "volume create": {"policy-override": _ENTERPRISE},
     "volume delete": {"secret": _CSI},
     "volume register": {"policy-override": _ENTERPRISE},
 }
-"""Flags of Nomad that a command lacks; a star at the end stands for all that begin so."""
+"""Unsupported Nomad flags, by command. A trailing * matches any suffix."""
 
 
 def reason(words: list[str]) -> str:
-    """Return why these words call nothing, or "" when they are no command of Nomad either."""
+    """Return why a Nomad command is unsupported, or "" if it is not a Nomad command."""
     for length in (1, 2, 3):
         if found := REASONS.get(" ".join(words[:length])):
             return found
@@ -88,7 +92,7 @@ def reason(words: list[str]) -> str:
 
 
 def flag_reason(command: str, flag: str) -> str:
-    """Return why a command lacks a flag, or "" when Nomad's has none of this name."""
+    """Return why a Nomad flag is unsupported, or "" if it is not a Nomad flag."""
     for name, why in FLAGS.get(command, {}).items():
         if name == flag or (name.endswith("*") and flag.startswith(name[:-1])):
             return why

@@ -1,7 +1,7 @@
-"""Format plain text: aligned tables and pairs, times, ages, sizes, durations.
+"""Plain text formatting for tables, key-value pairs, times, sizes, and durations.
 
-Everything that a command says goes through `say` and `warn`, which let nothing through that steers a terminal. Only what tasks
-wrote (`alloc logs`, `alloc exec`, `alloc fs`) is passed on as it is.
+All command output goes through `say` and `warn`, which escape terminal control sequences. Only task output (`alloc
+logs`, `alloc exec`, and `alloc fs`) bypasses them.
 """
 
 from __future__ import annotations
@@ -26,27 +26,27 @@ ZERO_TIME = "0001-01-01T00:00:00Z"
 
 
 def say(text: str = "") -> None:
-    """One line (or several) to stdout, at once: others may read it through a pipe."""
+    """Print to stdout and flush, because the reader may be a pipe."""
     print(_shown(text, sys.stdout), flush=True)
 
 
 def warn(text: str) -> None:
-    """To stderr."""
+    """Print to stderr."""
     print(_shown(text, sys.stderr), file=sys.stderr, flush=True)
 
 
 def each_line(texts: Iterable[str]) -> str:
-    """Several texts, each on a line of its own whatever names it holds."""
+    """Join strings one per line, even if they contain line breaks."""
     return "\n".join(map(one_line, texts))
 
 
 def say_json(value: Any) -> None:
-    """The API's JSON, indented."""
+    """Print a value as indented JSON."""
     say(json.dumps(value, indent=4, ensure_ascii=False))
 
 
 def table(header: str, rows: Iterable[Sequence[object]]) -> str:
-    """Columns, two blanks apart. header: the column names, `|` between them. An empty cell shows as <none>."""
+    """Format a table with two spaces between columns. `header` is pipe-separated. Empty cells show as <none>."""
     lines = [header.split("|")]
     lines += [[_cell(cell) for cell in row] for row in rows]
     widths = [max(len(line[i]) for line in lines) for i in range(len(lines[0]))]
@@ -57,24 +57,24 @@ def table(header: str, rows: Iterable[Sequence[object]]) -> str:
 
 
 def pairs(rows: Iterable[tuple[str, object]]) -> str:
-    """`Name = value` lines with the equals signs below each other."""
+    """Format `Name = value` lines with the equals signs aligned."""
     listed = [(name, _cell(value)) for name, value in rows]
     width = max((len(name) for name, _ in listed), default=0)
     return "\n".join(f"{name.ljust(width)} = {value}" for name, value in listed)
 
 
 def section(title: str, body: str) -> None:
-    """A titled part, set off by an empty line."""
+    """Format a titled section, set off by a blank line."""
     say(f"\n{title}\n{body}")
 
 
 def now_ns() -> int:
-    """The wall clock of this machine."""
+    """Return the local wall clock time."""
     return SystemClock().now_ns()
 
 
 def stamp(ns: int | None = None) -> str:
-    """A time as RFC 3339 in UTC, to the second; now without an argument; N/A for 0."""
+    """Format a time as RFC 3339 in UTC, to the second. Defaults to now, and returns N/A for 0."""
     if ns == 0:
         return "N/A"
     moment = (now_ns() if ns is None else ns) / 1e9
@@ -82,21 +82,21 @@ def stamp(ns: int | None = None) -> str:
 
 
 def stamp_text(text: str | None) -> str:
-    """An RFC 3339 text to the second; N/A for none or Go's zero time."""
+    """Truncate an RFC 3339 string to the second. Returns N/A if it is empty or Go's zero time."""
     if not text or text.startswith("0001-"):
         return "N/A"
     return text[:19] + "Z"
 
 
 def age(ns: int) -> str:
-    """How long ago: 2h5m ago, at most two units."""
+    """Format a past time with at most two units, such as "2h5m ago"."""
     if not ns:
         return "N/A"
     return f"{_span(now_ns() - ns)} ago"
 
 
 def until(ns: int) -> str:
-    """How long it takes until a time: 2h5m from now."""
+    """Format a future time, such as "2h5m from now"."""
     return f"{_span(ns - now_ns())} from now"
 
 
@@ -116,7 +116,7 @@ def _span(ns: int) -> str:
 
 
 def duration(ns: int) -> str:
-    """A duration as Go writes it, whole seconds: 1h30m0s."""
+    """Format a duration in Go's style, to the second, such as 1h30m0s."""
     if abs(ns) < 1_000_000_000:
         return f"{ns // 1_000_000}ms" if ns else "0s"
     sign, left = ("-", -ns) if ns < 0 else ("", ns)
@@ -129,7 +129,7 @@ def duration(ns: int) -> str:
 
 
 def parse_duration(text: str) -> int | None:
-    """Nanoseconds of 1h30m, 90s, 200ms; None when it is none."""
+    """Parse a duration such as 1h30m, 90s, or 200ms into nanoseconds. Returns None if it is invalid."""
     import re
 
     if not re.fullmatch(r"-?(\d+(\.\d+)?(h|m|s|ms))+", text):
@@ -142,7 +142,7 @@ def parse_duration(text: str) -> int | None:
 
 
 def size(count: float) -> str:
-    """Bytes in binary units."""
+    """Format a byte count in binary units."""
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
         if abs(count) < 1024 or unit == "TiB":
             return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
@@ -151,7 +151,7 @@ def size(count: float) -> str:
 
 
 def short(identity: str | None, length: int = 8) -> str:
-    """An id as long as it is shown."""
+    """Truncate an ID for display."""
     return (identity or "")[:length]
 
 
@@ -163,7 +163,7 @@ def _cell(value: object) -> str:
 
 
 def _shown(text: str, stream: TextIO) -> str:
-    """The text as this stream can have it: one in ASCII gets other characters as \\u00e9, which JSON knows too."""
+    """Escape characters that the stream cannot encode, using escapes that are also valid in JSON."""
     text = printable(text)
     encoding = stream.encoding or "utf-8"
     try:

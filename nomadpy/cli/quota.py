@@ -1,4 +1,4 @@
-"""`quota ...`: create, change, show and delete quotas."""
+"""The `quota` commands."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ SCHEMA: Schema = {
 EXAMPLE = """name        = "default-quota"
 description = "Limit the shared default namespace"
 
-# The region of this cluster. 0 is no limit, and -1 allows nothing.
+# Limits for this cluster's region. 0 means unlimited, and -1 disallows the resource.
 limit {
   region = "global"
   region_limit {
@@ -91,23 +91,29 @@ EXAMPLE_JSON: Row = {
 
 @command(
     "quota apply [options] <input>",
-    "Create a quota, or change one. The specification is HCL or JSON; - reads it from standard input.\n"
-    "Namespaces get it by `nomadpy namespace apply -quota=QUOTA NAMESPACE`.",
-    flags=(Flag("json", "The file is JSON (also found out without the flag)."),),
+    "Create or update a quota from an HCL or JSON specification. Use - to read from stdin.\n\n"
+    "To attach the quota to a namespace, run `nomadpy namespace apply -quota=QUOTA NAMESPACE`.",
+    flags=(
+        Flag("json", "Parse the file as JSON. The format is detected automatically by default."),
+    ),
     operands=(1, 1),
     examples=("nomadpy quota apply quota.hcl",),
 )
 def apply(call: Call) -> int:
-    """Write it."""
+    """Create or update a quota."""
     quota = read_spec(call.operand(), SCHEMA)
     call.client.put("/v1/quota", quota, doing="applying quota specification")
     say(f'Successfully applied quota specification "{quota.get("Name")}"!')
     return 0
 
 
-@command("quota delete [options] <quota>", "Delete a quota that no namespace has.", operands=(1, 1))
+@command(
+    "quota delete [options] <quota>",
+    "Delete a quota. It must not be attached to any namespace.",
+    operands=(1, 1),
+)
 def delete(call: Call) -> int:
-    """Delete it."""
+    """Delete a quota."""
     name = call.operand()
     call.client.delete(f"/v1/quota/{escaped(name)}", doing="deleting quota")
     say(f'Successfully deleted quota "{name}"!')
@@ -116,13 +122,13 @@ def delete(call: Call) -> int:
 
 @command(
     "quota init [options] [<filename>]",
-    "Write an example specification of a quota, spec.hcl or spec.json without a name.",
-    flags=(Flag("json", "Write JSON."),),
+    "Create an example quota specification. The file name defaults to spec.hcl or spec.json.",
+    flags=(Flag("json", "Write the specification as JSON."),),
     operands=(0, 1),
     general=False,
 )
 def init(call: Call) -> int:
-    """Write a file that does not exist yet."""
+    """Create an example quota specification."""
     as_json = call.options.on("json")
     path = call.operand() or ("spec.json" if as_json else "spec.hcl")
     write_new(path, json.dumps(EXAMPLE_JSON, indent=2) + "\n" if as_json else EXAMPLE)
@@ -132,7 +138,7 @@ def init(call: Call) -> int:
 
 @command("quota list [options]", "List quotas.", flags=(JSON,))
 def list_(call: Call) -> int:
-    """List."""
+    """List quotas."""
     rows = call.client.get("/v1/quotas", doing="retrieving quotas")
     if not call.formatted(rows):
         say(_table(rows) if rows else "No quotas found")
@@ -141,12 +147,12 @@ def list_(call: Call) -> int:
 
 @command(
     "quota inspect [options] <quota>",
-    "Print a quota, and what is used of it, as JSON.",
+    "Print a quota and its usage as JSON.",
     flags=(JSON,),
     operands=(1, 1),
 )
 def inspect(call: Call) -> int:
-    """Print both."""
+    """Print a quota and its usage as JSON."""
     quota = _find(call.client, call.operand())
     usage = _usage(call.client, quota["Name"])
     usages = {limit["Region"]: usage for limit in (quota["Limits"] or [])[:1]}
@@ -158,12 +164,12 @@ def inspect(call: Call) -> int:
 
 @command(
     "quota status [options] <quota>",
-    "Show the limits of a quota, and what is used of them.",
+    "Show a quota's limits and current usage.",
     flags=(JSON,),
     operands=(1, 1),
 )
 def status(call: Call) -> int:
-    """Show it."""
+    """Show a quota's limits and usage."""
     quota = _find(call.client, call.operand())
     if call.formatted(quota):
         return 0
@@ -180,10 +186,10 @@ def status(call: Call) -> int:
 
 
 def show_limits(client: Client, quota: Row) -> None:
-    """Every limit with what is used of it."""
+    """Print each limit with its current usage."""
     used = _usage(client, quota["Name"])["Used"] or {}
     lines: list[list[object]] = []
-    for limit in (quota["Limits"] or [])[:1]:  # the others are those of other regions
+    for limit in (quota["Limits"] or [])[:1]:  # the rest belong to other regions
         taken = (used.get(limit["Hash"]) or {}).get("RegionLimit") or {}
         lines += _lines(limit["RegionLimit"] or {}, taken)
     section("Quota Limits", table("Resource|Used|Limit", lines))
@@ -224,11 +230,11 @@ def _table(rows: list[Row]) -> str:
 
 
 def _find(client: Client, wanted: str) -> Row:
-    """The one quota of this name, or whose name begins so. Raises CliError."""
+    """Return the quota with this name or unique prefix. Raises CliError."""
     rows: list[Row] = client.get("/v1/quotas", {"prefix": wanted}, doing="retrieving quotas")
     found = [row for row in rows if row["Name"] == wanted] or rows
     if not found:
-        raise CliError(f'No quota "{wanted}". See them with: nomadpy quota list')
+        raise CliError(f'Quota "{wanted}" not found. To list quotas, run: nomadpy quota list')
     if len(found) > 1:
         raise CliError(f"Prefix matched multiple quotas\n\n{_table(found)}")
     return found[0]

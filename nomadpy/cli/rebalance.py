@@ -1,4 +1,4 @@
-"""`rebalance`: show moves that improve the cluster's balance, and make them on request."""
+"""The `rebalance` command, which proposes and applies allocation moves that improve cluster balance."""
 
 from __future__ import annotations
 
@@ -10,22 +10,26 @@ from nomadpy.cli.output import say, section, short, table
 
 @command(
     "rebalance [options]",
-    "Say which allocations should move for the cluster's good; with -run, move them.\n"
-    "Only allocations of service jobs move, that are at rest and keep no data. A move is a migration: the\n"
-    "allocation is stopped, and another one started where the scheduler puts it.",
+    "Show which allocations should move to balance the cluster. Use -run to move them.\n\n"
+    "Only stable, stateless allocations of service jobs are moved. Each move is a migration: "
+    "the allocation is stopped, and the scheduler places a replacement.",
     flags=(
-        Flag("run", "Make the moves. Without it they are only said."),
-        text("goal", "pack (few nodes) or spread; without it what the scheduler is after.", "goal"),
-        number("max-moves", "At most so many moves; 10.", "num"),
-        number("max-per-job", "At most so many of one job; 1.", "num"),
-        text("job", "Only this job's.", "job"),
+        Flag("run", "Apply the moves. Without this flag, the command is a dry run."),
+        text(
+            "goal",
+            "The goal: pack (use fewer nodes) or spread. Defaults to the scheduler's algorithm.",
+            "goal",
+        ),
+        number("max-moves", "The maximum number of moves. Defaults to 10.", "num"),
+        number("max-per-job", "The maximum number of moves per job. Defaults to 1.", "num"),
+        text("job", "Move only this job's allocations.", "job"),
         JSON,
         VERBOSE,
     ),
     examples=("nomadpy rebalance", "nomadpy rebalance -run -max-moves 5"),
 )
 def rebalance(call: Call) -> int:
-    """Ask, show, and say how to go on."""
+    """Rebalance allocations across nodes."""
     options = call.options
     goal = options.text("goal")
     if goal not in ("", "pack", "spread"):
@@ -43,7 +47,7 @@ def rebalance(call: Call) -> int:
         return 0
     moves = found["Moves"] or []
     if not moves:
-        say(f"No move would better the cluster (goal: {found['Goal']}).")
+        say(f"No moves would improve the cluster's balance (goal: {found['Goal']}).")
         return 0
     verb = "Moving" if options.on("run") else "Would move"
     noun = "allocation" if len(moves) == 1 else "allocations"
@@ -59,5 +63,5 @@ def rebalance(call: Call) -> int:
         f"{found['Goal']} score: {found['ScoreBefore']:.3f} -> {found['ScoreAfter']:.3f}"
     )
     if not options.on("run"):
-        say("Make these moves with: nomadpy rebalance -run")
+        say("To apply these moves, run: nomadpy rebalance -run")
     return 0

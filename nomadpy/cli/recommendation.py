@@ -1,4 +1,4 @@
-"""`recommendation ...`: show, apply and dismiss recommended resources of tasks."""
+"""The `recommendation` commands, which manage task resource recommendations."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ _KEYS = ("ID", "Namespace", "JobID", "Group", "Task", "Resource", "Current", "Va
 
 @command(
     "recommendation list [options]",
-    "List the recommended CPU (MHz) and memory (MiB) of tasks.",
+    "List CPU (MHz) and memory (MiB) recommendations for tasks.",
     flags=(
-        text("job", "Only those of this job.", "job"),
-        text("group", "Only those of this group; needs -job.", "group"),
-        text("task", "Only those of this task; needs -group.", "task"),
+        text("job", "Show only results for this job.", "job"),
+        text("group", "Show only results for this group. Requires -job.", "group"),
+        text("task", "Show only results for this task. Requires -group.", "task"),
         JSON,
     ),
 )
 def list_(call: Call) -> int:
-    """List."""
+    """List resource recommendations."""
     query = {name: call.options.text(name) or None for name in ("job", "group", "task")}
     found = call.client.get(_PATH, query, doing="listing recommendations")
     if call.formatted(found):
@@ -42,12 +42,12 @@ def list_(call: Call) -> int:
 
 @command(
     "recommendation info [options] <recommendation>",
-    "Show a recommendation with the usage that it is based on.",
+    "Show a recommendation and the usage data behind it.",
     flags=(JSON,),
     operands=(1, 1),
 )
 def info(call: Call) -> int:
-    """Show."""
+    """Show a recommendation."""
     found = _find(call, call.operand())
     if not call.formatted(found):
         rows = [(title, found[key]) for title, key in zip(_TITLES.split("|"), _KEYS, strict=True)]
@@ -60,12 +60,12 @@ def info(call: Call) -> int:
 
 @command(
     "recommendation apply [options] <recommendation>...",
-    "Register jobs with the recommended resources, and follow their evaluations.",
-    flags=(DETACH, Flag("policy-override", "Let the jobs pass soft mandatory policies."), VERBOSE),
+    "Update jobs with the recommended resources and monitor their evaluations.",
+    flags=(DETACH, Flag("policy-override", "Override soft-mandatory policies."), VERBOSE),
     operands=(1, None),
 )
 def apply(call: Call) -> int:
-    """Apply and follow."""
+    """Apply resource recommendations."""
     body = {"Apply": _ids(call), "PolicyOverride": call.options.on("policy-override")}
     answer = call.client.put(f"{_PATH}/apply", body, doing="applying recommendations")
     code = 1 if answer["Errors"] else 0
@@ -86,11 +86,11 @@ def apply(call: Call) -> int:
 
 @command(
     "recommendation dismiss [options] <recommendation>...",
-    "Remove recommendations and leave their jobs as they are.",
+    "Dismiss recommendations without changing their jobs.",
     operands=(1, None),
 )
 def dismiss(call: Call) -> int:
-    """Dismiss."""
+    """Dismiss recommendations."""
     ids = _ids(call)
     call.client.put(f"{_PATH}/apply", {"Dismiss": ids}, doing="dismissing recommendations")
     say(f"Successfully dismissed recommendation{'s' if len(ids) > 1 else ''}")

@@ -1,6 +1,7 @@
-"""Say why the agent refused a request: without a token, with one that is not good, or with one that lacks a right.
+"""Explains permission errors: a missing token, an invalid token, or a missing capability.
 
-The answer is the same text for all of them. The reason is in a header; other agents send none, and are asked whose the token is.
+All three have the same response body, so the reason is in a header. If an agent does not send that header, the token is
+looked up instead.
 """
 
 from __future__ import annotations
@@ -15,11 +16,11 @@ from nomadpy.cli.errors import CliError
 DENIED = "Permission denied"
 
 _NOT_GOOD = {
-    EXPIRED: "Your token has expired. Ask for another one, or log in again with `nomadpy login`.",
+    EXPIRED: "Your token has expired. Request a new one, or log in again with `nomadpy login`.",
     UNKNOWN: (
-        "The cluster does not know this token: it is mistyped, was deleted, expired a while ago, "
-        "or belongs to another cluster.\n"
-        "Correct NOMAD_TOKEN or -token."
+        "The cluster does not recognize this token. It may be mistyped, deleted, expired, or from "
+        "another cluster.\n"
+        "Check NOMAD_TOKEN or -token."
     ),
 }
 
@@ -38,46 +39,50 @@ class _Answered(Protocol):
 
 
 class Client(Protocol):
-    """What is needed of the HTTP client, which imports this module."""
+    """The part of the HTTP client that this module needs. Defined here to avoid a circular import."""
 
     @property
     def settings(self) -> _Settings: ...
 
     def raw(self, method: str, path: str) -> _Answered:
-        """Any request, any status. Raises CliError when no answer came."""
+        """Send a request and return the response, whatever its status. Raises CliError if there is no response."""
 
 
 def advice_for(client: Client, text: str, headers: Mapping[str, str]) -> str:
-    """What is wrong and what to do, after an answer with status 403. "" when its text says more than that."""
+    """Return the cause of a 403 response and the next step, or "" if the body already explains it."""
     return explained(client, unquote(headers.get(HEADER.lower(), ""))) if text == DENIED else ""
 
 
 def explained(client: Client, reason: str) -> str:
-    """The same for a reason of acl/missing.py; "" is an unknown one."""
+    """Return the cause and next step for a reason from acl/missing.py. "" means the reason is unknown."""
     lacks = reason.removeprefix(LACKS) if reason.startswith(LACKS) else ""
     if not client.settings.token:
-        needed = f", and this needs {lacks}" if lacks else ""
+        needed = f", and this operation requires {lacks}" if lacks else ""
         return (
-            f"The request had no token{needed}.\n"
-            "Set NOMAD_TOKEN (or -token) to a token that may do this. "
-            "A cluster's first token comes from `nomadpy acl bootstrap`."
+            f"No token was provided{needed}.\n"
+            "Set NOMAD_TOKEN or -token to a token with the required permissions. "
+            "To create a cluster's first token, run `nomadpy acl bootstrap`."
         )
     reason = reason or _asked(client)
     if reason in _NOT_GOOD:
         return _NOT_GOOD[reason]
     if not lacks:
-        return "Your token is good, but its policies do not permit this. See them with: nomadpy acl policy self"
-    advice = f"Your token lacks {lacks}. See what it has with: nomadpy acl policy self"
+        return (
+            "Your token is valid, but its policies do not allow this operation. To list them, run: "
+            "nomadpy acl policy self"
+        )
+    advice = f"Your token lacks {lacks}. To list its policies, run: nomadpy acl policy self"
     if lacks.startswith("alloc-node-exec"):
         advice += (
-            "\nThe task is not isolated from its node, so a command beside it runs on the node itself. "
-            'The policy "write" does not permit that; capabilities = ["alloc-node-exec"] does.'
+            "\nThis task is not isolated, so the command would run directly on the node. "
+            'That requires capabilities = ["alloc-node-exec"], which the "write" policy does not '
+            "include."
         )
     return advice
 
 
 def _asked(client: Client) -> str:
-    """Whether the token is good, from an agent that gives no reasons."""
+    """Check whether the token is valid, for agents that do not report a reason."""
     try:
         answer = client.raw("GET", "/v1/acl/token/self")
     except CliError:

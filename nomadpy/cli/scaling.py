@@ -1,4 +1,4 @@
-"""`scaling policy ...` and `job scaling-events`: what autoscalers read, and what was scaled."""
+"""The `scaling policy` and `job scaling-events` commands."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ Row = dict[str, Any]
     "scaling policy list [options]",
     "List scaling policies.",
     flags=(
-        text("job", "Only those of this job.", "job"),
-        text("type", "Only those of this type, such as horizontal.", "type"),
+        text("job", "Show only results for this job.", "job"),
+        text("type", "Show only policies of this type, such as horizontal.", "type"),
         JSON,
         VERBOSE,
     ),
 )
 def list_(call: Call) -> int:
-    """List."""
+    """List scaling policies."""
     query = {name: call.options.text(name) or None for name in ("job", "type")}
     rows = call.client.get("/v1/scaling/policies", query, doing="listing scaling policies")
     if not call.formatted(rows):
@@ -40,12 +40,12 @@ def list_(call: Call) -> int:
 
 @command(
     "scaling policy info [options] <policy>",
-    "Show a scaling policy. Its id may be shortened where it stays unique.",
+    "Show a scaling policy. You can use a unique prefix of its ID.",
     flags=(JSON, VERBOSE),
     operands=(1, 1),
 )
 def info(call: Call) -> int:
-    """Show."""
+    """Show a scaling policy."""
     prefix = call.operand()
     rows = call.client.get(
         "/v1/scaling/policies", {"prefix": prefix}, doing="querying scaling policies"
@@ -77,12 +77,12 @@ def info(call: Call) -> int:
 
 @command(
     "job scaling-events [options] <job>",
-    "List when and how the task groups of a job were scaled.",
+    "List the scaling events for a job's task groups.",
     flags=(JSON, VERBOSE),
     operands=(1, 1),
 )
 def events(call: Call) -> int:
-    """List, the newest first."""
+    """List a job's scaling events."""
     stub = find_job(call.client, call.operand())
     path = f"/v1/job/{escaped(stub['ID'])}/scale"
     answer = call.client.get(path, in_namespace(stub), doing="querying scaling events")
@@ -118,7 +118,7 @@ def events(call: Call) -> int:
 
 
 def _say_evaluation(latest: Row) -> None:
-    until = f" until {stamp(latest['Until'])} at least" if latest["Until"] else ""
+    until = f" until at least {stamp(latest['Until'])}" if latest["Until"] else ""
     rows = [
         ("Time", stamp(latest["Time"])),
         ("Count", latest["Count"]),

@@ -1,4 +1,4 @@
-"""`sentinel ...`: the policies that jobs must meet."""
+"""The `sentinel` commands, which manage job admission policies."""
 
 from __future__ import annotations
 
@@ -18,18 +18,25 @@ _COLUMNS = {
 
 @command(
     "sentinel apply [options] <name> <path>",
-    "Make or replace a policy for jobs, from an expression in CEL in a file or on standard input (-).",
+    "Create or replace a job admission policy from a file that contains a CEL expression. "
+    "Use - to read from stdin.",
     flags=(
         text(
-            "description", "What it demands; shown to whoever submits a job that fails it.", "text"
+            "description",
+            "A description of the policy, shown to users whose jobs violate it.",
+            "text",
         ),
-        text("level", "advisory (the default), soft-mandatory or hard-mandatory.", "level"),
-        text("scope", "submit-job, the default and the only one.", "scope"),
+        text(
+            "level",
+            "The enforcement level: advisory (the default), soft-mandatory, or hard-mandatory.",
+            "level",
+        ),
+        text("scope", "The policy scope. Only submit-job, the default, is supported.", "scope"),
     ),
     operands=(2, 2),
 )
 def apply(call: Call) -> int:
-    """Write."""
+    """Create or update a job admission policy."""
     name, path = call.operands
     level = call.options.text("level", "advisory")
     policy = {
@@ -44,9 +51,9 @@ def apply(call: Call) -> int:
     return 0
 
 
-@command("sentinel list [options]", "List the policies for jobs.", flags=(JSON,))
+@command("sentinel list [options]", "List job admission policies.", flags=(JSON,))
 def list_(call: Call) -> int:
-    """List."""
+    """List job admission policies."""
     policies = call.client.get("/v1/sentinel/policies", doing="listing policies")
     if not call.formatted(policies):
         rows = [[policy[field] for field in _COLUMNS.values()] for policy in policies]
@@ -56,12 +63,12 @@ def list_(call: Call) -> int:
 
 @command(
     "sentinel read [options] <name>",
-    "Show a policy for jobs.",
-    flags=(JSON, Flag("raw", "Only its expression.")),
+    "Show a job admission policy.",
+    flags=(JSON, Flag("raw", "Print only the policy's expression.")),
     operands=(1, 1),
 )
 def read(call: Call) -> int:
-    """Show."""
+    """Show a job admission policy."""
     policy = call.client.get(_path(call), doing="reading policy")
     source = policy["Policy"].replace("\r\n", "\n").rstrip()
     if call.options.on("raw"):
@@ -72,9 +79,9 @@ def read(call: Call) -> int:
     return 0
 
 
-@command("sentinel delete [options] <name>", "Delete a policy for jobs.", operands=(1, 1))
+@command("sentinel delete [options] <name>", "Delete a job admission policy.", operands=(1, 1))
 def delete(call: Call) -> int:
-    """Delete."""
+    """Delete a job admission policy."""
     call.client.delete(_path(call), doing="deleting policy")
     say(f'Successfully deleted policy "{call.operand()}"!')
     return 0

@@ -1,4 +1,4 @@
-"""`service ...` and `alloc checks`: where services are reached, and what their health checks say."""
+"""The `service` and `alloc checks` commands, which show service addresses and health check results."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ Row = dict[str, Any]
 
 @command(
     "service list [options]",
-    "List the services of a namespace, or of all with -namespace='*'.",
-    flags=(JSON, text("name", "Only the service of this name.", "name")),
+    "List the services in a namespace. Use -namespace='*' for all namespaces.",
+    flags=(JSON, text("name", "Show only the service with this name.", "name")),
     examples=("nomadpy service list",),
 )
 def list_(call: Call) -> int:
-    """List."""
+    """List services."""
     name = call.options.text("name")
     query = {"filter": f"ServiceName == {json.dumps(name)}"} if name else None
     found = call.client.get("/v1/services", query, doing="listing service registrations")
@@ -44,19 +44,19 @@ def list_(call: Call) -> int:
 
 @command(
     "service info [options] <service>",
-    "List where a service is reached.",
+    "List a service's instances and their addresses.",
     flags=(
-        text("filter", "Only registrations for which this expression is true.", "expression"),
+        text("filter", "Filter the results with an expression.", "expression"),
         JSON,
-        text("page-token", "Where the page begins, as the page before said.", "token"),
-        number("per-page", "How many."),
+        text("page-token", "The pagination token to start from.", "token"),
+        number("per-page", "The number of results per page."),
         VERBOSE,
     ),
     operands=(1, 1),
     examples=("nomadpy service info web",),
 )
 def info(call: Call) -> int:
-    """Show."""
+    """List a service's instances."""
     name, options = call.operand(), call.options
     query = {
         "filter": options.text("filter") or None,
@@ -79,17 +79,18 @@ def info(call: Call) -> int:
     if token:
         words = [f"-per-page={options.number('per-page')}", "-page-token", token, name]
         again = proposed(call.client.settings, "service info", words)
-        warn(f"There are more. To see the next page:\n\n{again}")
+        warn(f"More results are available. To see the next page, run:\n\n{again}")
     return 0
 
 
 @command(
     "service delete [options] <service> <registration>",
-    "Remove a registration that was left behind. That of a running task comes back within seconds.",
+    "Delete a stale service registration. If its task is still running, the service is registered again "
+    "within seconds.",
     operands=(2, 2),
 )
 def delete(call: Call) -> int:
-    """Delete it."""
+    """Delete a stale service registration."""
     name, identity = call.operand(), call.operand(1)
     call.client.delete(
         f"/v1/service/{escaped(name)}/{escaped(identity)}", doing="deleting service registration"
@@ -100,13 +101,13 @@ def delete(call: Call) -> int:
 
 @command(
     "alloc checks [options] <allocation>",
-    "Show the newest result of each health check of an allocation's services.",
+    "Show the latest result of each health check for an allocation's services.",
     flags=(JSON, VERBOSE),
     operands=(1, 1),
     examples=("nomadpy alloc checks 5f3a9c1e",),
 )
 def checks(call: Call) -> int:
-    """Show."""
+    """Show an allocation's health checks."""
     alloc = find_alloc(call.client, call.operand())
     found = call.client.get(f"/v1/client/allocation/{alloc['ID']}/checks", doing="querying checks")
     if call.formatted(found):

@@ -1,4 +1,4 @@
-"""`setup vault -check`."""
+"""The `setup vault -check` command."""
 
 from __future__ import annotations
 
@@ -10,15 +10,19 @@ from nomadpy.cli.output import say, section, table
 
 @command(
     "setup vault -check [options]",
-    "List the jobs that ask for Vault without an identity of their own for it.",
-    flags=(Flag("check", "Only look; nothing else is possible here."), JSON, VERBOSE),
+    "List jobs that use Vault but have no workload identity for it.",
+    flags=(
+        Flag("check", "Check jobs without making changes. This is the only supported mode."),
+        JSON,
+        VERBOSE,
+    ),
 )
 def vault(call: Call) -> int:
-    """Check."""
+    """List jobs that have no Vault workload identity."""
     if not call.options.on("check"):
         raise CliError(
-            "Vault is not part of this version, so there is nothing to set up for it.\n"
-            "Look for jobs that need it with: nomadpy setup vault -check"
+            "nomadpy does not configure Vault.\n"
+            "To find jobs that have no Vault workload identity, run: nomadpy setup vault -check"
         )
     found = call.client.get(
         "/v1/operator/upgrade-check/vault-workload-identity", doing="checking the jobs"
@@ -27,7 +31,7 @@ def vault(call: Call) -> int:
         return 0
     jobs = found["JobsWithoutVaultIdentity"]
     if not jobs:
-        say("No job asks for Vault without an identity for it")
+        say("No jobs are missing a Vault workload identity")
         return 0
     section(
         "Jobs Without Workload Identity for Vault",

@@ -1,4 +1,4 @@
-"""`simulate nodes`: register nodes that run no tasks, to test or measure servers."""
+"""The `simulate nodes` command, which registers simulated nodes to test or benchmark servers."""
 
 from __future__ import annotations
 
@@ -8,27 +8,35 @@ from nomadpy.cli.flags import Flag, many, number, text
 from nomadpy.cli.output import say
 
 FLAGS: tuple[Flag, ...] = (
-    number("count", "How many; 100 without the flag, or every row of a trace.", "num"),
-    text("shape", "uniform, big, hetero, or openb:FILE for the nodes of a trace.", "shape"),
-    text("mode", "static: heartbeats only. live: also report allocations running.", "mode"),
-    many("address", "host:port of a server's rpc port; may be given several times.", "addr"),
-    text("dc", "The nodes' datacenter; dc1 without the flag.", "datacenter"),
-    text("ca", "File with the cluster's CA.", "path"),
-    text("cert", "File with a client certificate.", "path"),
-    text("key", "File with its key.", "path"),
+    number("count", "The number of nodes. Defaults to 100, or to every row of a trace.", "num"),
+    text(
+        "shape",
+        "The node profile: uniform, big, hetero, or openb:FILE to load nodes from a trace.",
+        "shape",
+    ),
+    text(
+        "mode",
+        "The mode: static only sends heartbeats, and live also reports allocations as running.",
+        "mode",
+    ),
+    many("address", "A server's RPC address, as host:port. Can be repeated.", "addr"),
+    text("dc", "The nodes' datacenter. Defaults to dc1.", "datacenter"),
+    text("ca", "The cluster's CA certificate file.", "path"),
+    text("cert", "The client certificate file.", "path"),
+    text("key", "The private key file for the client certificate.", "path"),
 )
 
 
 @command(
     "simulate nodes [options]",
     "Register simulated nodes with a server and keep them alive until interrupted.\n\n"
-    "They take allocations and run nothing. Without -ca, -cert and -key they dial without TLS,\n"
-    "which servers allow on loopback only.",
+    "The nodes accept allocations but do not run tasks. "
+    "Without -ca, -cert, and -key, they connect without TLS, which servers allow only on loopback.",
     flags=FLAGS,
     general=False,
 )
 def nodes(call: Call) -> int:
-    """Run until interrupted."""
+    """Register simulated nodes to load test the servers."""
     options = call.options
     mode = options.text("mode", "static")
     if mode not in ("static", "live"):
@@ -38,7 +46,7 @@ def nodes(call: Call) -> int:
         raise UsageError("flag -count must be at least 1")
     files = [options.text(name) for name in ("ca", "cert", "key")]
     if any(files) and not all(files):
-        raise UsageError("flags -ca, -cert and -key go together")
+        raise UsageError("flags -ca, -cert, and -key must be used together")
 
     import asyncio
     from pathlib import Path
@@ -79,11 +87,11 @@ def nodes(call: Call) -> int:
 
 
 def _tell(count: int, seconds: float) -> None:
-    say(f"{count} nodes registered in {seconds:.2f} s; interrupt to end")
+    say(f"{count} nodes registered in {seconds:.2f} s. Press Ctrl-C to stop.")
 
 
 def _first(group: ExceptionGroup[Exception]) -> str:
-    """The text of the first fault in a group of them."""
+    """Return the message of the first error in an exception group."""
     fault: Exception = group
     while isinstance(fault, ExceptionGroup):
         fault = fault.exceptions[0]

@@ -1,4 +1,4 @@
-"""`simulate change`: show which allocations would move if nodes or jobs changed."""
+"""The `simulate change` command, which shows how allocations would move if nodes or jobs changed."""
 
 from __future__ import annotations
 
@@ -17,23 +17,23 @@ Row = dict[str, Any]
 
 @command(
     "simulate change [options]",
-    "Say what would move if something changed. Nothing is changed.\n"
-    "The changes are imagined all at once; what is placed is taken to become healthy.\n"
-    "Exit code 0: everything would have a place; 2: something would not.",
+    "Preview how allocations would move if nodes or jobs changed. This is a dry run.\n\n"
+    "The simulation applies all changes together and assumes that new allocations become healthy.\n\n"
+    "The exit code is 0 if all allocations would be placed, and 2 otherwise.",
     flags=(
-        many("node-down", "This node (name or id) fails.", "node"),
-        many("node-drain", "This node is drained.", "node"),
-        number("node-add", "So many nodes join.", "num"),
-        text("like", "They are like this node (name or id).", "node"),
-        many("job", "The job of this file is run.", "path"),
-        many("job-stop", "This job is stopped.", "job"),
+        many("node-down", "Simulate the failure of this node (name or ID).", "node"),
+        many("node-drain", "Simulate draining this node.", "node"),
+        number("node-add", "Simulate adding this many nodes.", "num"),
+        text("like", "The node (name or ID) to use as a template for added nodes.", "node"),
+        many("job", "Simulate running this job file.", "path"),
+        many("job-stop", "Simulate stopping this job.", "job"),
         JSON,
         VERBOSE,
     ),
     examples=("nomadpy simulate change -node-down 9d1f6a20",),
 )
 def change(call: Call) -> int:
-    """Ask and show."""
+    """Preview the effect of a node or job change."""
     options = call.options
     count = options.number("node-add")
     body: Row = {
@@ -44,7 +44,9 @@ def change(call: Call) -> int:
         "JobsStopped": options.many("job-stop"),
     }
     if not any(body.values()):
-        raise UsageError("say what changes: -node-down, -node-drain, -node-add, -job or -job-stop")
+        raise UsageError(
+            "Specify a change to simulate: -node-down, -node-drain, -node-add, -job, or -job-stop"
+        )
     found = call.client.put("/v1/simulate", body, doing="simulating")
     if not call.formatted(found):
         say(_summary(found))
@@ -65,10 +67,10 @@ def _summary(found: Row) -> str:
     ]
     missing = sum(one["Count"] for one in found["Unplaced"] or [])
     if missing:
-        parts.append(f"{missing} would find no place")
+        parts.append(f"{missing} would not be placed")
     if not parts:
         return "Nothing would move."
-    rest = "" if found["Settled"] else " The cluster did not come to rest within the simulation."
+    rest = "" if found["Settled"] else " The simulation ended before the cluster stabilized."
     return f"Allocations: {', '.join(parts)}.{rest}"
 
 
@@ -91,7 +93,7 @@ def _show(client: Client, found: Row) -> None:
         for one in unplaced:
             missing.append(f'Job "{one["JobID"]}":')
             missing += failures(client, {one["TaskGroup"]: one["Metrics"]}, "  ")
-        section("Without a place", each_line(missing))
+        section("Unplaced", each_line(missing))
     loads = [
         [
             one["Node"],

@@ -1,4 +1,4 @@
-"""`stack deploy`, `ls`, `ps`, `rm`: the jobs of one import as a whole, in the words of Docker Swarm."""
+"""The Docker Swarm-style `stack` commands, which manage the jobs from one import as a unit."""
 
 from __future__ import annotations
 
@@ -18,32 +18,35 @@ _USUAL_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-co
 
 @command(
     "stack deploy [options] [<stack>]",
-    """Run the services of a Compose file as jobs, with their secrets and volumes, or update them.
-
-Without -c the file is compose.yaml or docker-compose.yml. Without a name the stack is called like the project.
-The path of a file may stand in the place of the name.""",
+    "Deploy or update the services in a Compose file as jobs, along with their secrets and volumes.\n\n"
+    "The file defaults to compose.yaml or docker-compose.yml, and the stack name defaults to the Compose "
+    "project name. You can pass a file path in place of the stack name.",
     flags=(
-        many("c", "A Compose file; - is standard input. Later ones override earlier ones.", "path"),
-        many("compose-file", "The same as -c.", "path"),
+        many(
+            "c",
+            "A Compose file, or - for stdin. Can be repeated. Later files override earlier ones.",
+            "path",
+        ),
+        many("compose-file", "An alias for -c.", "path"),
         *APPLYING,
     ),
     operands=(0, 1),
     examples=("nomadpy stack deploy -c compose.yaml shop",),
 )
 def deploy(call: Call) -> int:
-    """Import and apply."""
+    """Deploy or update a Compose stack."""
     name, paths = call.operand(), [*call.options.many("c"), *call.options.many("compose-file")]
     if name.lower().endswith((".yaml", ".yml", ".json")):
         name, paths = "", [*paths, name]
     paths = paths or [one for one in _USUAL_FILES if os.path.exists(one)][:1]
     if not paths:
-        raise UsageError("This folder has no compose.yaml: name the file with -c")
+        raise UsageError("No compose.yaml in the current directory. Specify a file with -c.")
     return apply(call, converted(call, "compose", paths, name))
 
 
-@command("stack ls [options]", "List the stacks, with their jobs.", flags=(JSON,))
+@command("stack ls [options]", "List stacks and their jobs.", flags=(JSON,))
 def list_(call: Call) -> int:
-    """One row for each stack and namespace."""
+    """List stacks."""
     stacks: dict[tuple[str, str], list[str]] = {}
     for job in listed_jobs(call.client):
         if stack_name(job) and not job.get("ParentID"):
@@ -59,12 +62,12 @@ def list_(call: Call) -> int:
 
 @command(
     "stack ps [options] <stack>",
-    "List the allocations of a stack.",
+    "List a stack's allocations.",
     flags=(JSON, VERBOSE),
     operands=(1, 1),
 )
 def ps(call: Call) -> int:
-    """A job without allocations has a row too."""
+    """List a stack's allocations, including a row for each job that has none."""
     found: list[Row] = []
     rows: list[tuple[object, ...]] = []
     for job in _jobs_of(call, call.operand()):
@@ -90,11 +93,12 @@ def ps(call: Call) -> int:
 
 @command(
     "stack rm [options] <stack>...",
-    "Stop and purge the jobs of stacks, and delete the secrets that came from their files. Volumes stay.",
+    "Stop and purge the jobs in one or more stacks, and delete the secrets imported from their files. "
+    "Volumes are kept.",
     operands=(1, None),
 )
 def rm(call: Call) -> int:
-    """All stacks are looked up before one is removed."""
+    """Remove stacks, looking them all up before removing any."""
     remove(
         call.client, [job for name in dict.fromkeys(call.operands) for job in _jobs_of(call, name)]
     )
@@ -105,6 +109,7 @@ def _jobs_of(call: Call, name: str) -> list[Row]:
     found = [job for job in listed_jobs(call.client) if stack_name(job) == slug(name)]
     if not found:
         raise CliError(
-            f"There is no stack \"{name}\" in this namespace. `nomadpy stack ls -namespace='*'` lists all."
+            f'Stack "{name}" not found in this namespace. To list all stacks, run: '
+            "nomadpy stack ls -namespace='*'"
         )
     return found

@@ -1,4 +1,4 @@
-"""Bring a stack into the cluster, and take its jobs out again. What can be checked is checked before the first write."""
+"""Applies and removes stacks. All possible validation happens before the first write."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ Row = dict[str, Any]
 
 
 def listed_jobs(client: Client, namespace: str = "") -> list[Row]:
-    """The jobs of a namespace, with their meta."""
+    """Return the jobs in a namespace, including their metadata."""
     query = {"meta": True, **({"namespace": namespace} if namespace else {})}
     return client.get("/v1/jobs", query, doing="listing jobs") or []
 
 
 def stack_name(job: Row) -> str:
-    """The stack of a job, or ""."""
+    """Return a job's stack name, or ""."""
     return str((job.get("Meta") or {}).get(STACK_KEY, ""))
 
 
 def supply_command(variables: Variables) -> str:
-    """The command that stores the secrets which the files only name."""
+    """Return the command that stores the secrets the files reference but do not define."""
     where = (
         ""
         if variables.namespace == "default"
@@ -60,22 +60,25 @@ def apply(call: Call, stack: Stack) -> int:
         answers = [(job, _register(client, job)) for job in stack.jobs]
     except CliError as error:
         raise CliError(
-            f"{error}\nOnly the steps above were done. The same command does the rest."
+            f"{error}\nOnly the steps above were completed. Run the same command again to finish."
         ) from error
     for stub in left:
         if not pruned and not stub.get("ParentID"):
-            warn(f'Job "{one_line(stub["ID"])}" is no longer in the files; -prune removes it.')
+            warn(
+                f'Job "{one_line(stub["ID"])}" is no longer defined in the files. Use -prune to remove it.'
+            )
     followed = [] if call.options.on("detach") else answers
     statuses = {_follow(call, job, answer) for job, answer in followed if answer.get("EvalID")}
     for one in namespaces:
         say(
-            f"Its allocations: {proposed(client.settings, 'stack ps', [stack.name], namespace=one)}"
+            "To list the stack's allocations, run: "
+            f"{proposed(client.settings, 'stack ps', [stack.name], namespace=one)}"
         )
     return 1 if 1 in statuses else max(statuses, default=0)
 
 
 def remove(client: Client, jobs: list[Row]) -> None:
-    """Purge jobs with the secrets that were imported for them. Parents go first, so that nothing more is launched."""
+    """Purge jobs and their imported secrets. Remove parents first so that they launch no more children."""
     for stub in sorted(jobs, key=lambda one: bool(one.get("ParentID"))):
         path, where = f"/v1/job/{escaped(stub['ID'])}", {"namespace": stub["Namespace"]}
         job = None if stub.get("ParentID") else _find(client, path, stub["Namespace"])
@@ -98,7 +101,7 @@ def _find(client: Client, path: str, namespace: str) -> Row | None:
 
 
 def _left_over(stack: Stack, present: list[Row]) -> list[Row]:
-    """The stack's jobs that the files no longer have. Raises CliError if a job of the files is somebody else's."""
+    """Return the stack's jobs that are no longer in the files. Raises CliError if a job name is taken outside the stack."""
     wanted = {(job.namespace, job.id) for job in stack.jobs}
     for job in present:
         if (
@@ -106,10 +109,10 @@ def _left_over(stack: Stack, present: list[Row]) -> list[Row]:
             and stack_name(job) != stack.name
             and not job["Stop"]
         ):
-            owner = f'the stack "{stack_name(job)}"' if stack_name(job) else "no stack"
+            owner = f'stack "{stack_name(job)}"' if stack_name(job) else "no stack"
             raise CliError(
-                f'Nothing was changed: the job "{job["ID"]}" exists and belongs to {owner}, not to "{stack.name}". '
-                "Stop it, or use another name or namespace."
+                f'No changes were made: job "{job["ID"]}" already exists and belongs to {owner}, not to '
+                f'"{stack.name}". Stop it, or use a different name or namespace.'
             )
     own = [job for job in present if stack_name(job) == stack.name]
     return [
@@ -126,7 +129,10 @@ def _check_secrets(client: Client, stack: Stack, new_namespaces: list[str]) -> N
                 commands.append(f"nomadpy namespace apply {shlex.quote(one.namespace)}")
             commands.append(supply_command(one))
     if commands:
-        head = "Nothing was changed: the files name secrets that they do not hold. Store them, then try again:"
+        head = (
+            "No changes were made: the files reference secrets that they do not define. "
+            "Store the secrets, then try again:"
+        )
         raise CliError("\n  ".join([head, *dict.fromkeys(commands)]))
 
 
@@ -139,9 +145,9 @@ def _check_job(client: Client, job: JobText, pruned: list[Row]) -> None:
             doing=f'checking job "{job.id}"',
         )
     except ApiError as error:
-        # A service that was renamed asks for the port of the job that is about to go.
+        # A renamed service requests the same port as the job that is about to be removed.
         if not any(f'of job "{one["ID"]}"' in error.body for one in pruned):
-            raise CliError(f"{error}\nNothing was changed.") from error
+            raise CliError(f"{error}\nNo changes were made.") from error
 
 
 def _prepare(client: Client, stack: Stack, new_namespaces: list[str]) -> None:
@@ -174,7 +180,7 @@ def _create_volumes(client: Client, together: VolumeSet) -> None:
     else:
         nodes = [present[0][1] if present else ""]
     for node in nodes:
-        # A second volume of one name would let a task start without its data.
+        # A second volume with the same name would let a task start without its data.
         there = {name for name, its_node in present if its_node == node or not together.everywhere}
         for name in sorted(together.names - there):
             place = {"NodeID": node} if node else {"NodePool": _pool_of(client, together.namespace)}
@@ -188,7 +194,7 @@ def _create_volumes(client: Client, together: VolumeSet) -> None:
 
 
 def _pool_of(client: Client, namespace: str) -> str:
-    """The node pool in which imported jobs run, since they name none."""
+    """Return the node pool for imported jobs, which do not specify one."""
     found = _find(client, f"/v1/namespace/{escaped(namespace)}", namespace) or {}
     return str((found.get("NodePoolConfiguration") or {}).get("Default") or "default")
 
@@ -205,7 +211,7 @@ def _register(client: Client, job: JobText) -> Row:
 
 
 def _follow(call: Call, job: JobText, answer: Row) -> int:
-    """The first evaluation of a job with dependencies only says that it waits. By now it may have a deployment."""
+    """Monitor a job. One with dependencies may have gained a deployment since its first evaluation, which only waits."""
     if any(group.get("DependsOn") for group in job.job["TaskGroups"]):
         latest = _find(call.client, f"/v1/job/{job.id}/deployment", job.namespace)
         if latest and latest["CreateIndex"] > answer["EvalCreateIndex"]:

@@ -26,13 +26,14 @@ _KINDS = {
 
 @command(
     "status [options] [<identifier>]",
-    "Show whatever has this id: job, allocation, node, evaluation or deployment. Without one: the jobs.",
+    "Show the status of a job, allocation, node, evaluation, or deployment by ID or ID prefix. "
+    "With no argument, list jobs.",
     flags=(UI, VERBOSE),
     operands=(0, 1),
     examples=("nomadpy status", "nomadpy status web"),
 )
 def status(call: Call) -> int:
-    """Find out what it is and show that."""
+    """List jobs or show any object by ID."""
     from nomadpy.cli import main
     from nomadpy.cli.job import status as job_status
 
@@ -59,36 +60,36 @@ def status(call: Call) -> int:
         }
     if not kinds:
         raise CliError(
-            f'Nothing has the prefix or ID "{name}". '
-            f"See the jobs with: {proposed(call.client.settings, 'job status')}"
+            f'No object matches the prefix or ID "{name}". To list jobs, run: '
+            f"{proposed(call.client.settings, 'job status')}"
         )
     if len(kinds) > 1:
         options = ", ".join(
             proposed(call.client.settings, _KINDS.get(kind, "job status"), [name])
             for kind in sorted(kinds)
         )
-        raise CliError(f'"{name}" may be several things; ask for one of: {options}')
+        raise CliError(f'"{name}" matches multiple object types. Run one of: {options}')
     command_name = _KINDS.get(kinds.pop(), "job status")
     return main.main([*command_name.split(), *flags, name])
 
 
 @command("version [options]", "Print the version.", flags=(JSON,), general=False)
 def version(call: Call) -> int:
-    """Print."""
+    """Print the version."""
     if call.formatted({"Version": __version__, "NomadVersion": NOMAD_COMPATIBLE}):
         return 0
-    say(f"Nomadpy v{__version__}\nServes the API of Nomad v{NOMAD_COMPATIBLE}")
+    say(f"Nomadpy v{__version__}\nCompatible with the Nomad v{NOMAD_COMPATIBLE} API")
     return 0
 
 
 @command(
     "server members [options]",
-    "List the servers.",
-    flags=(Flag("detailed", "With every tag."), JSON, UI, VERBOSE),
+    "List servers and their status.",
+    flags=(Flag("detailed", "Include each server's tags."), JSON, UI, VERBOSE),
     examples=("nomadpy server members",),
 )
 def members(call: Call) -> int:
-    """List."""
+    """List servers."""
     found = call.client.get("/v1/agent/members", doing="querying servers")
     rows = sorted(found.get("Members") or [], key=lambda m: str(m["Name"]))
     open_page(call, "servers")
@@ -124,7 +125,9 @@ def members(call: Call) -> int:
     say(table("Name|Address|Port|Status|Leader|Raft Version|Build|Datacenter|Region", lines))
     say("\nBuild is the Nomad API version. For nomadpy versions, run `nomadpy cluster status`.")
     if not leader:
-        say("\nNo cluster leader: the servers are electing one, or most of them are down.")
+        say(
+            "\nNo cluster leader: an election is in progress, or a majority of the servers are down."
+        )
     return 0
 
 
@@ -134,18 +137,18 @@ def _leader(call: Call, region: str | None) -> str:
             call.client.get("/v1/status/leader", {"region": region}, doing="querying leader")
         )
     except CliError:
-        # Without a leader the list is what one wants to see all the more.
+        # The member list matters most when there is no leader.
         return ""
 
 
 @command(
     "server join [options] <addr>...",
-    "Join the asked server to others.",
+    "Join the server at -address to one or more other servers.",
     operands=(1, None),
     examples=("nomadpy server join 10.0.0.2:4648",),
 )
 def join(call: Call) -> int:
-    """Join."""
+    """Join this server to other servers."""
     from urllib.parse import urlencode
 
     path = "/v1/agent/join?" + urlencode([("address", a) for a in call.operands])
@@ -158,51 +161,54 @@ def join(call: Call) -> int:
 
 @command(
     "server force-leave [options] <node>",
-    "Treat a failed server as gone.",
-    flags=(Flag("prune", "Forget it altogether."),),
+    "Force a failed server into the left state.",
+    flags=(Flag("prune", "Also remove the server from the member list."),),
     operands=(1, 1),
 )
 def force_leave(call: Call) -> int:
-    """Force."""
+    """Force a failed server to leave the cluster."""
     query = {"node": call.operand(), "prune": call.options.on("prune") or None}
     call.client.put("/v1/agent/force-leave", None, query, doing="force-leaving server")
     return 0
 
 
 @command(
-    "system gc [options]", "Collect garbage now: old evaluations, allocations, jobs and nodes."
+    "system gc [options]",
+    "Garbage collect old evaluations, allocations, jobs, and nodes immediately.",
 )
 def gc(call: Call) -> int:
-    """Collect."""
+    """Run garbage collection."""
     call.client.put("/v1/system/gc", doing="running system garbage-collection")
     return 0
 
 
-@command("system reconcile summaries [options]", "Count the job summaries anew.")
+@command("system reconcile summaries [options]", "Recalculate all job summaries.")
 def reconcile(call: Call) -> int:
-    """Reconcile."""
+    """Recalculate job summaries."""
     call.client.put("/v1/system/reconcile/summaries", doing="reconciling summaries")
     return 0
 
 
 @command(
     "monitor [options]",
-    "Show the log of an agent and follow it: that of the one that is asked, or of another node or server.",
+    "Stream an agent's logs. Use -node-id or -server-id to select an agent other than the one at -address.",
     flags=(
-        text("log-level", "trace, debug, info (the default), warn or error.", "level"),
-        Flag("log-include-location", "Show the file and line that each message comes from."),
-        text("node-id", "The node whose log is wanted: its id, or a prefix of it.", "node-id"),
-        text("server-id", 'The server whose log is wanted: its name, or "leader".', "server-id"),
-        Flag("json", "Show lines of JSON."),
+        text(
+            "log-level", "The log level: trace, debug, info (the default), warn, or error.", "level"
+        ),
+        Flag("log-include-location", "Include the source file and line in each log message."),
+        text("node-id", "The ID or ID prefix of the node to monitor.", "node-id"),
+        text("server-id", 'The name of the server to monitor, or "leader".', "server-id"),
+        Flag("json", "Print each log message as JSON."),
     ),
     examples=("nomadpy monitor -log-level debug",),
 )
 def monitor(call: Call) -> int:
-    """Follow."""
+    """Stream an agent's logs."""
     options = call.options
     node, server = options.text("node-id"), options.text("server-id")
     if node and server:
-        raise CliError("Name a node or a server, not both.")
+        raise CliError("-node-id and -server-id are mutually exclusive")
     query = {
         "log_level": options.text("log-level") or None,
         "log_include_location": options.on("log-include-location") or None,
@@ -218,9 +224,11 @@ def monitor(call: Call) -> int:
     return 0
 
 
-@command("agent-info [options]", "Show what the agent says about itself.", flags=(JSON,))
+@command(
+    "agent-info [options]", "Show status information for the agent at -address.", flags=(JSON,)
+)
 def agent_info(call: Call) -> int:
-    """Show."""
+    """Show the local agent's status."""
     found = call.client.get("/v1/agent/self", doing="querying agent info")
     if call.formatted(found):
         return 0

@@ -1,7 +1,7 @@
-"""Print what a task wrote, without letting the task control the terminal.
+"""Prints task output without letting the task control the terminal.
 
-Lines, tabs and colours stay. Every other control sequence is spelled out: it could set the window's title, write to the
-clipboard or hide earlier lines. Pipes and files get the task's bytes unchanged.
+Newlines, tabs, and colors are preserved. All other control sequences are escaped, because they could set the window
+title, write to the clipboard, or hide earlier lines. Pipes and files receive the bytes unchanged.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _UNFINISHED = re.compile(r"(\r|\x1b(\[[0-9;:]{0,64})?)\Z")
 
 
 def write(chunks: Iterable[bytes]) -> None:
-    """Write each chunk to the standard output as it comes."""
+    """Write each chunk to stdout as it arrives."""
     out, terminal = sys.stdout.buffer, sys.stdout.isatty()
     coloured = False
     try:
@@ -34,7 +34,7 @@ def write(chunks: Iterable[bytes]) -> None:
 
 
 def for_terminal(chunks: Iterable[bytes]) -> Iterator[str]:
-    """Yield the text of `chunks`. It does not depend on where they are cut."""
+    """Yield sanitized text. The result does not depend on chunk boundaries."""
     decode = codecs.getincrementaldecoder("utf-8")("backslashreplace").decode
     held = ""
     for chunk in chunks:
@@ -46,7 +46,7 @@ def for_terminal(chunks: Iterable[bytes]) -> Iterator[str]:
 
 
 def _escaped(text: str) -> str:
-    # Each step of a progress bar gets a line of its own.
+    # Put each progress bar update on its own line.
     parts = _COLOUR.split(text.replace("\r\n", "\n").replace("\r", "\n"))
     parts[::2] = map(printable, parts[::2])
     return "".join(parts)

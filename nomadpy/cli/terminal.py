@@ -1,6 +1,6 @@
-"""What the terminal can do: its width, colours, and a block of lines that is painted anew in place.
+"""Terminal support: size, colors, and a block of lines that is redrawn in place.
 
-Off a terminal there are no colours and no block: what reads a pipe or a file gets plain lines.
+Pipes and files get plain lines, with no colors or redrawing.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from nomadpy.cli.flags import Options
 from nomadpy.printable import printable
 
 PAINT_S = 0.2
-"""How often clocks in a live block move on."""
+"""How often a live block is redrawn."""
 _CODES = {"bold": "1", "dim": "2", "red": "31", "green": "32", "yellow": "33", "cyan": "36"}
 _TRUE = ("1", "t", "true")
 
 
 class Span(NamedTuple):
-    """Text of one colour. colour: a name of _CODES, or "" for the terminal's own."""
+    """A run of text in one color, given as a key of _CODES or "" for the terminal's default."""
 
     text: str
     colour: str = ""
@@ -33,7 +33,7 @@ Line = list[Span]
 
 
 def wants_colour(options: Options, stream: TextIO) -> bool:
-    """Whether to colour what goes to a stream: flags first, then the environment, then whether it is a terminal."""
+    """Return whether to use color on a stream, checking flags, then the environment, then whether it is a terminal."""
     if options.on("no-color"):
         return False
     if options.on("force-color"):
@@ -44,12 +44,12 @@ def wants_colour(options: Options, stream: TextIO) -> bool:
 
 
 def is_terminal(stream: TextIO) -> bool:
-    """Whether lines can be painted again there. TERM=dumb says that they cannot."""
+    """Return whether the stream supports redrawing lines. TERM=dumb means that it does not."""
     return stream.isatty() and os.environ.get("TERM", "dumb") != "dumb"
 
 
 def painted(line: Line, width: int, *, colour: bool) -> str:
-    """A line cut to a width, with its colours."""
+    """Render a line with its colors, truncated to a width."""
     parts: list[str] = []
     left = width
     for span in line:
@@ -61,14 +61,14 @@ def painted(line: Line, width: int, *, colour: bool) -> str:
 
 
 def columns_of(text: str) -> int:
-    """How many columns a text takes: East Asian characters take two, combining ones none."""
+    """Return a string's display width. East Asian characters take two columns, and combining characters take none."""
     if text.isascii():
         return len(text)
     return sum(_columns(character) for character in text)
 
 
 def size_of(stream: TextIO) -> tuple[int, int]:
-    """Columns and lines of a terminal now; 80 and 24 where it does not say."""
+    """Return the terminal's current columns and lines, or 80 by 24 if unknown."""
     try:
         found = os.get_terminal_size(stream.fileno())
     except (OSError, ValueError):
@@ -77,9 +77,9 @@ def size_of(stream: TextIO) -> tuple[int, int]:
 
 
 class LiveBlock:
-    """Lines at the end of the output that are painted anew in place until the block is closed.
+    """A block of lines at the end of the output that is redrawn in place until it is closed.
 
-    lines: called by a thread of its own every PAINT_S, with the number of columns.
+    A background thread calls `lines` with the terminal width every PAINT_S.
     """
 
     def __init__(
@@ -91,17 +91,17 @@ class LiveBlock:
         self._lock = threading.Lock()
         self._ended = threading.Event()
         self._shown: list[int] = []
-        """Columns of each line that stands there."""
+        """The width of each line currently on screen."""
         self._thread = threading.Thread(target=self._run, name="live-block", daemon=True)
         self._thread.start()
 
     def above(self, text: str) -> None:
-        """Print lines that stay, above the block."""
+        """Print permanent lines above the block."""
         with self._lock:
             self._paint(before=text)
 
     def close(self) -> None:
-        """Leave the last state of the block standing. Nothing is painted after that."""
+        """Stop redrawing and leave the block's final state on screen."""
         if self._ended.is_set():
             return
         self._ended.set()
@@ -110,7 +110,7 @@ class LiveBlock:
             self._paint()
 
     def _run(self) -> None:
-        # A terminal that went away ends the painting; the command itself sees it at its next line.
+        # Stop drawing if the terminal is gone. The command will notice on its next write.
         with contextlib.suppress(OSError, ValueError):
             while not self._ended.is_set():
                 with self._lock:
@@ -119,10 +119,10 @@ class LiveBlock:
 
     def _paint(self, before: str = "") -> None:
         columns, rows = size_of(self._stream)
-        # A line that fills the last column may wrap, and one line more than fits cannot be painted over.
+        # A line that fills the last column may wrap, and lines that scroll off the screen cannot be redrawn.
         width = max(columns - 1, 1)
         lines = self._lines(width)[: max(rows - 1, 1)]
-        # A terminal that became narrower has wrapped what stood there.
+        # If the terminal got narrower, it has rewrapped the existing lines.
         up = sum(-(-shown // columns) or 1 for shown in self._shown)
         parts = [f"\x1b[{up}A" if up else "", "\r\x1b[J"]
         if before:

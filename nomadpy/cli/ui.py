@@ -1,4 +1,4 @@
-"""`ui`: open the web interface, at a job, an allocation or a node if one is named."""
+"""The `ui` command, which opens the web UI, optionally at a job, allocation, or node."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ _PAGES = {"allocs": "allocations", "nodes": "clients"}
 
 @command(
     "ui [options] [<identifier>]",
-    "Open the web interface in your browser. An identifier opens the page of that job, allocation or node.",
+    "Open the web UI in your browser. Pass an identifier to go directly to a job, allocation, or node.",
     flags=(
-        Flag("authenticate", "Sign in there with your token, by a link that works once."),
-        Flag("show-url", "Print the address instead of opening it."),
+        Flag("authenticate", "Sign in with your token through a one-time link."),
+        Flag("show-url", "Print the URL instead of opening it."),
     ),
     operands=(0, 1),
     examples=("nomadpy ui", "nomadpy ui web"),
 )
 def ui(call: Call) -> int:
-    """Open."""
+    """Open the web UI."""
     address = call.client.settings.address.rstrip("/")
     if not address.startswith(("http://", "https://")):
         raise CliError(
-            f"A browser cannot reach {address}: give the agent's http address with -address"
+            f"A browser cannot open {address}. Specify the agent's HTTP address with -address."
         )
     url = f"{address}/ui/" + (_page(call.client, call.operand()) if call.operands else "")
     secret = ""
@@ -41,14 +41,14 @@ def ui(call: Call) -> int:
     from nomadpy.cli.acl.login_callback import open_browser
 
     if not open_browser(url + secret):
-        say(f"There is no browser on this machine. Open this address in yours:\n\n{url}{secret}")
+        say(f"No browser is available on this machine. Open this URL manually:\n\n{url}{secret}")
         return 0
     say(f'Opening URL "{url}"' + (" with one-time token" if secret else ""))
     return 0
 
 
 def _page(client: Client, name: str) -> str:
-    """The path below /ui/ of what has this id or name. Raises CliError for nothing and for several."""
+    """Return the path under /ui/ for an ID or name. Raises CliError unless exactly one object matches."""
     jobs = client.get(
         "/v1/jobs",
         {"prefix": name, "namespace": client.settings.namespace or "*"},
@@ -65,9 +65,9 @@ def _page(client: Client, name: str) -> str:
             for one in (matches or {}).get(kind) or []
         ]
     if not found:
-        raise CliError(f'No job, allocation or node has the prefix or ID "{name}"')
+        raise CliError(f'No job, allocation, or node matches the prefix or ID "{name}"')
     if len(found) > 1:
         raise CliError(
-            f'"{name}" may be several things; type more of it:\n\n' + "\n".join(found[:20])
+            f'"{name}" matches multiple objects. Use a longer prefix.\n\n' + "\n".join(found[:20])
         )
     return found[0]

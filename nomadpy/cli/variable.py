@@ -1,4 +1,4 @@
-"""`var ...`: specifications, reading, writing, listing and purging variables."""
+"""The `var` commands that read, write, list, and purge variables."""
 
 from __future__ import annotations
 
@@ -22,28 +22,29 @@ from nomadpy.printable import printable
 
 _CHECK_INDEX = number(
     "check-index",
-    "Only if the variable's modify index is still this; 0: only if there is none.",
+    "Proceed only if the variable's modify index matches this value. "
+    "Use 0 to require that the variable does not exist.",
     "index",
 )
 
 
-_TEMPLATE = text("template", "Print it by a template of Go's text/template.", "template")
+_TEMPLATE = text("template", "The Go template to use with -out=go-template.", "template")
 
 
 def out_flag(*forms: str) -> Flag:
-    """-out with the forms a command knows."""
-    return text("out", f"The form of the output: {', '.join(forms)}.", "form")
+    """Define the -out flag with the formats that a command supports."""
+    return text("out", f"The output format: {', '.join(forms)}.", "form")
 
 
 @command(
     "var init [options] [<filename>]",
-    "Write an example specification of a variable, spec.nv.hcl or spec.nv.json without a name.",
-    flags=(out_flag("hcl", "json"), Flag("quiet", "Say nothing when it is written.")),
+    "Create an example variable specification. The file name defaults to spec.nv.hcl or spec.nv.json.",
+    flags=(out_flag("hcl", "json"), Flag("quiet", "Suppress the success message.")),
     operands=(0, 1),
     general=False,
 )
 def init(call: Call) -> int:
-    """Write a file that does not exist yet."""
+    """Create an example variable specification."""
     form = _form(call, ("hcl", "json"), "hcl")
     path = call.operand() or f"spec.nv.{form}"
     content = as_hcl(EXAMPLE) if form == "hcl" else as_json(EXAMPLE)
@@ -57,7 +58,7 @@ def init(call: Call) -> int:
     "var get [options] <path>",
     "Show a variable.",
     flags=(
-        text("item", "Print only the value of this item, without a newline.", "key"),
+        text("item", "Print only this item's value, with no trailing newline.", "key"),
         out_flag("table", "json", "hcl", "none", "go-template"),
         _TEMPLATE,
         UI,
@@ -66,7 +67,7 @@ def init(call: Call) -> int:
     examples=("nomadpy var get nomad/jobs/web", "nomadpy var get -item password nomad/jobs/web"),
 )
 def get(call: Call) -> int:
-    """Show."""
+    """Show a variable."""
     form = _form(call, ("table", "json", "hcl", "none", "go-template"), _usual("table"))
     try:
         variable = call.client.get(path_of(call.operand()), doing="retrieving variable")
@@ -74,7 +75,7 @@ def get(call: Call) -> int:
         if error.code == 404 and error.body == "variable not found":
             see = proposed(call.client.settings, "var list")
             raise CliError(
-                f'Variable "{call.operand()}" not found. See them with: {see}'
+                f'Variable "{call.operand()}" not found. To list variables, run: {see}'
             ) from error
         raise
     open_page(call, _page(variable))
@@ -83,7 +84,7 @@ def get(call: Call) -> int:
         items = variable.get("Items") or {}
         if key not in items:
             raise CliError(f'Variable "{call.operand()}" does not contain item "{key}"')
-        # A program gets the value as it is; a terminal is not steered by it.
+        # Pipes get the raw value. On a terminal, escape control sequences.
         sys.stdout.write(printable(items[key]) if sys.stdout.isatty() else items[key])
         sys.stdout.flush()
         return 0
@@ -93,37 +94,37 @@ def get(call: Call) -> int:
 
 @command(
     "var put [options] <path|@file|-> [@file|-] [<key>=<value>...]",
-    """Create a variable, or write it anew.
-
-The specification comes from a file (@file) or standard input (-, with -in), the items from there and from
-key=value; the value may be a file's content (key=@file) or standard input (key=-). A value that begins with
-@ or - is written \\@ and \\-. A variable that exists is only overwritten with -force, or when the index is
-right: that of -check-index, or the ModifyIndex of the specification.""",
+    "Create or update a variable.\n\n"
+    "Pass items as key=value, or in a specification from a file (@file) or stdin (-, with -in). "
+    "To read a value from a file, use key=@file, and to read it from stdin, use key=-. "
+    "Escape a leading @ or - in a value as \\@ or \\-.\n\n"
+    "To overwrite an existing variable, use -force or provide its current modify index, either with "
+    "-check-index or as ModifyIndex in the specification.",
     flags=(
         _CHECK_INDEX,
-        Flag("force", "Write whatever is there now."),
+        Flag("force", "Overwrite the variable regardless of its modify index."),
         text(
             "in",
-            "The form of a specification whose file does not tell: json (the default) or hcl.",
+            "The specification format, if the file name does not indicate it: json (the default) or hcl.",
             "form",
         ),
         out_flag("none", "json", "hcl", "table", "go-template"),
         _TEMPLATE,
         UI,
-        Flag("verbose", "Say what is done, on standard error."),
+        Flag("verbose", "Print progress messages to stderr."),
     ),
     operands=(1, None),
     examples=("nomadpy var put nomad/jobs/web user=app password=example",),
 )
 def put(call: Call) -> int:
-    """Write, with a check unless forced."""
+    """Write a variable, using check-and-set unless forced."""
     options = call.options
     form = _form(call, ("none", "json", "hcl", "table", "go-template"), _usual("none"))
     if options.on("force") and "check-index" in options.given:
-        raise UsageError("-force and -check-index exclude each other")
+        raise UsageError("-force and -check-index are mutually exclusive")
     variable = described(call, call.operands)
     if not variable.get("Path"):
-        raise UsageError("A path is needed, as the first argument or in the specification")
+        raise UsageError("Specify a path, either as the first argument or in the specification")
     query: dict[str, Any] = {}
     if not options.on("force"):
         given = options.number("check-index")
@@ -149,11 +150,11 @@ def put(call: Call) -> int:
 
 @command(
     "var list [options] [<prefix>]",
-    "List variables, or those whose path begins with a prefix.",
+    "List variables, optionally limited to a path prefix.",
     flags=(
-        text("filter", "Show only what the expression matches.", "expression"),
-        number("per-page", "How many to show."),
-        text("page-token", "Where to begin: the token that the page before named.", "token"),
+        text("filter", "Filter the results with an expression.", "expression"),
+        number("per-page", "The number of results per page."),
+        text("page-token", "The pagination token to start from.", "token"),
         out_flag("table", "terse", "json", "go-template"),
         _TEMPLATE,
         UI,
@@ -162,7 +163,7 @@ def put(call: Call) -> int:
     examples=("nomadpy var list nomad/jobs",),
 )
 def list_(call: Call) -> int:
-    """List."""
+    """List variables."""
     options = call.options
     form = _form(call, ("table", "terse", "json", "go-template"), _usual("table"))
     query = {
@@ -193,19 +194,19 @@ def list_(call: Call) -> int:
             flags.append(f"-per-page={size}")
         words = [*flags, "-page-token", token, *call.operands]
         again = proposed(call.client.settings, "var list", words)
-        warn(f"There are more. To see the next page:\n\n{again}")
+        warn(f"More results are available. To see the next page, run:\n\n{again}")
     return 0
 
 
 @command(
     "var purge [options] <path>",
-    "Remove a variable for good.",
+    "Permanently delete a variable.",
     flags=(_CHECK_INDEX,),
     operands=(1, 1),
     examples=("nomadpy var purge nomad/jobs/web",),
 )
 def purge(call: Call) -> int:
-    """Remove."""
+    """Permanently delete a variable."""
     given = call.options.number("check-index")
     answer = call.client.raw("DELETE", path_of(call.operand()), query={"cas": given})
     if answer.status == 409:
@@ -219,12 +220,12 @@ def purge(call: Call) -> int:
 
 
 def path_of(path: str) -> str:
-    """The API's path of a variable. Slashes of its own stay, all else is escaped."""
+    """Return a variable's API path, escaping everything except slashes."""
     return f"/v1/var/{quote(path, safe='/~')}"
 
 
 def described(call: Call, words: list[str]) -> dict[str, Any]:
-    """The variable that a command line describes: a path or a specification, another specification, items."""
+    """Build a variable from the command line: a path or specification, an optional specification, and items."""
     taken = _Standard()
     first, *rest = words
     variable: dict[str, Any] = {}
@@ -233,7 +234,7 @@ def described(call: Call, words: list[str]) -> dict[str, Any]:
     else:
         if rest and (rest[0] == "-" or (rest[0].startswith("@") and "=" not in rest[0])):
             variable = _spec(call, rest.pop(0), taken)
-        # The path on the line is where it goes, and what was at another path is not what is checked there.
+        # The path on the command line wins, so a modify index from a different path does not apply.
         if variable.get("Path") not in (None, first):
             variable.pop("ModifyIndex", None)
         variable["Path"] = first
@@ -241,18 +242,18 @@ def described(call: Call, words: list[str]) -> dict[str, Any]:
     for word in rest:
         key, equals, value = word.partition("=")
         if not equals or not key:
-            raise UsageError(f'"{word}" is not key=value')
+            raise UsageError(f'Expected key=value, got "{word}"')
         items[key] = _value(value, taken)
     if items or "Items" in variable:
         variable["Items"] = items
     if variable.get("Namespace") and call.client.settings.namespace:
-        # The flag or the environment decides, as for every command.
+        # As with every command, the flag or the environment takes precedence.
         del variable["Namespace"]
     return variable
 
 
 def decoded(client: Client, answer: Answered, doing: str) -> Any:
-    """The JSON of an answer; None for an empty one. Raises ApiError for any status but 2xx."""
+    """Return a response's JSON body, or None if it is empty. Raises ApiError for any status other than 2xx."""
     import json
 
     if not 200 <= answer.status < 300:
@@ -277,19 +278,19 @@ def show(call: Call, variable: dict[str, Any], form: str) -> None:
 
 
 class _Standard:
-    """Standard input, which can be read once."""
+    """Stdin, which can be read only once."""
 
     def __init__(self) -> None:
         self._taken = False
 
     def read(self) -> str:
         if self._taken:
-            raise UsageError("standard input (-) can be named only once")
+            raise UsageError("stdin (-) can be used only once")
         self._taken = True
         return sys.stdin.buffer.read().decode("utf-8", "surrogateescape")
 
     def specification(self) -> str:
-        """A text in any encoding that says what it is."""
+        """Read a specification, detecting its encoding."""
         try:
             return read_text(self.read().encode("utf-8", "surrogateescape"))
         except ValueError as fault:
@@ -299,7 +300,7 @@ class _Standard:
 def _spec(call: Call, word: str, standard: _Standard) -> dict[str, Any]:
     default = call.options.text("in") or "json"
     if default not in ("json", "hcl"):
-        raise UsageError(f'-in is json or hcl, not "{default}"')
+        raise UsageError(f'-in must be json or hcl, not "{default}"')
     if word == "-":
         return read_spec(standard.specification(), default, name="standard input")
     path = word.removeprefix("@")
@@ -315,13 +316,13 @@ def _value(value: str, standard: _Standard) -> str:
 
 
 def _file(path: str) -> str:
-    """A file as an item's value: every character as it is, line ends too."""
+    """Read a file as an item value, preserving every character, including line endings."""
     try:
         return Path(path).read_bytes().decode("utf-8")
     except OSError as cause:
-        raise CliError(f"{path} cannot be read: {cause.strerror}") from cause
+        raise CliError(f"Cannot read {path}: {cause.strerror}") from cause
     except UnicodeDecodeError as cause:
-        raise CliError(f"{path} is not text in UTF-8; encode it first (base64)") from cause
+        raise CliError(f"{path} is not valid UTF-8. Encode it with base64 first.") from cause
 
 
 def _send(
@@ -333,7 +334,7 @@ def _send(
         data = json.dumps(variable).encode()
         data.decode("ascii")
     except UnicodeError as cause:
-        raise CliError("a value is not text in UTF-8; encode it first (base64)") from cause
+        raise CliError("A value is not valid UTF-8. Encode it with base64 first.") from cause
     return call.client.raw(method, path, data=data, query=query)
 
 
@@ -343,18 +344,18 @@ def _explain_conflict(answer: Answered, check: int | None, *, force: bool) -> No
     other = json.loads(answer.body)
     there = other["ModifyIndex"]
     if check is None or (not there and not check):
-        raise CliError(
-            f'The variable "{other["Path"]}" is locked; only the holder of its lock can change it'
-        )
+        raise CliError(f'Variable "{other["Path"]}" is locked. Only the lock holder can modify it.')
     if not there:
-        # A lock hides what is there.
+        # A lock hides the current contents.
         raise CliError(
-            f"The check index {check} does not hold: there is no such variable, or it is locked"
+            f"Check index {check} does not match: the variable does not exist or is locked"
         )
     ways = f"-check-index={there}" + (" or -force" if force else "")
+    problem = "already exists" if check == 0 else f"does not match check index {check}"
     raise CliError(
-        f"The check index {check} does not hold: the variable on the server has index {there}"
-        f" (written {stamp(other['ModifyTime'])}).\nIf you are sure, add {ways}."
+        f'Variable "{other["Path"]}" {problem} '
+        f"(modify index {there}, last updated {stamp(other['ModifyTime'])}).\n"
+        f"To proceed anyway, add {ways}."
     )
 
 
@@ -364,12 +365,12 @@ def _form(call: Call, forms: tuple[str, ...], default: str) -> str:
     if template and not call.options.text("out"):
         return "go-template"
     if form not in forms:
-        raise UsageError(f'-out is one of {", ".join(forms)}, not "{form}"')
+        raise UsageError(f'-out must be one of {", ".join(forms)}, not "{form}"')
     if template != (form == "go-template"):
-        raise UsageError("-out=go-template and -template go together")
+        raise UsageError("-out=go-template and -template must be used together")
     return form
 
 
 def _usual(on_a_terminal: str) -> str:
-    """For people on a terminal, JSON for programs."""
+    """Return the default format: human-readable on a terminal, and JSON otherwise."""
     return on_a_terminal if sys.stdout.isatty() else "json"

@@ -1,7 +1,7 @@
-"""`var lock`: hold a variable's lock while a command runs, and end the command when the lock is lost.
+"""The `var lock` command, which holds a variable's lock while a command runs and stops the command if the lock is lost.
 
-The lease is counted from before the request that renewed it was sent, so the command here believes itself the holder
-for no longer than the servers do. When it is lost, the command is ended before the lock's delay is over.
+The lease is measured from before the renewal request is sent, so this process never assumes that it holds the lock for
+longer than the servers do. If the lock is lost, the command is stopped before the lock delay expires.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class _LostError(Exception):
-    """The lock is not ours any more, or nobody can say so in time."""
+    """The lock was lost, or ownership could not be confirmed in time."""
 
 
 class _Held(NamedTuple):
-    """What acquiring gave. ends: monotonic seconds."""
+    """An acquired lock. `ends` is the lease expiration in monotonic seconds."""
 
     lock_id: str
     fence: int
@@ -47,45 +47,52 @@ class _Held(NamedTuple):
 
 @command(
     "var lock [options] <path|@file> [@file] <command>...",
-    """Run a command while this machine holds the lock of a variable.
-
-It waits for the lock, renews it until the command ends, releases it, and ends as the command did. When the
-lock is lost the command is told to end (SIGTERM), and killed 5 seconds later; the exit code is 1 then.
-The command sees NOMADPY_LOCK_PATH, NOMADPY_LOCK_ID and NOMADPY_LOCK_INDEX, a number that grows with every
-holder: give it along with each write to a store that can refuse older ones.""",
+    "Run a command while holding a variable's lock.\n\n"
+    "Waits for the lock, renews it while the command runs, releases it, and exits with the command's "
+    "exit code. If the lock is lost, the command receives SIGTERM, followed by SIGKILL 5 seconds later, "
+    "and the exit code is 1.\n\n"
+    "The command's environment includes NOMADPY_LOCK_PATH, NOMADPY_LOCK_ID, and NOMADPY_LOCK_INDEX. "
+    "The index increases with each holder, so you can use it as a fencing token.",
     flags=(
         text(
             "ttl",
-            "How long the lock lasts without a renewal: 10s to 24h, 15s by default.",
+            "How long the lock lasts without renewal, from 10s to 24h. Defaults to 15s.",
             "duration",
         ),
-        text("delay", "How long nobody can have a lock that was lost; 15s by default.", "duration"),
+        text(
+            "delay",
+            "How long a lost lock is unavailable before it can be acquired again. Defaults to 15s.",
+            "duration",
+        ),
         number(
             "max-retry",
-            "How many renewals in a row may fail; 5 by default, and never beyond the ttl.",
+            "The number of consecutive renewal failures to tolerate within the TTL. Defaults to 5.",
         ),
-        Flag("early-return", "Do not wait when another holds the lock: end with 1."),
-        Flag("shell", "Run the command by $SHELL; the default. -shell=false runs it as it stands."),
+        Flag("early-return", "Exit with code 1 instead of waiting if the lock is already held."),
+        Flag(
+            "shell",
+            "Run the command with $SHELL. Set to false to run it directly. Defaults to true.",
+        ),
         text(
             "in",
-            "The form of a specification whose file does not tell: json (the default) or hcl.",
+            "The specification format, if the file name does not indicate it: json (the default) or hcl.",
             "form",
         ),
-        Flag("verbose", "Say what is done, on standard error."),
+        Flag("verbose", "Print progress messages to stderr."),
     ),
     operands=(2, None),
     flags_end_after=1,
     examples=("nomadpy var lock locks/backup ./backup.sh",),
 )
 def lock(call: Call) -> int:
-    """Acquire, run, release."""
+    """Run a command while holding a variable's lock."""
     clock = SystemClock()
     words = call.operands
     count = 2 if len(words) > 2 and words[1].startswith("@") and not words[0].startswith("@") else 1
     spec, line = words[:count], words[count:]
     variable = described(call, spec)
     if not variable.get("Path"):
-        raise UsageError("A path is needed, as the first argument or in the specification")
+        raise UsageError("Specify a path, either as the first argument or in the specification")
     variable["Lock"] = {
         "TTL": _duration(call, "ttl"),
         "LockDelay": _duration(call, "delay"),
@@ -93,10 +100,10 @@ def lock(call: Call) -> int:
     target = path_of(variable["Path"])
     held = _acquire(call, target, variable, clock)
     if call.options.on("verbose"):
-        warn(f'Lock of "{variable["Path"]}" held')
+        warn(f'Acquired the lock on "{variable["Path"]}"')
 
     def client() -> Client:
-        # A connection of its own each time: one that was kept may be long closed, and none may hang beyond the lease.
+        # Use a new connection each time. An idle one may have been closed, and no request may outlast the lease.
         return Client(call.client.settings, answer_s=max(1.0, held.ttl_s / 4))
 
     body = {"Path": variable["Path"], "Lock": {"ID": held.lock_id}}
@@ -113,7 +120,7 @@ def lock(call: Call) -> int:
     finally:
         _release(client, target, body)
     if lost:
-        raise CliError(f'The lock of "{variable["Path"]}" was lost: {lost}')
+        raise CliError(f'Lost the lock on "{variable["Path"]}": {lost}')
     return status
 
 
@@ -133,15 +140,15 @@ def _acquire(call: Call, target: str, variable: dict[str, Any], clock: SystemClo
                 began + ttl_s,
             )
         if call.options.on("early-return"):
-            raise CliError(f'The lock of "{variable["Path"]}" is held by another')
+            raise CliError(f'The lock on "{variable["Path"]}" is held by another process')
         if not said and call.options.on("verbose"):
-            warn(f'Waiting for the lock of "{variable["Path"]}"')
+            warn(f'Waiting for the lock on "{variable["Path"]}"')
             said = True
         _wait_for_change(call.client, target)
 
 
 def _wait_for_change(client: Client, target: str) -> None:
-    """Return when the variable changed, is free, or it is time to ask again."""
+    """Wait until the variable changes, the lock is free, or it is time to retry."""
     found = client.raw("GET", target)
     if found.status == 200 and json.loads(found.body).get("Lock"):
         client.raw("GET", target, query={"index": found.nomad_index, "wait": f"{WAIT_S}s"})
@@ -157,7 +164,7 @@ def _run(
     held: _Held,
     clock: SystemClock,
 ) -> int:
-    """Run the command and renew the lock beside it. Raises _LostError when the command was ended for it."""
+    """Run the command while renewing the lock. Raises _LostError if losing the lock stopped the command."""
     shell = "shell" not in call.options.given or call.options.on("shell")
     arguments = [os.environ.get("SHELL") or "/bin/sh", "-c", " ".join(line)] if shell else line
     try:
@@ -165,7 +172,7 @@ def _run(
             arguments, env={**os.environ, **environment}, start_new_session=True
         )
     except OSError as cause:
-        raise CliError(f"{arguments[0]} cannot be run: {cause.strerror}") from cause
+        raise CliError(f"Cannot run {arguments[0]}: {cause.strerror}") from cause
     retries = call.options.number("max-retry")
     retries = DEFAULT_RETRIES if retries is None else retries
     failed = 0
@@ -174,7 +181,7 @@ def _run(
     with _passing_signals_to(child):
         while True:
             try:
-                # Asked again well before the end, and at the end there is nothing left to wait for.
+                # Retry well before the lease expires, and do not wait past its expiration.
                 left = max(0.0, min(pause, ends - clock.monotonic()))
                 return _exit_code(child.wait(left))
             except subprocess.TimeoutExpired:
@@ -187,34 +194,34 @@ def _run(
                     continue
                 failed += 1
                 if failed > retries:
-                    raise _LostError(f"{failed} renewals in a row failed")
+                    raise _LostError(f"{failed} consecutive renewals failed")
                 pause = min(1.0, held.ttl_s / 10)
                 if call.options.on("verbose"):
-                    warn("A renewal of the lock failed; trying again")
+                    warn("Lock renewal failed; retrying")
             except _LostError:
                 _end(child)
                 raise
 
 
 def _renew(client: Callable[[], Client], target: str, body: dict[str, Any]) -> bool:
-    """Whether the lock was renewed; False when that is not known. Raises _LostError when it was refused."""
+    """Return whether the renewal was confirmed. Raises _LostError if it was rejected."""
     try:
         answer = _put(client(), target, "lock-renew", body)
     except CliError:
         return False
     if answer.status in (404, 409):
-        raise _LostError("the servers gave it up")
+        raise _LostError("the servers released it")
     return answer.status == 200
 
 
 def _release(client: Callable[[], Client], target: str, body: dict[str, Any]) -> None:
-    """Give it back; without an answer it expires by itself."""
+    """Release the lock. If the request fails, the lock expires on its own."""
     try:
         answer = _put(client(), target, "lock-release", body)
         if answer.status >= 500:
             raise ApiError(answer.status, answer.body.decode("utf-8", "replace"), "releasing")
     except CliError as error:
-        warn(f"The lock was not released, it will expire: {error}")
+        warn(f"Could not release the lock, so it will expire after its TTL: {error}")
 
 
 def _put(client: Client, target: str, operation: str, body: dict[str, Any]) -> Answered:
@@ -222,12 +229,12 @@ def _put(client: Client, target: str, operation: str, body: dict[str, Any]) -> A
 
 
 def _end(child: subprocess.Popen[bytes]) -> None:
-    """SIGTERM to the command and all it started, SIGKILL to what is left."""
+    """Send SIGTERM to the command and its descendants, then SIGKILL to any that remain."""
     _signal(child, signal.SIGTERM)
     try:
         child.wait(END_S)
     except subprocess.TimeoutExpired:
-        warn("The command did not end, and is killed")
+        warn("The command did not exit; sending SIGKILL")
     _signal(child, signal.SIGKILL)
     child.wait()
 
@@ -241,7 +248,7 @@ def _signal(child: subprocess.Popen[bytes], number_: int) -> None:
 
 @contextmanager
 def _passing_signals_to(child: subprocess.Popen[bytes]) -> Iterator[None]:
-    """What would end this process ends the command instead; then this ends as it does."""
+    """Forward termination signals to the command, so that this process exits when the command does."""
 
     def pass_on(number_: int, _frame: FrameType | None) -> None:
         _signal(child, number_)
@@ -255,7 +262,7 @@ def _passing_signals_to(child: subprocess.Popen[bytes]) -> Iterator[None]:
 
 
 def _exit_code(code: int) -> int:
-    """As a shell tells it: 128 and the signal's number for a command that a signal ended."""
+    """Return a shell-style exit code: 128 plus the signal number if a signal killed the command."""
     sys.stdout.flush()
     return code if code >= 0 else 128 - code
 
@@ -266,7 +273,7 @@ def _duration(call: Call, name: str) -> int:
         return int(DEFAULT_S * 1e9)
     ns = parse_duration(word)
     if ns is None or ns <= 0:
-        raise UsageError(f'-{name} "{word}" is not a duration such as 15s')
+        raise UsageError(f'-{name} must be a duration such as 15s, not "{word}"')
     return ns
 
 

@@ -1,4 +1,4 @@
-"""`volume ...`: create, register, show and delete dynamic host volumes, and the claims of sticky ones."""
+"""The `volume` commands, which manage dynamic host volumes and sticky volume claims."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ from nomadpy.cli.job.status import allocs_table
 from nomadpy.cli.lookup import Row, in_namespace, say_none
 from nomadpy.cli.output import pairs, say, section, short, size, stamp, table
 
-_TYPE = text("type", "The type of volume; host is the only one.", "type")
+_TYPE = text("type", "The volume type. Only host is supported.", "type")
 _COLUMNS = "ID|Name|Namespace|Plugin ID|Node ID|Node Pool|State"
 _WAITS, _WAIT = 7, "10s"
-"""The first answer comes at once."""
+"""The first response returns immediately."""
 
 
 @command(
     "volume init [options] [<filename>]",
-    "Write an example specification of a host volume, volume.hcl or volume.json without a name.",
-    flags=(Flag("json", "Write JSON."), _TYPE),
+    "Create an example host volume specification. The file name defaults to volume.hcl or volume.json.",
+    flags=(Flag("json", "Write the specification as JSON."), _TYPE),
     operands=(0, 1),
     general=False,
 )
 def init(call: Call) -> int:
-    """Write a file that does not exist yet."""
+    """Create an example host volume specification."""
     _check_type(call)
     as_json = call.options.on("json")
     path = call.operand() or ("volume.json" if as_json else "volume.hcl")
@@ -42,52 +42,51 @@ def init(call: Call) -> int:
 
 @command(
     "volume create [options] <file>",
-    """Make a host volume on a node, by one of the node's plugins, and wait until jobs may use it.
-
-The specification is HCL or JSON; - reads it from standard input. With the ID of a volume that exists, its plugin is asked to
-change it.""",
+    "Create a host volume with one of a node's plugins, and wait until it is ready.\n\n"
+    "The specification is an HCL or JSON file, or - for stdin. "
+    "If you give the ID of an existing volume, its plugin updates it.",
     flags=(
         Flag(
-            "detach", "Return when the volume is made, without waiting for its node to tell of it."
+            "detach",
+            "Exit once the volume is created instead of waiting for the node to report it.",
         ),
-        text("id", "The ID of a volume to change.", "id"),
+        text("id", "The ID of an existing volume to update.", "id"),
         VERBOSE,
     ),
     operands=(1, 1),
     examples=("nomadpy volume create data.volume.hcl",),
 )
 def create(call: Call) -> int:
-    """Create and monitor."""
+    """Create a host volume on a node."""
     return _write(call, "create", "Created", "creating volume")
 
 
 @command(
     "volume register [options] <file>",
-    """Make a directory that exists on a node known as a host volume.
-
-The specification is HCL or JSON and names node_id and host_path; - reads it from standard input.""",
+    "Register an existing directory on a node as a host volume.\n\n"
+    "The specification is an HCL or JSON file, or - for stdin. It must set node_id and host_path.",
     flags=(
-        Flag("detach", "Return at once, without waiting for the node to tell of the volume."),
-        text("id", "The ID of a volume to change.", "id"),
+        Flag("detach", "Exit immediately instead of waiting for the node to report the volume."),
+        text("id", "The ID of an existing volume to update.", "id"),
         VERBOSE,
     ),
     operands=(1, 1),
 )
 def register(call: Call) -> int:
-    """Register and monitor."""
+    """Register an existing directory as a host volume."""
     return _write(call, "register", "Registered", "registering volume")
 
 
 @command(
     "volume status [options] [<volume>]",
-    "List host volumes, or show one: by its ID, a prefix of that, or its name.",
+    "List host volumes, or show one volume by ID, ID prefix, or name.",
     flags=(
         _TYPE,
-        text("node", "In the list: only volumes of this node.", "node"),
-        text("node-pool", "In the list: only volumes of this pool.", "pool"),
-        Flag("short", "Of one volume: no allocations."),
-        number("per-page", "In the list: how many."),
-        text("page-token", "Where to begin: the token that the page before named.", "token"),
+        text("node", "List only volumes on this node.", "node"),
+        text("node-pool", "List only volumes in this node pool.", "pool"),
+        Flag("short", "When showing one volume, omit its allocations."),
+        number("per-page", "The number of results per page."),
+        text("page-token", "The pagination token to start from.", "token"),
         JSON,
         VERBOSE,
     ),
@@ -95,7 +94,7 @@ def register(call: Call) -> int:
     examples=("nomadpy volume status",),
 )
 def status(call: Call) -> int:
-    """List or show."""
+    """List host volumes or show a volume's status."""
     _check_type(call)
     if call.operand():
         volume = _whole(call.client, find_volume(call.client, call.operand()))
@@ -114,17 +113,20 @@ def status(call: Call) -> int:
 
 @command(
     "volume delete [options] <volume>",
-    """Delete a host volume and what its plugin made. A registered one is only forgotten; its directory stays.
-
-The volume is named by its ID, a prefix of that, or its name. No allocation may use it.""",
+    "Delete a host volume and the storage that its plugin created. "
+    "For a registered volume, only the registration is removed, and the directory is kept.\n\n"
+    "Specify the volume by ID, ID prefix, or name. It must not be in use by any allocation.",
     flags=(
         _TYPE,
-        Flag("force", "Forget the volume even if its node does not answer; what is there stays."),
+        Flag(
+            "force",
+            "Remove the volume from the cluster even if its node is unreachable. The data stays on the node.",
+        ),
     ),
     operands=(1, 1),
 )
 def delete(call: Call) -> int:
-    """Delete."""
+    """Delete a host volume."""
     _check_type(call)
     volume = find_volume(call.client, call.operand())
     query = {**in_namespace(volume), "force": "true" if call.options.on("force") else None}
@@ -135,18 +137,18 @@ def delete(call: Call) -> int:
 
 @command(
     "volume claim list [options] [<claim>]",
-    "List which groups hold which sticky host volumes; only claims whose ID begins so, with an argument.",
+    "List task groups' claims on sticky host volumes, optionally limited to a claim ID prefix.",
     flags=(
-        text("job", "Only claims of this job.", "id"),
-        text("group", "Only claims of this group.", "name"),
-        text("volume-name", "Only claims on volumes of this name.", "name"),
+        text("job", "Show only claims for this job.", "id"),
+        text("group", "Show only claims for this task group.", "name"),
+        text("volume-name", "Show only claims on volumes with this name.", "name"),
         JSON,
         VERBOSE,
     ),
     operands=(0, 1),
 )
 def claim_list(call: Call) -> int:
-    """List."""
+    """List task group volume claims."""
     options = call.options
     query = {
         "prefix": call.operand() or None,
@@ -183,20 +185,21 @@ def claim_list(call: Call) -> int:
 
 @command(
     "volume claim delete [options] <claim>",
-    """Forget a claim: the group's next allocation may go to any volume of the name, and will not find what was written.""",
-    flags=(Flag("y", "Accepted; nothing is asked."),),
+    "Delete a volume claim. The group's next allocation can then use any volume with the same name, "
+    "which may not have its existing data.",
+    flags=(Flag("y", "Ignored. This command does not prompt."),),
     operands=(1, 1),
 )
 def claim_delete(call: Call) -> int:
-    """Forget it."""
+    """Delete a task group's volume claim."""
     prefix = call.operand()
     rows: list[Row] = call.client.get(
         "/v1/volumes/claims", {"prefix": prefix}, doing="querying volume claims"
     )
     if len(rows) != 1:
         raise CliError(
-            f'{"Several volume claims" if rows else "No volume claim"} with prefix or ID "{prefix}": '
-            f"`{proposed(call.client.settings, 'volume claim list')}` shows them"
+            f'{"Multiple volume claims" if rows else "No volume claims"} match the prefix or ID "{prefix}". '
+            f"To list claims, run: {proposed(call.client.settings, 'volume claim list')}"
         )
     claim = rows[0]
     call.client.delete(
@@ -210,7 +213,7 @@ def claim_delete(call: Call) -> int:
 
 
 def find_volume(client: Client, wanted: str) -> Row:
-    """The row of the one volume with this ID, name, or ID that begins so. Raises CliError."""
+    """Return the volume with this ID, name, or unique ID prefix. Raises CliError."""
     rows: list[Row] = client.get("/v1/volumes", {"type": "host"}, doing="querying volumes")
     for found in (
         [row for row in rows if row["ID"] == wanted],
@@ -221,10 +224,12 @@ def find_volume(client: Client, wanted: str) -> Row:
             return found[0]
         if found:
             lines = table(_COLUMNS, [_row(row, 36) for row in found])
-            raise CliError(f"{wanted!r} is not one volume; give the ID\n\n{lines}")
+            raise CliError(
+                f"{wanted!r} matches multiple volumes. Specify the volume ID.\n\n{lines}"
+            )
     raise CliError(
-        f'No volume with the ID, prefix or name "{wanted}"; '
-        f"`{proposed(client.settings, 'volume status')}` lists them"
+        f'No volume matches the ID, prefix, or name "{wanted}". To list volumes, run: '
+        f"{proposed(client.settings, 'volume status')}"
     )
 
 
@@ -245,8 +250,8 @@ def _write(call: Call, verb: str, done: str, doing: str) -> int:
             call.client.settings, "volume status", [made["ID"]], namespace=made["Namespace"]
         )
         raise CliError(
-            f"volume {made['ID']} is made, and its node {made['NodeID']} does not tell of it: is its agent running? "
-            f"`{shown}` shows the volume"
+            f"Volume {made['ID']} was created, but node {made['NodeID']} has not reported it. "
+            f"Check that the client is running. To see the volume, run: {shown}"
         )
     say(f'  ✓ Host volume "{short(made["ID"])}" ready\n')
     _show(_whole(call.client, made), call.id_length, allocations=False, indent="    ")
@@ -254,7 +259,7 @@ def _write(call: Call, verb: str, done: str, doing: str) -> int:
 
 
 def wait_until_offered(client: Client, volume: Row) -> bool:
-    """Wait until the node offers the volume to jobs; a minute at most."""
+    """Wait up to a minute for the node to report the volume as available."""
     index = 0
     for _ in range(_WAITS):
         node, index = client.get_indexed(
@@ -353,4 +358,4 @@ def _show(volume: Row, length: int, *, allocations: bool, indent: str = "") -> N
 def _check_type(call: Call) -> None:
     kind = call.options.text("type")
     if kind not in ("", None, "host"):
-        raise UsageError(f'-type "{kind}" is not supported: only host volumes are')
+        raise UsageError(f'Unsupported -type "{kind}". Only host volumes are supported.')

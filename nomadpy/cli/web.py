@@ -1,4 +1,4 @@
-"""The flag -ui of commands that show something: open its page of the web interface as well."""
+"""The -ui flag, which also opens the matching page in the web UI."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ from nomadpy.cli.command import Call
 from nomadpy.cli.flags import Flag
 from nomadpy.cli.output import warn
 
-UI = Flag("ui", "Also open its page of the web interface in a browser.")
+UI = Flag("ui", "Also open the matching page in the web UI.")
 
 
 def open_page(call: Call, page: str) -> None:
-    """Open a page below /ui/ when -ui was given. What the command itself does goes on whether that works or not."""
+    """Open a page under /ui/ if -ui is set. A failure does not stop the command."""
     if not call.options.on("ui"):
         return
     address = call.client.settings.address.rstrip("/")
     if not address.startswith(("http://", "https://")):
-        warn(f"A browser cannot reach {address}: give the agent's http address with -address")
+        warn(f"A browser cannot open {address}. Specify the agent's HTTP address with -address.")
         return
     from nomadpy.cli.acl.login_callback import open_browser
 
     url = f"{address}/ui/{page}"
-    warn(f'Opening URL "{url}"' if open_browser(url) else f"See it in a browser: {url}")
+    warn(f'Opening URL "{url}"' if open_browser(url) else f"View it in a browser: {url}")
 
 
 def job_page(job: dict[str, Any]) -> str:
-    """The page of a job or its stub."""
+    """Return the page path for a job or job stub."""
     return f"jobs/{escaped(job['ID'])}@{escaped(job.get('Namespace') or 'default')}"

@@ -1,4 +1,4 @@
-"""A websocket client, small: text frames both ways over a connected socket (RFC 6455)."""
+"""A minimal WebSocket client (RFC 6455) that exchanges text frames over a connected socket."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ _MAGIC = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
 
 class Closed(NamedTuple):
-    """How the other side ended. code 1000 is well, 1006 without a close frame."""
+    """How the peer closed the connection. Code 1000 is a normal close, and 1006 means there was no close frame."""
 
     code: int
     reason: str
 
 
 class WebSocket:
-    """Blocking; `pending` says whether a frame may be read without waiting on the socket."""
+    """A blocking WebSocket. `pending` reports whether a frame can be read without waiting on the socket."""
 
     def __init__(self, connection: socket.socket, host: str, target: str, token: str) -> None:
-        """Upgrade. Raises ApiError when the server answers otherwise."""
+        """Perform the upgrade handshake. Raises ApiError if the server rejects it."""
         self._entropy = SystemEntropy()
         self._socket = connection
         self._buffer = bytearray()
@@ -48,12 +48,12 @@ class WebSocket:
         connection.settimeout(None)
 
     def fileno(self) -> int:
-        """For select."""
+        """Return the file descriptor, for select."""
         return self._socket.fileno()
 
     @property
     def pending(self) -> bool:
-        """A frame, or bytes that TLS has decrypted already, wait."""
+        """Return whether a frame or decrypted TLS data is already buffered."""
         tls = getattr(self._socket, "pending", None)
         return self._whole_frame() is not None or bool(tls is not None and tls())
 
@@ -62,7 +62,7 @@ class WebSocket:
         self._send(TEXT, text.encode())
 
     def receive(self) -> str | Closed:
-        """The next text, or how it ended. Answers pings itself."""
+        """Return the next text message or the close status. Pings are answered automatically."""
         parts: list[bytes] = []
         while True:
             frame = self._frame()
@@ -81,7 +81,7 @@ class WebSocket:
                     return b"".join(parts).decode("utf-8", "replace")
 
     def close(self) -> None:
-        """Say goodbye, as far as the other side still listens."""
+        """Send a close frame if the peer is still connected."""
         try:
             self._send(CLOSE, struct.pack("!H", 1000))
         except OSError:
@@ -116,7 +116,9 @@ class WebSocket:
             raise ApiError(code, self._buffer.decode("utf-8", "replace"), "executing")
         digest = hashlib.sha1(key.encode() + _MAGIC, usedforsecurity=False).digest()
         if found.get("sec-websocket-accept") != base64.b64encode(digest).decode():
-            raise CliError("Error executing: what answers is not a websocket. Check NOMAD_ADDR.")
+            raise CliError(
+                "Error executing: the server did not respond with a WebSocket. Check NOMAD_ADDR."
+            )
 
     def _send(self, kind: int, data: bytes) -> None:
         length = len(data)
@@ -149,7 +151,7 @@ class WebSocket:
             self._buffer += data
 
     def _whole_frame(self) -> tuple[int, int] | None:
-        """Where the data of the first frame begins and ends, once all of it is here. Servers do not mask."""
+        """Return the payload bounds of the first frame once it is fully buffered. Server frames are not masked."""
         buffer = self._buffer
         if len(buffer) < 2:
             return None

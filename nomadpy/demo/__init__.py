@@ -1,1 +1,1 @@
-"""A whole cluster on one machine: certificates, servers and agents as real processes, and a tour of what it does."""
+"""A complete cluster on one machine, with certificates, real server and client processes, and a guided tour."""

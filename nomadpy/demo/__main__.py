@@ -1,6 +1,6 @@
-"""`./run demo`: a real cluster on this machine, a job in containers and processes, and the loss of its leader.
+"""`./run demo`: starts a real cluster on this machine, runs a job in containers and processes, and kills the leader.
 
-With --once it cleans up and ends; otherwise the cluster stays until Ctrl-C.
+With --once, it then cleans up and exits. Otherwise, the cluster runs until Ctrl-C.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ CONTAINER_SCRIPT = 'echo "container on $NOMAD_ALLOC_NAME"; i=0; while true; do i
 
 
 class Tour:
-    """The steps of the demo, told as they happen."""
+    """Runs and narrates the steps of the demo."""
 
     def __init__(self, cluster: LocalCluster, docker: Docker | None) -> None:
         self._cluster = cluster
@@ -34,23 +34,25 @@ class Tour:
         self._began = self._clock.monotonic()
 
     def say(self, text: str = "") -> None:
-        """One line, with the seconds since the start."""
+        """Print a line with the elapsed time."""
         stamp = f"[{self._clock.monotonic() - self._began:5.1f} s] " if text else ""
         print(stamp + text, flush=True)
 
     def run(self) -> None:
-        """Every step; raises what went wrong."""
+        """Run all steps, raising on the first failure."""
         cluster = self._cluster
         cluster.prepare()
-        self.say(f"A CA and certificates for servers, clients and you: {cluster.certificates}")
+        self.say(
+            f"Created a CA and certificates for the servers, clients, and CLI: {cluster.certificates}"
+        )
         started = self._clock.monotonic()
         cluster.start()
         leader = cluster.wait_leader()
         nodes = cluster.wait_nodes(len(cluster.clients))
         took = self._clock.monotonic() - started
         self.say(
-            f"3 servers and {len(nodes)} agents are up in {took:.1f} s, all over mutual TLS; "
-            f"{leader.name} leads"
+            f"3 servers and {len(nodes)} clients started in {took:.1f} s with mutual TLS; the leader is "
+            f"{leader.name}"
         )
         api = cluster.api(cluster.clients[0])
         before = self._first_job(api)
@@ -63,7 +65,7 @@ class Tour:
         allocs = self._wait_running(api, "demo", sum(g["Count"] for g in job["TaskGroups"]))
         took = self._clock.monotonic() - submitted
         self.say(
-            f"Job demo, asked of an agent's API: {len(allocs)} allocations run {took:.1f} s later"
+            f"Submitted job demo through a client's API: {len(allocs)} allocations running after {took:.1f} s"
         )
         for alloc in allocs:
             where = self._identity(alloc)
@@ -90,20 +92,22 @@ class Tour:
         took = self._clock.monotonic() - killed
         successor = cluster.wait_leader()
         self.say(
-            f"{successor.name} leads now; the next write was accepted {took:.1f} s after the kill"
+            f"{successor.name} is the new leader; the next write was accepted {took:.1f} s after the kill"
         )
         self._wait_running(api, "second", 2)
         kept = 0
         for known in before.values():
             if self._identity(known["alloc"]) != known["identity"]:
-                raise RuntimeError(f"allocation {known['alloc']['ID']} was disturbed")
+                raise RuntimeError(f"allocation {known['alloc']['ID']} was disrupted")
             kept += 1
-        self.say(f"All {kept} tasks kept their pids and containers; job second runs as well")
+        self.say(
+            f'All {kept} tasks kept their PIDs and containers, and job "second" is running too'
+        )
 
     # -- what the job is ------------------------------------------------------------------------------------
 
     def job(self) -> dict[str, Any]:
-        """The demo's job: containers when there is a Docker daemon, and plain processes."""
+        """Return the demo job, which runs plain processes and, if Docker is available, containers."""
         groups = []
         if self._docker is not None:
             config = {
@@ -143,7 +147,7 @@ class Tour:
         return str(until(look, seconds=10, what="a log line"))
 
     def _identity(self, alloc: dict[str, Any]) -> str:
-        """`pid N` of a process or `container ID`: what must not change while the cluster is in trouble."""
+        """Return `pid N` or `container ID`, which must not change during the failover."""
         if alloc["TaskGroup"] == "containers":
             assert self._docker is not None
             client = self._docker.client()
@@ -162,17 +166,17 @@ class Tour:
         return f"pid {pid}" if alive else f"pid {pid} is gone"
 
     def farewell(self) -> None:
-        """What to try next."""
+        """Print suggested next steps."""
         daemon = self._cluster.clients[0]
-        print("\nTry it, in another terminal:\n")
+        print("\nTry these commands in another terminal:\n")
         for name, value in self._cluster.environment(daemon).items():
             print(f"  export {name}={value}")
         print("\n  ./run nomadpy job status demo")
         print("  ./run nomadpy node status")
         print("  ./run nomadpy server members")
         print("  ./run nomadpy operator raft list-peers")
-        print(f"\nThe API: https://{daemon.http}   Logs and data: {self._cluster.folder}")
-        print("Ctrl-C stops everything.\n", flush=True)
+        print(f"\nAPI: https://{daemon.http}   Logs and data: {self._cluster.folder}")
+        print("Press Ctrl-C to stop the demo.\n", flush=True)
 
 
 def _group(name: str, driver: str, config: dict[str, Any]) -> dict[str, Any]:
@@ -209,7 +213,7 @@ def _docker(folder: Path) -> Iterator[Docker | None]:
 def main() -> int:
     """Run the demo; returns the exit code."""
     parser = argparse.ArgumentParser(prog="./run demo", description=__doc__)
-    parser.add_argument("--once", action="store_true", help="clean up and end after the tour")
+    parser.add_argument("--once", action="store_true", help="clean up and exit after the tour")
     options = parser.parse_args()
     with folder_of_demo() as (folder, outcome), _docker(folder / "docker") as docker:
         endpoint = docker.endpoint if docker is not None else ""
@@ -221,7 +225,7 @@ def main() -> int:
                 tour.farewell()
                 signal.pause()
     if options.once and not outcome.failed:
-        print("Everything is stopped and removed.", flush=True)
+        print("Stopped the demo and removed its files.", flush=True)
     return 1 if outcome.failed else 0
 
 

@@ -15,7 +15,7 @@ import msgspec
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """An answer. body: parsed JSON, or text when it is not JSON."""
+    """An API response. `body` is parsed JSON, or text if it is not JSON."""
 
     status: int
     body: Any
@@ -23,14 +23,14 @@ class Reply(msgspec.Struct, frozen=True):
 
 
 class ApiError(Exception):
-    """The answer was not a 2xx, or no answer came."""
+    """The request got a non-2xx response or no response."""
 
 
 class ApiClient:
-    """Calls one node's API; a connection for each call, so that a killed node is noticed at once."""
+    """Calls one node's API, using a new connection for each call so that a killed node is detected immediately."""
 
     def __init__(self, address: str, tls: ssl.SSLContext | None = None, *, token: str = "") -> None:
-        """address: host:port; tls: a client context with our certificate, None for plain HTTP. token: a secret id."""
+        """`address` is host:port, `tls` is a client context (None for plain HTTP), and `token` is a secret ID."""
         self.address = address
         self._tls = tls
         self.token = token
@@ -39,7 +39,7 @@ class ApiClient:
     def with_certificates(
         cls, address: str, ca: Path, cert: Path, key: Path, *, token: str = ""
     ) -> ApiClient:
-        """A client that proves itself and checks the server's certificate."""
+        """Return a client that uses mutual TLS."""
         context = ssl.create_default_context(cafile=str(ca))
         context.load_cert_chain(str(cert), str(key))
         return cls(address, context, token=token)
@@ -53,7 +53,7 @@ class ApiClient:
         timeout_s: float = 15.0,
         query: dict[str, str] | None = None,
     ) -> Reply:
-        """One request. Raises ApiError when no answer comes."""
+        """Send one request. Raises ApiError if there is no response."""
         host, _, port = self.address.rpartition(":")
         connection: http.client.HTTPConnection
         if self._tls is None:
@@ -83,15 +83,15 @@ class ApiClient:
         return Reply(response.status, parsed, int(response.headers.get("X-Nomad-Index") or 0))
 
     def get(self, path: str, /, **query: str) -> Any:
-        """The body of a GET. Raises ApiError for anything but 2xx."""
+        """Send a GET and return the body. Raises ApiError for any status other than 2xx."""
         return self._good("GET", path, None, query)
 
     def put(self, path: str, body: Any = None, /, **query: str) -> Any:
-        """The body of a PUT's answer. Raises ApiError for anything but 2xx."""
+        """Send a PUT and return the body. Raises ApiError for any status other than 2xx."""
         return self._good("PUT", path, body, query)
 
     def delete(self, path: str, /, **query: str) -> Any:
-        """The body of a DELETE's answer. Raises ApiError for anything but 2xx."""
+        """Send a DELETE and return the body. Raises ApiError for any status other than 2xx."""
         return self._good("DELETE", path, None, query)
 
     def _good(self, method: str, path: str, body: Any, query: dict[str, str]) -> Any:
@@ -102,7 +102,7 @@ class ApiClient:
 
 
 def until(look: Callable[[], Any], *, seconds: float, what: str, every_s: float = 0.05) -> Any:
-    """Call `look` until it returns something true, and return that. Raises TimeoutError that says what was waited for."""
+    """Poll `look` until it returns a truthy value, and return that value. Raises a descriptive TimeoutError."""
     deadline = time.monotonic() + seconds
     last: object = None
     while time.monotonic() < deadline:

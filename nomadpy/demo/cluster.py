@@ -1,6 +1,6 @@
-"""Real daemons on loopback: certificates, configuration files, processes; used by the demo, the tests and the kit.
+"""Runs real agents on loopback for the demo, the tests, and the fault injection kit.
 
-Nothing here is simulated: every node is its own process with its own data directory, and all speak mutual TLS.
+Nothing is simulated. Each node is a separate process with its own data directory, and all of them use mutual TLS.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ STOP_TIMEOUT_S = 15.0
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nothing listens on now."""
+    """Return ports that are currently unused."""
     with contextlib.ExitStack() as stack:
         sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
         for one in sockets:
@@ -33,7 +33,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def is_free(port: int) -> bool:
-    """Whether a node could listen at this port of loopback."""
+    """Return whether a node could listen on this loopback port."""
     with socket.socket() as one:
         one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -44,12 +44,12 @@ def is_free(port: int) -> bool:
 
 
 class Daemon:
-    """One node's process. It can be killed and started again on the same data."""
+    """One node's process. It can be killed and restarted with the same data."""
 
     def __init__(
         self, name: str, role: str, folder: Path, http: int, rpc: int, *, forked: bool = False
     ) -> None:
-        """forked: start as a fork of this process, which must have no threads."""
+        """With `forked`, start the node by forking this process, which must be single-threaded."""
         self.name = name
         self.role = role
         self.folder = folder
@@ -62,18 +62,18 @@ class Daemon:
 
     @property
     def http(self) -> str:
-        """host:port of its API."""
+        """The API address, as host:port."""
         return f"{HOST}:{self.http_port}"
 
     @property
     def pid(self) -> int:
-        """The daemon's process id. Raises RuntimeError when it does not run."""
+        """The process ID. Raises RuntimeError if the daemon is not running."""
         if self.process is None or self.process.poll() is not None:
             raise RuntimeError(f"{self.name} is not running; see {self.log_file}")
         return self.process.pid
 
     def start(self, *, env: dict[str, str] | None = None) -> None:
-        """Start the process; its log goes on in the same file."""
+        """Start the process, appending to its existing log file."""
         if self._forked:
             self.process = ForkedNode(self.config_file, self.log_file)
             return
@@ -89,13 +89,13 @@ class Daemon:
             )
 
     def kill(self) -> None:
-        """SIGKILL, as a power cut would; returns when the process is gone."""
+        """Send SIGKILL to simulate a power failure, and wait for the process to exit."""
         if self.process is not None and self.process.poll() is None:
             self.process.send_signal(signal.SIGKILL)
             self.process.wait()
 
     def stop(self) -> int | None:
-        """SIGTERM and wait; SIGKILL when it does not end. Returns its exit code."""
+        """Send SIGTERM, then SIGKILL if the process does not exit. Returns its exit code."""
         if self.process is None:
             return None
         if self.process.poll() is None:
@@ -107,19 +107,19 @@ class Daemon:
         return self.process.returncode
 
     def log_text(self) -> str:
-        """All it has logged."""
+        """Return the full log."""
         return self.log_file.read_text(encoding="utf-8", errors="replace")
 
 
 def _proxy_address(daemon: Daemon) -> str:
-    """Agents of one machine answer for the same ports, so all but the first have loopback addresses of their own."""
+    """Clients on one machine proxy the same ports, so each one after the first gets its own loopback address."""
     number = daemon.name.rpartition("-")[2]
     address = "" if number == "1" else f'    "proxy.addresses" = "127.0.0.{number}"\n'
     return f'  options {{\n{address}    "proxy.port" = "{daemon.rpc_port}"\n  }}\n'
 
 
 class LocalCluster:
-    """Servers and agents on this machine. A context manager: leaving it stops every process it started."""
+    """Servers and clients on this machine. As a context manager, it stops every process it started on exit."""
 
     def __init__(
         self,
@@ -133,9 +133,10 @@ class LocalCluster:
         plain_http: int = 0,
         forked: bool = False,
     ) -> None:
-        """docker_host: endpoint for the docker driver, "" the default one. *_extra: lines for the configuration.
+        """`docker_host` is the Docker endpoint ("" for the default), and each `*_extra` is additional configuration.
 
-        plain_http: the API has no TLS, as browsers need it, and the first agent's has this port; 0 for mutual TLS. forked: see Daemon.
+        `plain_http` is the first client's API port and turns off API TLS for browsers. Use 0 for mutual TLS. See Daemon
+        for `forked`.
         """
         self.folder = folder
         self._extra = {"server": server_extra, "client": client_extra}
@@ -143,7 +144,7 @@ class LocalCluster:
         self._plain_http = plain_http
         self.certificates = folder / "certificates"
         self.token = ""
-        """The secret id with which to call; "" without access control."""
+        """The secret ID for API calls, or "" if ACLs are disabled."""
         ports = free_ports(2 * (servers + clients))
         self.servers: list[Daemon] = []
         self.clients: list[Daemon] = []
@@ -164,7 +165,7 @@ class LocalCluster:
     # -- files --------------------------------------------------------------------------------------------
 
     def prepare(self) -> None:
-        """Make the CA, the certificates of each role, and every node's configuration."""
+        """Create the CA, the certificates for each role, and each node's configuration."""
         now_ns = SystemClock().now_ns()
         self.certificates.mkdir(parents=True, mode=0o700)
         ca, ca_key = write_ca(self.certificates, now_ns=now_ns)
@@ -214,7 +215,7 @@ class LocalCluster:
             daemon.start()
 
     def stop(self) -> None:
-        """Stop every node that this cluster started; agents first, so that they can say goodbye."""
+        """Stop every node that this cluster started. Clients go first so that they can shut down gracefully."""
         for daemon in (*self.clients, *self.servers):
             if daemon.process is not None and daemon.process.poll() is None:
                 daemon.process.terminate()
@@ -224,7 +225,7 @@ class LocalCluster:
     # -- the API --------------------------------------------------------------------------------------------
 
     def api(self, daemon: Daemon) -> ApiClient:
-        """A client of one node's API, with the cli certificate where the API has TLS."""
+        """Return a client for one node's API, using the CLI certificate if the API has TLS."""
         if self._plain_http:
             return ApiClient(daemon.http, token=self.token)
         folder = self.certificates
@@ -237,7 +238,7 @@ class LocalCluster:
         )
 
     def environment(self, daemon: Daemon) -> dict[str, str]:
-        """What the command line needs to talk to a node."""
+        """Return the environment variables that point the CLI at a node."""
         token = {"NOMAD_TOKEN": self.token} if self.token else {}
         if self._plain_http:
             return {"NOMAD_ADDR": f"http://{daemon.http}", **token}
@@ -251,7 +252,7 @@ class LocalCluster:
         }
 
     def running(self) -> list[Daemon]:
-        """Nodes whose process lives."""
+        """Return the nodes whose processes are running."""
         return [
             d
             for d in (*self.servers, *self.clients)
@@ -259,7 +260,7 @@ class LocalCluster:
         ]
 
     def wait_leader(self, *, seconds: float = 20.0) -> Daemon:
-        """The server that leads, as a live server tells."""
+        """Wait for a leader and return it."""
 
         def look() -> Daemon | None:
             for server in self.servers:
@@ -281,10 +282,10 @@ class LocalCluster:
     def _explain_death(self, daemon: Daemon) -> None:
         if daemon.process is not None and daemon.process.returncode not in (None, 0, -9):
             tail = "\n".join(daemon.log_text().splitlines()[-15:])
-            raise RuntimeError(f"{daemon.name} ended by itself:\n{tail}")
+            raise RuntimeError(f"{daemon.name} exited unexpectedly:\n{tail}")
 
     def wait_nodes(self, count: int, *, seconds: float = 30.0) -> list[dict[str, Any]]:
-        """The ready nodes, when there are `count` of them."""
+        """Wait until `count` nodes are ready and return them."""
 
         def look() -> list[dict[str, Any]] | None:
             for daemon in self.clients:

@@ -19,24 +19,24 @@ APPLETS = ("sh", "sleep", "echo", "cat", "ls", "httpd", "nc", "wget", "id", "env
 
 
 class DockerUnavailableError(Exception):
-    """No daemon answers and none could be started; the text says why."""
+    """No daemon is reachable and none could be started. The message gives the reason."""
 
 
 class Docker:
-    """A reachable daemon. `close` ends it when it was started here."""
+    """A reachable Docker daemon. `close` stops it if this module started it."""
 
     def __init__(self, endpoint: str, process: subprocess.Popen[bytes] | None = None) -> None:
         self.endpoint = endpoint
         self._process = process
 
     def client(self) -> Any:
-        """The SDK's client for it; the caller closes it."""
+        """Return a Docker SDK client, which the caller must close."""
         import docker
 
         return docker.DockerClient(base_url=self.endpoint, timeout=20)
 
     def close(self) -> None:
-        """Stop the daemon if it is ours; its containers stop with it."""
+        """Stop the daemon and its containers if this module started it."""
         if self._process is None or self._process.poll() is not None:
             return
         self._process.terminate()
@@ -48,7 +48,7 @@ class Docker:
 
 
 def find_or_start(folder: Path) -> Docker:
-    """Return the daemon that DOCKER_HOST names, else the system's, or a private one under `folder` if that does not answer.
+    """Return the daemon at DOCKER_HOST or the system daemon. If it is unreachable, start a private one under `folder`.
 
     Raises DockerUnavailableError.
     """
@@ -59,17 +59,19 @@ def find_or_start(folder: Path) -> Docker:
 
 
 def start_private(folder: Path) -> Docker:
-    """Start a daemon with everything of its own under `folder`. Raises DockerUnavailableError with its last words."""
+    """Start an isolated daemon under `folder`. Raises DockerUnavailableError with the end of its log."""
     binary = shutil.which("dockerd")
     if binary is None:
         raise DockerUnavailableError(
-            "no Docker daemon answers, and dockerd is not installed (Debian: docker.io)"
+            "no Docker daemon is reachable, and dockerd is not installed (Debian: docker.io)"
         )
     if os.geteuid() != 0:
-        raise DockerUnavailableError("no Docker daemon answers, and only root may start one")
+        raise DockerUnavailableError(
+            "no Docker daemon is reachable, and starting one requires root"
+        )
     folder.mkdir(parents=True, exist_ok=True)
     log_file = folder / "dockerd.log"
-    # A Unix socket's path must stay short; the folder may be deep.
+    # Unix socket paths have a short length limit, and the directory may be deeply nested.
     socket_file = Path("/run") / f"nomadpy-docker-{os.getpid()}.sock"
     failures: list[str] = []
     for extra in (
@@ -108,13 +110,13 @@ def start_private(folder: Path) -> Docker:
             process.kill()
             process.wait()
         failures.append(_last_words(log_file))
-    raise DockerUnavailableError("dockerd does not start: " + " / ".join(failures))
+    raise DockerUnavailableError("dockerd failed to start: " + " / ".join(failures))
 
 
 def make_image(docker: Docker, tag: str = IMAGE) -> str:
-    """Make a small image out of the host's static busybox, when it is not there yet; returns its tag.
+    """Build a small image from the host's static busybox if it does not exist yet, and return its tag.
 
-    Raises DockerUnavailableError when there is no static busybox to make it of.
+    Raises DockerUnavailableError if there is no static busybox.
     """
     busybox = Path(BUSYBOX)
     if not busybox.exists():
@@ -161,4 +163,4 @@ def _answers(endpoint: str) -> bool:
 
 def _last_words(log_file: Path) -> str:
     lines = log_file.read_text(encoding="utf-8", errors="replace").strip().splitlines()
-    return lines[-1][:300] if lines else "it said nothing"
+    return lines[-1][:300] if lines else "no log output"

@@ -1,4 +1,4 @@
-"""Run a node as a fork of this process, which has imported the daemon: six nodes then cost the imports of one."""
+"""Runs nodes as forks of this process, so that the daemon is imported once instead of once per node."""
 
 from __future__ import annotations
 
@@ -17,27 +17,27 @@ _POLL_S = 0.01
 
 
 def import_daemon() -> None:
-    """Load what every node needs, so that forks share it. To be called before the first fork, without threads."""
+    """Import the daemon so that forks share it. Call this before the first fork and before starting any threads."""
     import nomadpy.agent.agent
     import nomadpy.daemon.main  # noqa: F401
 
     gc.collect()
-    # Otherwise each fork's first collection would copy every page.
+    # Otherwise, each fork's first garbage collection would copy every page.
     gc.freeze()
 
 
 class ForkedNode:
-    """Stands for a node's process as subprocess.Popen does for others: the part of its interface that clusters use."""
+    """A forked node process that implements the subset of subprocess.Popen that clusters use."""
 
     def __init__(self, config: Path, log: Path) -> None:
-        """Start `nomadpy agent -config CONFIG`. It ends when this process does."""
+        """Start `nomadpy agent -config CONFIG`. The child exits when this process does."""
         self.returncode: int | None = None
         self.pid = os.fork()
         if self.pid == 0:
             _become_node(config, log)
 
     def poll(self) -> int | None:
-        """The exit code once it has ended, as a negative number after a signal."""
+        """Return the exit code if the process has exited. It is negative if a signal killed the process."""
         if self.returncode is None:
             pid, status = os.waitpid(self.pid, os.WNOHANG)
             if pid:
@@ -45,26 +45,26 @@ class ForkedNode:
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
-        """Wait for its end. Raises TimeoutError."""
+        """Wait for the process to exit. Raises TimeoutError."""
         ends_s = None if timeout is None else time.monotonic() + timeout
         while (code := self.poll()) is None:
             if ends_s is not None and time.monotonic() > ends_s:
-                raise TimeoutError(f"process {self.pid} still runs after {timeout:g} s")
+                raise TimeoutError(f"process {self.pid} is still running after {timeout:g} s")
             time.sleep(_POLL_S)
         return code
 
     def send_signal(self, number: int) -> None:
-        """Send a signal, unless it has ended."""
+        """Send a signal unless the process has exited."""
         if self.poll() is None:
             os.kill(self.pid, number)
 
     def terminate(self) -> None:
-        """Ask it to end."""
+        """Send SIGTERM."""
         self.send_signal(signal.SIGTERM)
 
 
 def _become_node(config: Path, log: Path) -> None:
-    """What the child does; it never returns."""
+    """Run the agent in the child process. Never returns."""
     code = 1
     try:
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)

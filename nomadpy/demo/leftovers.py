@@ -1,4 +1,4 @@
-"""Remove what a local cluster left: its processes, and with its folder what agents made elsewhere for allocations in it."""
+"""Cleans up after a local cluster: its processes, its directory, and the host resources of its allocations."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 def is_alive(pid: int) -> bool:
-    """Whether a process runs; a zombie does not."""
+    """Return whether a process is running. Zombies do not count."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace")
     except (FileNotFoundError, ProcessLookupError):
@@ -35,9 +35,9 @@ def is_alive(pid: int) -> bool:
 
 
 def processes_of(folder: Path) -> list[int]:
-    """Processes whose command line, environment, directory or root names `folder`; not this one."""
+    """Return other processes whose command line, environment, working directory, or root refers to `folder`."""
     found = []
-    # Not those of a neighbour whose name begins so: `cluster-10` beside `cluster-1`.
+    # Do not match a sibling with the same prefix, such as `cluster-10` for `cluster-1`.
     named = re.compile(re.escape(os.fsencode(folder)) + rb"(?![\w.-])")
     device, place = _place_of(folder)
     for entry in Path("/proc").iterdir():
@@ -46,7 +46,7 @@ def processes_of(folder: Path) -> list[int]:
         try:
             told = (entry / "cmdline").read_bytes() + b"\0" + (entry / "environ").read_bytes()
             told += b"\0" + os.fsencode((entry / "cwd").readlink())
-            # A container's root may lie below the folder, and its processes then name other paths.
+            # A container's root may be under the directory, in which case its processes see different paths.
             inside = any(
                 mount.point == b"/" and mount.device == device and _is_within(mount.root, place)
                 for mount in _mounts(entry / "mountinfo")
@@ -59,7 +59,7 @@ def processes_of(folder: Path) -> list[int]:
 
 
 class _Mount(NamedTuple):
-    """One line of a mountinfo file. root: what of the device's file system is mounted at `point`."""
+    """One line of a mountinfo file. `root` is the path within the file system that is mounted at `point`."""
 
     device: bytes
     root: bytes
@@ -72,15 +72,15 @@ def _mounts(table: Path) -> list[_Mount]:
 
 
 def _plain(path: bytes) -> bytes:
-    """A path of a mountinfo file, which has blanks and the like as octal numbers."""
+    """Decode a mountinfo path, which escapes spaces and similar characters in octal."""
     return re.sub(rb"\\([0-7]{3})", lambda found: bytes([int(found[1], 8)]), path)
 
 
 def _place_of(folder: Path) -> tuple[bytes, bytes]:
-    """The folder's device, and its path within the file system there: so the kernel tells the roots of containers."""
+    """Return the directory's device and its path within that file system, which is how the kernel reports container roots."""
     path = os.fsencode(folder.resolve())
     holding = [m for m in _mounts(Path("/proc/self/mountinfo")) if _is_within(path, m.point)]
-    # Of several at one point the last one is seen.
+    # If several mounts share a mount point, the last one is visible.
     mount = max(reversed(holding), key=lambda one: len(one.point))
     return mount.device, os.path.normpath(
         os.path.join(mount.root, os.path.relpath(path, mount.point))
@@ -92,7 +92,7 @@ def _is_within(path: bytes, folder: bytes) -> bool:
 
 
 def end_processes_of(folder: Path) -> None:
-    """SIGKILL what belongs to a folder, also what is born meanwhile. Raises TimeoutError when something stays."""
+    """Kill a directory's processes, including any spawned during cleanup. Raises TimeoutError if any survive."""
 
     def ended() -> bool:
         pids = processes_of(folder)
@@ -101,13 +101,13 @@ def end_processes_of(folder: Path) -> None:
                 os.kill(pid, signal.SIGKILL)
         return not pids
 
-    until(ended, seconds=END_S, what=f"the processes of {folder} to end")
+    until(ended, seconds=END_S, what=f"the processes in {folder} to exit")
 
 
 def remove_folder(folder: Path) -> None:
-    """Remove a folder with all in it; what is mounted below, such as tasks' secrets, is unmounted first.
+    """Remove a directory tree, first unmounting anything under it, such as task secrets.
 
-    Agents that were killed cannot clean up, so the networks and the empty control groups of their allocations go too.
+    Killed agents cannot clean up, so this also removes their allocations' networks and empty cgroups.
     """
     allocs = allocations_below(folder)
     for line in reversed(Path("/proc/self/mounts").read_text(encoding="utf-8").splitlines()):
@@ -116,25 +116,25 @@ def remove_folder(folder: Path) -> None:
             subprocess.run(["umount", "-l", point], check=True)
     _remove_networks(allocs)
     shutil.rmtree(folder)
-    # Processes on their way out keep a group busy for some milliseconds.
+    # Exiting processes keep a cgroup busy for a few milliseconds.
     remove_cgroups([str(group) for group in control_groups(allocs)])
 
 
 def allocations_below(folder: Path) -> set[str]:
-    """The ids of allocations that have a directory below `folder`."""
+    """Return the IDs of the allocations that have a directory under `folder`."""
     found: set[str] = set()
     for path, folders, _ in os.walk(folder):
         if Path(path).name == "alloc":
             found.update(name for name in folders if _ID.fullmatch(name))
-        # What tasks wrote is not searched.
+        # Skip files written by tasks.
         folders[:] = [name for name in folders if not _ID.fullmatch(name)]
     return found
 
 
 def control_groups(allocs: Collection[str]) -> list[Path]:
-    """The control groups of these allocations' tasks, in every hierarchy."""
+    """Return the cgroups of these allocations' tasks, across all hierarchies."""
     found: list[Path] = []
-    # Others come and go meanwhile, which walk passes over and glob does not.
+    # Other cgroups appear and disappear during the scan. walk tolerates that, but glob does not.
     for folder, below, _ in os.walk("/sys/fs/cgroup") if allocs else ():
         if os.path.basename(folder) == DEFAULT_PARENT:
             found += [Path(folder, name) for name in below if name.partition(".")[0] in allocs]

@@ -1,4 +1,4 @@
-"""`nomadpy demo`: three servers, three agents and a web service on this machine, with the web interface, until Ctrl-C."""
+"""`nomadpy demo`: runs three servers, three clients, a web service, and the web UI on this machine until Ctrl-C."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ USUAL_PROXY = 8080
 INSTANCES = 3
 _S = 1_000_000_000
 _ACCESS_CONTROL = "acl {\n  enabled = true\n}\n"
-# Tasks are reached at loopback, so nothing of the demo is open to other machines.
+# Tasks listen on loopback, so the demo is not exposed to other machines.
 _ONLY_HERE = 'client {\n  network_interface = "lo"\n}\n'
 _SERVE = (
     "mkdir -p local/www && cd local/www && "
@@ -29,7 +29,7 @@ _SERVE = (
 
 
 def web_service(port: int) -> dict[str, Any]:
-    """The job: instances of a web server, which every node's proxy reaches at one port."""
+    """Return a web server job that each node's proxy exposes on the same port."""
     check = {"Type": "http", "Path": "/", "Interval": _S, "Timeout": _S}
     service = {"Name": "web", "PortLabel": "http", "Proxy": {"Port": port}, "Checks": [check]}
     task = {
@@ -51,7 +51,7 @@ def web_service(port: int) -> dict[str, Any]:
 
 
 def show(*, once: bool = False) -> int:
-    """Run the cluster and say what to do with it. once: end as soon as that is said. Returns the exit code."""
+    """Run the cluster, print next steps, and return the exit code. With `once`, exit right after printing them."""
     os.umask(0o077)
     clock = SystemClock()
     began = clock.monotonic()
@@ -62,7 +62,7 @@ def show(*, once: bool = False) -> int:
     http = USUAL_HTTP if is_free(USUAL_HTTP) else free_ports(1)[0]
     port = USUAL_PROXY if is_free(USUAL_PROXY) else free_ports(1)[0]
     with folder_of_demo() as (folder, outcome):
-        say("Starting 3 servers and 3 agents with certificates of their own")
+        say("Starting 3 servers and 3 clients with TLS certificates")
         import_daemon()
         cluster = LocalCluster(
             folder,
@@ -76,19 +76,19 @@ def show(*, once: bool = False) -> int:
             cluster.start()
             leader = cluster.wait_leader()
             api = cluster.api(cluster.servers[0])
-            cluster.token = until(lambda: _first_token(api), seconds=20, what="the first token")
+            cluster.token = until(lambda: _first_token(api), seconds=20, what="the bootstrap token")
             cluster.wait_nodes(len(cluster.clients))
-            say("They are up. Starting a web service with 3 instances")
+            say("The cluster is up. Starting a web service with 3 instances")
             api = cluster.api(cluster.clients[0])
             api.put("/v1/jobs", {"Job": web_service(port)})
-            until(lambda: _answers(port), seconds=60, what="an answer of the web service")
+            until(lambda: _answers(port), seconds=60, what="a response from the web service")
             until(lambda: _healthy(api), seconds=60, what="3 healthy instances")
             say("Ready\n")
             print(_farewell(cluster, api, port, leader.pid), flush=True)
             if not once:
                 signal.pause()
     if once and not outcome.failed:
-        print("Everything is stopped and removed.", flush=True)
+        print("Stopped the demo and removed its files.", flush=True)
     return 1 if outcome.failed else 0
 
 
@@ -112,7 +112,7 @@ def _healthy(api: ApiClient) -> bool:
 
 
 def _farewell(cluster: LocalCluster, api: ApiClient, port: int, leader: int) -> str:
-    """What there is, and what to try."""
+    """Describe the running demo and suggest commands to try."""
     ticket = api.put("/v1/acl/token/onetime")["OneTimeToken"]["OneTimeSecretID"]
     address = f"http://{cluster.clients[0].http}"
     needed = {
@@ -121,16 +121,15 @@ def _farewell(cluster: LocalCluster, api: ApiClient, port: int, leader: int) -> 
         if (name, value) != ("NOMAD_ADDR", f"http://{HOST}:{USUAL_HTTP}")
     }
     exports = "\n".join(f"  export {name}={value}" for name, value in needed.items())
-    return f"""\
-Web interface  {address}/ui/?ott={ticket}
-               (the link signs you in, once and within ten minutes)
-The service    http://{HOST}:{port}/   its instances take turns
-
-In another terminal:
-{exports}
-  nomadpy job status web
-  nomadpy job scale web 6
-  nomadpy top
-  kill -9 {leader}    # the leading server; another one takes over, and the service goes on
-
-Ctrl-C ends and removes everything."""
+    return (
+        f"Web UI       {address}/ui/?ott={ticket}\n"
+        "             (one-time sign-in link, valid for 10 minutes)\n"
+        f"Web service  http://{HOST}:{port}/   (load balanced across its instances)\n\n"
+        "In another terminal:\n"
+        f"{exports}\n"
+        "  nomadpy job status web\n"
+        "  nomadpy job scale web 6\n"
+        "  nomadpy top\n"
+        f"  kill -9 {leader}    # kill the leader; another server takes over and the service stays up\n\n"
+        "Press Ctrl-C to stop the demo and remove its files."
+    )

@@ -1,4 +1,4 @@
-"""A cluster that lives as long as its demo: it is ended and removed after Ctrl-C; after a failure its logs are kept."""
+"""A temporary demo cluster. It is stopped and removed on Ctrl-C, but its logs are kept after a failure."""
 
 from __future__ import annotations
 
@@ -16,26 +16,26 @@ from nomadpy.models.statuses import CLIENT_TERMINAL
 
 
 class Outcome:
-    """How a demo ended. failed: its logs are still there."""
+    """The result of a demo. If `failed` is true, its logs were kept."""
 
     failed = False
 
 
 @contextlib.contextmanager
 def folder_of_demo() -> Iterator[tuple[Path, Outcome]]:
-    """A folder for the nodes. What goes wrong inside is told, and not raised."""
+    """Provide a directory for the nodes. Errors in the block are printed instead of raised."""
     signal.signal(signal.SIGTERM, _interrupt)
     folder = Path(tempfile.mkdtemp(prefix="nomadpy-demo-"))
     outcome = Outcome()
     try:
         yield folder, outcome
     except KeyboardInterrupt:
-        # Before there was a cluster.
+        # Interrupted before the cluster started.
         print("Stopping.", flush=True)
     except (ApiError, RuntimeError, TimeoutError) as error:
         outcome.failed = True
         print(f"The demo failed: {error}\nThe logs are kept in {folder}", file=sys.stderr)
-    # The supervisors of ended tasks would leave by themselves, but seconds later.
+    # The supervisors of stopped tasks would exit on their own, but only after several seconds.
     end_processes_of(folder)
     if not outcome.failed:
         remove_folder(folder)
@@ -43,7 +43,7 @@ def folder_of_demo() -> Iterator[tuple[Path, Outcome]]:
 
 @contextlib.contextmanager
 def until_interrupted(cluster: LocalCluster) -> Iterator[None]:
-    """Ctrl-C inside ends the jobs and the nodes."""
+    """Stop the jobs and nodes when the block is interrupted with Ctrl-C."""
     with cluster:
         try:
             yield
@@ -55,7 +55,7 @@ def until_interrupted(cluster: LocalCluster) -> Iterator[None]:
 
 
 def _stop_jobs(cluster: LocalCluster) -> None:
-    """Stop what runs, so that nothing outlives the demo: agents leave their tasks alone when they stop."""
+    """Stop all jobs so that nothing outlives the demo. Clients leave their tasks running when they shut down."""
     server = next((d for d in cluster.running() if d.role == "server"), None)
     if server is None:
         return
@@ -67,7 +67,7 @@ def _stop_jobs(cluster: LocalCluster) -> None:
         allocs = api.get("/v1/allocations")
         return all(a["ClientStatus"] in CLIENT_TERMINAL for a in allocs)
 
-    until(ended, seconds=30, what="the tasks to end")
+    until(ended, seconds=30, what="the tasks to stop")
 
 
 def _interrupt(*_: object) -> None:

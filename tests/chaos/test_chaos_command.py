@@ -112,7 +112,7 @@ def test_too_many_errors_end_the_run_and_undo_the_fault(
     command += [*service.faults(), "-schedule", "pause@300ms+1h", "-abort-if", "errors > 20 %"]
     assert main(command) == 1
     out, err = capfd.readouterr()
-    assert "Given up, errors > 20 %: " in out
+    assert "Aborted: errors > 20 %: " in out
     assert "pause is undone" in err
     assert not service.is_paused()
 
@@ -143,26 +143,26 @@ def test_the_fault_is_undone_when_a_process_is_killed(
 @pytest.mark.parametrize(
     ("options", "why"),
     [
-        ([], "-probe says what to ask"),
+        ([], "Specify a URL to probe"),
         (["-probe", "ftp://x/"], "is no URL such as http://"),
-        (["-probe", "URL", "-rate", "nan"], '-rate "nan" is not a number from 0.01 to 1000'),
-        (["-probe", "URL", "-rate", "1000", "-timeout", "1m"], "60000 requests could wait at once"),
-        (["-probe", "URL", "-rate", "1000", "-time-limit", "24h"], "500000 may be"),
-        (["-probe", "URL", "-expect", "ok"], "is not a list of statuses"),
+        (["-probe", "URL", "-rate", "nan"], '-rate must be a number from 0.01 to 1000, not "nan"'),
+        (["-probe", "URL", "-rate", "1000", "-timeout", "1m"], "60000 requests could be in flight"),
+        (["-probe", "URL", "-rate", "1000", "-time-limit", "24h"], "the limit is 500000"),
+        (["-probe", "URL", "-expect", "ok"], "must be a list of status codes"),
         (["-probe", "URL", "-fault-start", "kill it"], "has no name"),
-        (["-probe", "URL", "-fault-stop", "a: true"], "a, which has no -fault-start"),
+        (["-probe", "URL", "-fault-stop", "a: true"], "a has no matching -fault-start"),
         (["-probe", "URL", "-schedule", "a@1s"], "there is no fault 'a'; there are: none"),
         (
             ["-probe", "URL", "-fault-start", "a: true", "-schedule", "a@1s", "-time-limit", "2s"],
-            "ends at 6 s",
+            "ends at 6s",
         ),
         (
             ["-probe", "URL", "-fault-start", "a: true", "-time-limit", "2s"],
-            "too short for a fault",
+            "-time-limit is too short",
         ),
-        (["-probe", "URL", "-report", "no/such/folder/r.html"], "cannot be written"),
+        (["-probe", "URL", "-report", "no/such/folder/r.html"], "Cannot write -report"),
         (["-probe", "URL", "-abort-if", "errors"], "is no condition"),
-        (["-probe", "URLmissing?token=secret"], "missing?...: status 503, before any fault"),
+        (["-probe", "URLmissing?token=secret"], "missing?...: status 503 before any fault"),
     ],
 )
 def test_wrong_options_are_refused_before_anything_is_broken(

@@ -150,7 +150,9 @@ def test_one_refused_fault_keeps_all_from_beginning(operator: Operator) -> None:
     )
     token = "NOMAD_TOKEN=$(nomadpy acl token create -policy writer -t '{{.SecretID}}')"
     assert "inject-faults" in operator.run(f"{token}; {line}", 2)
-    assert "cannot run" in operator.run(f"{token}; {CHAOS} -workload counter 2>&1", 3)
+    assert "Cannot run the counter workload" in operator.run(
+        f"{token}; {CHAOS} -workload counter 2>&1", 3
+    )
     assert operator.pid("client-1") == agent
 
 
@@ -200,7 +202,7 @@ def test_faults_are_stopped_while_the_cluster_has_no_quorum(operator: Operator) 
     )
     operator.run("while nomadpy node status; do sleep 0.2; done")
     assert operator.faults() == ["kill-agent", "pause-agent"]
-    assert operator.run("nomadpy operator fault stop -all").count("is undone") == 2
+    assert operator.run("nomadpy operator fault stop -all").count("was stopped") == 2
 
 
 def test_stale_reads_at_a_server_that_is_cut_off_are_found_out(operator: Operator) -> None:

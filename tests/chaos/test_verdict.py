@@ -112,4 +112,4 @@ def test_the_service_is_not_blamed_for_a_fault_whose_stop_command_failed() -> No
     assert verdict(first)[0] == 1
     stuck = msgspec.structs.replace(first, trouble="exit 1", stuck=True)
     status, text = verdict(stuck, strike("cache", 3000, 4000))
-    assert (status, text.startswith("db may still be at work")) == (2, True)
+    assert (status, text.startswith("db may still be active")) == (2, True)

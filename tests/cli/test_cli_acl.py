@@ -48,8 +48,11 @@ def test_bootstrap_shows_the_token_and_how_to_use_it(
 @pytest.mark.parametrize(
     ("reply", "hint"),
     [
-        ((400, "ACL support disabled"), "This cluster has no access control: add `acl { enabled"),
-        ((400, "ACL bootstrap already done (reset index: 11)"), "the file acl-bootstrap-reset"),
+        ((400, "ACL support disabled"), "ACLs are not enabled on this cluster. Add `acl { enabled"),
+        (
+            (400, "ACL bootstrap already done (reset index: 11)"),
+            "DATA_DIR/server/acl-bootstrap-reset",
+        ),
     ],
 )
 def test_a_refusal_says_what_to_do(
@@ -61,7 +64,7 @@ def test_a_refusal_says_what_to_do(
     with answering({"PUT /v1/acl/bootstrap": reply}, monkeypatch):
         status, _, err = run(capsys, "acl", "bootstrap")
         assert status == 1
-        assert err.startswith(f"Error bootstrapping access control: {reply[1]}\n")
+        assert err.startswith(f"Error bootstrapping ACLs: {reply[1]}\n")
         assert hint in err
 
 
@@ -73,7 +76,9 @@ def test_token_create_sends_what_was_asked_for_and_names_missing_policies(
     with answering(routes, monkeypatch) as agent:
         status, out, err = run(capsys, *line, "-policy=typo", "-role-name=r", "-role-id=i")
         assert (status, fields(out)["Secret ID"]) == (0, SECRET)
-        assert err == "There is no policy typo yet. Make it with: nomadpy acl policy apply\n"
+        assert (
+            err == "Policy typo does not exist yet. To create it, run: nomadpy acl policy apply\n"
+        )
         assert agent.of("PUT /v1/acl/token")[0][1] == {
             "Name": "reader",
             "Type": "client",
@@ -83,7 +88,7 @@ def test_token_create_sends_what_was_asked_for_and_names_missing_policies(
             "ExpirationTTL": 600_000_000_000,
         }
         status, _, err = run(capsys, *line, "-ttl=soon")
-        assert (status, '-ttl is a duration such as 8h or 90m, not "soon"' in err) == (1, True)
+        assert (status, '-ttl must be a duration such as 8h or 90m, not "soon"' in err) == (1, True)
 
 
 def test_a_lost_token_is_made_again_with_its_ids(
@@ -198,7 +203,7 @@ def test_policies_are_listed_shown_and_deleted(
         out = run(capsys, "acl", "policy", "delete", "readonly")[1]
         assert out == "Successfully deleted readonly policy!\n"
         agent.routes["GET /v1/acl/token/self"] = BOOTSTRAPPED
-        assert "may do everything" in run(capsys, "acl", "policy", "self")[1]
+        assert "has full access" in run(capsys, "acl", "policy", "self")[1]
 
 
 def test_roles_with_a_policy_that_was_deleted_are_named_and_marked(
@@ -214,7 +219,7 @@ def test_roles_with_a_policy_that_was_deleted_are_named_and_marked(
     with answering(routes, monkeypatch):
         status, out, err = run(capsys, "acl", "policy", "delete", "readonly")
         assert (status, out) == (0, "Successfully deleted readonly policy!\n")
-        assert err.startswith("These roles still name it, and grant nothing by it: readers.\n")
+        assert err.startswith("These roles still reference the deleted policy: readers.\n")
         out = run(capsys, "acl", "role", "info", ROLE["ID"])[1]
         assert fields(out)["Policies"] == "kept, readonly (does not exist)"
         assert "kept, readonly (does not exist)" in run(capsys, "acl", "role", "list")[1]
@@ -232,7 +237,7 @@ def test_a_token_is_found_by_the_beginning_of_its_id(
         status, _, err = run(capsys, "acl", "token", "info", "5da52d4f")
         assert (status, err) == (
             1,
-            'No token(s) with prefix or ID "5da52d4f" found.\nSee them with: nomadpy acl token list\n',
+            'No token(s) with prefix or ID "5da52d4f" found.\nTo list them, run: nomadpy acl token list\n',
         )
 
 

@@ -135,7 +135,7 @@ def test_installing_twice_and_removing_leaves_the_settings_as_they_were(
     for _ in range(2):
         assert "bash" in run(capsys, "-autocomplete-install")[1]
     assert (home / ".bashrc").read_text().count("nomadpy completion") == 1
-    assert "removed from bash" in run(capsys, "-autocomplete-uninstall")[1]
+    assert "Removed completion from bash" in run(capsys, "-autocomplete-uninstall")[1]
     assert (home / ".bashrc").read_text() == "alias a=b\n"
     assert "was not installed" in run(capsys, "-autocomplete-uninstall")[1]
     assert run(capsys, "completion", "tcsh")[0] == 1

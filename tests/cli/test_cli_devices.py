@@ -86,7 +86,7 @@ def test_node_status_shows_what_there_is_and_what_it_does(
         "Device ID Healthy Message PCI Bus",
         "nvidia/gpu/Tesla T4 GPU-1 true <none> 0000:3b:00.0",
         "nvidia/gpu/Tesla T4 GPU-2 false it has fallen off <none>",
-        "Device Group Attributes of nvidia/gpu/Tesla T4",
+        "Device Group Attributes for nvidia/gpu/Tesla T4",
         "memory = 15360 MiB",
         "driver_version = 535",
         "nvidia/gpu/Tesla T4[GPU-1] = 300 / 15360 MiB",

@@ -51,8 +51,8 @@ def test_an_event_is_a_line_and_the_servers_reason_ends_the_command(
         "2025-12-18T12:00:00Z  7  PlanResult  Allocation red/13c4ee07  name=web.group[0] status=pending\\u001b\n"
     )
     assert err.splitlines() == [
-        "Events up to index 5 are not kept any more.",
-        "The stream has ended: this reader fell behind",
+        "Events up to index 5 are no longer available.",
+        "Event stream closed: this reader fell behind",
     ]
     assert status == 1
 
@@ -92,7 +92,7 @@ def test_a_stream_that_breaks_goes_on_behind_the_last_event_as_json(
         _, out, err = run(capsys, "event", "stream", "-json")
         assert [query["index"] for query, _ in agent.of("GET /v1/event/stream")] == ["0", "8", "8"]
     assert [json.loads(line)["Key"] for line in out.splitlines()] == ["a", "b"]
-    assert "going on from index 8" in err
+    assert "resuming from index 8" in err
 
 
 def test_a_refusal_ends_the_command_at_once(

@@ -53,18 +53,18 @@ def test_a_group_that_waits_is_told_with_what_to_do_and_the_nearest_nodes() -> N
         "",
         'Group "web": 1 of 1 cannot be placed: none of 2 nodes will do.',
         "",
-        "  What to do:",
+        "  Suggested fixes:",
         '  1. no node has driver "dokcer"; available: docker. Did you mean "docker"?',
         "",
-        "  What stands in the way, of 2 nodes:",
+        "  Placement blockers across 2 nodes:",
         "    driver: 2 nodes",
         "",
-        "  The nodes, the nearest first:",
-        "    n1 (01234567): one thing in the way",
+        "  Nodes, closest match first:",
+        "    n1 (01234567): 1 blocker",
         '      - it has no driver "dokcer"',
-        "    and 1 more (-nodes lists them)",
+        "    and 1 more (use -nodes to list them)",
         "",
-        'Evaluation "abcdefgh" waits, and places what is missing as soon as there is room for it.',
+        'Evaluation "abcdefgh" will place the remaining allocations when capacity is available.',
     ]
 
 
@@ -93,7 +93,7 @@ def test_an_evaluation_is_told_first() -> None:
         a_job(EvalID="0123456789", EvalStatus="complete", EvalTriggeredBy="job-register"), 8, 5
     )
     assert text[0] == (
-        'Evaluation "01234567" (job-register) is complete. Its job as it stands now:'
+        'Evaluation "01234567" (job-register) is complete. Current state of its job:'
     )
 
 
@@ -101,7 +101,7 @@ def test_an_evaluation_is_told_first() -> None:
     ("plan", "status", "said"),
     [
         ({"FailedTGAllocs": None}, 0, "All allocations would be placed"),
-        ({"FailedTGAllocs": {"web": {}}}, 2, "Not all allocations would be placed"),
+        ({"FailedTGAllocs": {"web": {}}}, 2, "Some allocations would not be placed"),
         ((500, "refused by a policy"), 2, "refused by a policy"),
     ],
 )

@@ -65,7 +65,7 @@ def test_flags_end_after_the_operands_of_a_command_that_runs_another() -> None:
         (["-region"], "flag needs an argument: -region"),
         (["-n", "many"], 'invalid value "many" for flag -n'),
         (["-detach=perhaps"], 'invalid boolean value "perhaps" for -detach'),
-        (["-n=" + "9" * 5000], "not a whole number"),
+        (["-n=" + "9" * 5000], "must be an integer"),
     ],
 )
 def test_a_wrong_flag_is_named(line: list[str], words: str) -> None:

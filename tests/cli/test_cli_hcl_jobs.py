@@ -88,4 +88,4 @@ def test_only_hcl_has_variables(capsys: pytest.CaptureFixture[str], tmp_path: pa
     plain.write_text("ID: web\n")
     status, _, err = run(capsys, "job", "validate", "-var=a=1", str(plain))
     assert status == 1
-    assert "only job files in HCL have variables" in err
+    assert "variables are supported only in HCL job files" in err

@@ -43,9 +43,12 @@ def test_what_cannot_be_dispatched_is_not_sent(
 ) -> None:
     (tmp_path / "large").write_bytes(b"x" * 16385)
     with answering(routes(), monkeypatch) as agent:
-        assert "at most 16384" in run(capsys, "job", "dispatch", "etl", str(tmp_path / "large"))[2]
-        assert "not key=value" in run(capsys, "job", "dispatch", "-meta=day", "etl")[2]
-        assert "cannot be read" in run(capsys, "job", "dispatch", "etl", str(tmp_path / "no"))[2]
+        assert (
+            "payload limit of 16384"
+            in run(capsys, "job", "dispatch", "etl", str(tmp_path / "large"))[2]
+        )
+        assert "must be key=value" in run(capsys, "job", "dispatch", "-meta=day", "etl")[2]
+        assert "Cannot read" in run(capsys, "job", "dispatch", "etl", str(tmp_path / "no"))[2]
     assert {name for name, _, _ in agent.asked} == {"GET /v1/jobs"}
 
 
@@ -66,7 +69,7 @@ def test_waiting_ends_with_the_job_and_says_how(
     with answering(routes(**more), monkeypatch):
         status, out, _ = run(capsys, "job", "dispatch", "-wait", "etl")
     assert status == code
-    assert "This token was used before" in out
+    assert "This idempotency token was already used" in out
     assert ("2 allocations failed" in out) is bool(failed)
 
 

@@ -75,9 +75,9 @@ def test_a_dispatched_job_is_not_parameterized_and_shows_its_allocations(
 @pytest.mark.parametrize(
     ("fields", "words"),
     [
-        ({"Stop": True}, "none: the job is stopped"),
-        ({"Periodic": {"Enabled": False, "Spec": "@daily"}}, "none: the schedule is not enabled"),
-        ({"Periodic": {"Enabled": True, "Spec": "0 0 1 1 * 2001"}}, "none is left"),
+        ({"Stop": True}, "none (job stopped)"),
+        ({"Periodic": {"Enabled": False, "Spec": "@daily"}}, "none (schedule disabled)"),
+        ({"Periodic": {"Enabled": True, "Spec": "0 0 1 1 * 2001"}}, "none (no future launches)"),
         ({"Periodic": {"Enabled": True, "Spec": "@never"}}, "unknown: "),
     ],
 )

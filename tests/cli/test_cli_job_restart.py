@@ -77,7 +77,7 @@ def test_an_allocation_that_does_not_run_again_ends_the_restart(
         with answering(answers, monkeypatch) as agent:
             status, _, err = run(capsys, "job", "restart", *flags, "web")
         assert (status, restarted(agent)) == (1, tried)
-        assert "does not run again: it is failed" in err
+        assert "is failed after the restart" in err
 
 
 def test_replacing_waits_for_the_successor(
@@ -99,7 +99,7 @@ def test_replacing_waits_for_the_successor(
         agent.routes[f"GET /v1/evaluation/{EVAL}"] = {"FailedTGAllocs": {"group": {}}}
         status, _, err = run(capsys, "job", "restart", "-reschedule", "-on-error=fail", "web")
     assert status == 1
-    assert "See what to do with: nomadpy job explain web\n" in err
+    assert "For details, run: nomadpy job explain web\n" in err
 
 
 def test_a_system_job_is_evaluated_again_when_its_allocation_has_ended(
@@ -126,12 +126,12 @@ def test_a_system_job_is_evaluated_again_when_its_allocation_has_ended(
 @pytest.mark.parametrize(
     ("flags", "words"),
     [
-        (("-group=db",), 'Job "web" has no group "db"; it has: group'),
-        (("-task=db",), 'There is no task "db"; there are: task'),
-        (("-task=task", "-all-tasks"), "-task excludes"),
-        (("-batch-size=0",), "-batch-size is a number above 0"),
-        (("-batch-wait=soon",), "-batch-wait is a duration"),
-        (("-on-error=go",), "-on-error is ask or fail"),
+        (("-group=db",), 'Job "web" has no group "db". Available groups: group'),
+        (("-task=db",), 'Task "db" not found. Available tasks: task'),
+        (("-task=task", "-all-tasks"), "-task cannot be used with"),
+        (("-batch-size=0",), "-batch-size must be a positive number"),
+        (("-batch-wait=soon",), "-batch-wait must be ask or a duration"),
+        (("-on-error=go",), "-on-error must be ask or fail"),
     ],
 )
 def test_what_cannot_be_restarted_is_said_before_anything_is(

@@ -35,7 +35,7 @@ def test_the_example_is_formatted_and_valid(
     assert (validate(job), warnings(job)) == ([], [])
     status, _, err = run(capsys, "job", "init", str(path))
     assert (status, path.read_text()) == (1, text)
-    assert "exists already" in err
+    assert "already exists" in err
 
 
 def test_files_are_formatted_in_place(

@@ -190,7 +190,7 @@ def test_run_says_when_the_index_does_not_hold(
         status, _, err = run(capsys, "job", "run", "-check-index=1", job_file)
     assert status == 1
     assert text in err
-    assert "Plan it again" in err
+    assert "To plan it again" in err
 
 
 def test_run_reads_yaml_and_standard_input(
@@ -215,7 +215,7 @@ def test_run_reads_yaml_and_standard_input(
 @pytest.mark.parametrize(
     ("name", "text", "words"),
     [
-        ("none.json", None, "there is no file"),
+        ("none.json", None, "no such file"),
         ("a.json", "{nope", "a.json"),
         ("a.json", "", "empty"),
         ("a.yaml", "a: [", "a.yaml"),
@@ -244,7 +244,7 @@ def test_a_job_file_that_cannot_be_read_is_one_sentence(
 def test_a_directory_and_binary_as_a_job_file(
     tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert "cannot be read" in run(capsys, "job", "run", str(tmp_path))[2]
+    assert "Cannot read" in run(capsys, "job", "run", str(tmp_path))[2]
     binary = tmp_path / "a.json"
     binary.write_bytes(b"\xff\xfe\xff")
     assert "not UTF-8" in run(capsys, "job", "run", str(binary))[2]
@@ -398,9 +398,9 @@ def test_commands_to_paste_name_the_namespace_and_region_of_the_job(
         out = run(capsys, "job", "plan", job_file)[1]
         assert f"nomadpy job run -check-index {index} {job_file}" in out
         out = run(capsys, "job", "run", "-namespace=shop", job_file)[1]
-        assert "See more with: nomadpy job explain -namespace shop web\n" in out
+        assert "For details, run: nomadpy job explain -namespace shop web\n" in out
         err = run(capsys, "job", "status", "-namespace=shop", "none")[2]
-        assert "See them with: nomadpy job status -namespace shop\n" in err
+        assert "To list jobs, run: nomadpy job status -namespace shop\n" in err
         monkeypatch.setenv("NOMAD_ADDR", "http://127.0.0.1:9")
         out = run(capsys, "job", "plan", f"-address={agent.address}", job_file)[1]
         assert f"nomadpy job run -address {agent.address} -check-index {index}" in out

@@ -39,7 +39,7 @@ def shown(rollout: Rollout, now_s: float) -> str:
 def test_phases_have_clocks_of_their_own() -> None:
     rollout = Rollout(0.0, "Job")
     rollout.evaluation({"Status": "pending"}, 0.0)
-    assert "waits for a scheduler" in shown(rollout, 0.5)
+    assert "waiting for a scheduler" in shown(rollout, 0.5)
     pull = {"Type": "Driver", "DriverMessage": "Downloading image redis:7: 1 MiB of 4 MiB"}
     rollout.allocations([alloc("pending", pull), alloc("running"), alloc("running")], 1.0, 3)
     rollout.deployment(deployment(0), 1.0)
@@ -77,7 +77,7 @@ def test_what_does_not_fit_stays_marked() -> None:
     failed = {"Status": "complete", "FailedTGAllocs": {"web": {"CoalescedFailures": 2}}}
     rollout.evaluation(failed, 0.0)
     rollout.allocations([], 0.0)
-    assert "✗ placed    no node for 3 allocations" in shown(rollout, 1.0)
+    assert "✗ placed    no node available for 3 allocations" in shown(rollout, 1.0)
     assert "x placed" in "".join(s.text for s in rollout.lines(1.0, 80, symbols=False)[1])
 
 
@@ -155,7 +155,7 @@ def test_a_run_on_a_terminal_is_a_block_and_a_summary(
         lines = text.splitlines()
         assert lines[0].startswith('Job "web", version')
         assert [line.split()[1] for line in lines[1:-1]] == ["placed", "started", "healthy"]
-        assert "is deployed: 2 of 2 healthy after" in lines[-1]
+        assert "deployed: 2 of 2 healthy after" in lines[-1]
         assert terminal.screen.colours
         plain = OnTerminal(*NOMADPY, "job", "run", "-verbose", "-no-color", job_file)
         assert "Monitoring evaluation" in plain.until("")
@@ -175,7 +175,10 @@ def test_interrupting_says_what_goes_on(
         terminal.process.send_signal(signal.SIGINT)
         text = terminal.until("")
         assert terminal.close() == 130
-    assert "Monitoring ended; the job goes on. See it with: nomadpy job status" in text
+    assert (
+        "Stopped monitoring. The job is not affected. To check on it, run: nomadpy job status"
+        in text
+    )
     assert "nomadpy deployment status" in text
 
 
@@ -215,7 +218,11 @@ def test_following_survives_an_agent_that_is_away_for_a_moment(
     routes[path] = sequence({**done, "Status": "running"}, away, away, (503, "x"), done)
     with answering(routes, monkeypatch):
         status, out, _ = run(capsys, "job", "run", job_file)
-        assert (status, out.count("Trying again"), out.count("answers again")) == (0, 1, 1)
+        assert (status, out.count("Retrying for up to"), out.count("Reconnected to the agent")) == (
+            0,
+            1,
+            1,
+        )
         monkeypatch.setattr("nomadpy.cli.progress.steady.AWAY_S", 0)
         routes[path] = away
         status, _, err = run(capsys, "job", "run", job_file)

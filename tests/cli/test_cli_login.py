@@ -120,7 +120,7 @@ def test_a_refusal_of_the_provider_ends_the_login(
     with answering({LIST: METHODS, "PUT /v1/acl/oidc/auth-url": begin}, monkeypatch):
         status, out, err = run(capsys, "login", "-oidc-callback-addr=127.0.0.1:0", "-json")
     assert (status, out) == (1, "")
-    assert "refused the login: access_denied not you" in err
+    assert "denied the login: access_denied not you" in err
 
 
 def test_a_program_exchanges_its_token_at_once(
@@ -135,11 +135,11 @@ def test_a_program_exchanges_its_token_at_once(
             ({}, {"AuthMethodName": "ci", "LoginToken": "a.b.c"})
         ]
         for line, said in (
-            (["-method=ci"], "needs -login-token"),
-            (["-method=nobody"], "There is no auth method nobody. There are: sso, ci"),
-            (["-method=ci", "-type=OIDC"], "is of type JWT, not OIDC"),
-            (["-login-token=a.b.c"], "-login-token is for JWT"),
-            (["-oidc-callback-addr=here"], "-oidc-callback-addr is host:port"),
+            (["-method=ci"], "requires -login-token"),
+            (["-method=nobody"], "Auth method nobody not found. Available methods: sso, ci"),
+            (["-method=ci", "-type=OIDC"], "has type JWT, not OIDC"),
+            (["-login-token=a.b.c"], "Use -login-token only with JWT"),
+            (["-oidc-callback-addr=here"], "-oidc-callback-addr must be host:port"),
         ):
             status, _, err = run(capsys, "login", *line)
             assert status == 1
@@ -151,7 +151,7 @@ def test_without_a_default_method_the_others_are_named(
 ) -> None:
     with answering({LIST: METHODS[1:]}, monkeypatch):
         _, _, err = run(capsys, "login")
-    assert "No auth method is the default one. There are: ci. Choose one with -method." in err
+    assert "No default auth method is set. Available methods: ci. Choose one with -method." in err
 
 
 def test_auth_methods_are_made_changed_and_shown(
@@ -181,7 +181,10 @@ def test_auth_methods_are_made_changed_and_shown(
         ((_, sent),) = agent.of(f"PUT {one}")
         assert sent == {**METHOD, "Default": True}
         assert "at least one flag" in run(capsys, "acl", "auth-method", "update", "ci")[2]
-        assert "needs -type" in run(capsys, "acl", "auth-method", "create", "-name=x")[2]
+        assert (
+            "Missing required flags: -type"
+            in run(capsys, "acl", "auth-method", "create", "-name=x")[2]
+        )
 
         assert "Type" in run(capsys, "acl", "auth-method", "list")[1]
         assert run(capsys, "acl", "auth-method", "delete", "ci")[0] == 0

@@ -81,8 +81,8 @@ def test_an_unknown_command_is_named_with_the_nearest(
 @pytest.mark.parametrize(
     ("line", "why"),
     [
-        (["license", "get"], "Only Nomad Enterprise has it"),
-        (["volume", "snapshot", "list"], "no CSI volumes"),
+        (["license", "get"], "available only in Nomad Enterprise"),
+        (["volume", "snapshot", "list"], "CSI volumes are not available"),
     ],
 )
 def test_a_command_that_only_nomad_has_says_why(
@@ -123,12 +123,15 @@ def test_too_many_operands_say_what_is_taken(capsys: pytest.CaptureFixture[str])
 @pytest.mark.parametrize(
     ("address", "words"),
     [
-        ("http://127.0.0.1:9", "Start one with: nomadpy agent -dev, or set NOMAD_ADDR"),
-        ("127.0.0.1:9", "No agent answers at http://127.0.0.1:9"),
+        (
+            "http://127.0.0.1:9",
+            "Set NOMAD_ADDR to the address of a running agent, or start one with: nomadpy agent -dev",
+        ),
+        ("127.0.0.1:9", "Cannot connect to the agent at http://127.0.0.1:9"),
         ("http://no-such-host.invalid:1", "cannot be resolved"),
-        ("ftp://127.0.0.1", "must begin with http://"),
-        ("http://127.0.0.1:port", "Correct NOMAD_ADDR"),
-        ("unix:///no/such.sock", "No agent answers at unix:///no/such.sock"),
+        ("ftp://127.0.0.1", "must start with http://"),
+        ("http://127.0.0.1:port", "Check NOMAD_ADDR"),
+        ("unix:///no/such.sock", "Cannot connect to the agent at unix:///no/such.sock"),
     ],
 )
 def test_an_agent_that_cannot_be_reached_is_one_clear_sentence(
@@ -146,7 +149,7 @@ def test_an_agent_that_cannot_be_reached_is_one_clear_sentence(
     [
         ((403, "Permission denied"), "NOMAD_TOKEN"),
         ((500, "No cluster leader"), "nomadpy server members"),
-        ((500, ""), "no explanation"),
+        ((500, ""), "empty response"),
         ((200, "<html>"), "not a Nomad agent"),
         ((200, "[1, 2]"), "Internal error"),
         ((200, '{"a": 1}'), "Internal error"),
@@ -312,7 +315,7 @@ def test_a_certificate_that_is_not_trusted_says_what_to_set(
         monkeypatch.setenv("NOMAD_SKIP_VERIFY", "1")
         assert run(capsys, "job", "status")[0] == 0
         monkeypatch.setenv("NOMAD_CACERT", "none.pem")
-        assert "TLS files cannot be used" in run(capsys, "job", "status")[2]
+        assert "Cannot load the TLS files" in run(capsys, "job", "status")[2]
 
 
 def test_an_authority_has_the_name_and_the_domains_it_is_given(
@@ -358,7 +361,10 @@ def test_where_the_agent_is_may_stand_before_the_command(
         line = ("-address", agent.address, "-no-color", "-namespace=x", "job", "status")
         assert run(capsys, *line)[0] == 0
         assert agent.asked[0][1] == {"namespace": "x"}
-    assert "Put it behind: nomadpy job status -short" in run(capsys, "-short", "job", "status")[2]
+    assert (
+        "must come after the command: nomadpy job status -short"
+        in run(capsys, "-short", "job", "status")[2]
+    )
 
 
 def test_an_id_that_names_nothing_shows_what_there_is(
@@ -373,8 +379,10 @@ def test_an_id_that_names_nothing_shows_what_there_is(
     nodes = [{"ID": "ffee0011-2", "Name": "worker-1"}]
     routes = {"GET /v1/allocations": allocs, "GET /v1/nodes": nodes}
     with answering(routes, monkeypatch):
-        assert 'Of job "web" there runs: 0a1b2c3d (web.g[0])' in run(capsys, "logs", "web")[2]
+        assert (
+            'Running allocations of job "web": 0a1b2c3d (web.g[0])' in run(capsys, "logs", "web")[2]
+        )
         assert "Running: 0a1b2c3d (web.g[0])" in run(capsys, "logs", "ffff")[2]
-        assert "Nodes: ffee0011 (worker-1). See them" in run(capsys, "node", "status", "x")[2]
+        assert "Nodes: ffee0011 (worker-1). To list them" in run(capsys, "node", "status", "x")[2]
         # A node is also known by its name.
         assert "HTTP 404" in run(capsys, "node", "status", "worker-1")[2]

@@ -70,12 +70,12 @@ def test_a_namespace_specification_is_sent_as_the_api_takes_it(
 @pytest.mark.parametrize(
     ("text", "fault"),
     [
-        ('nam = "x"', 'there is no "nam" here: Did you mean "name"?\n  1 | nam = "x"\n    | ^^^'),
-        ("name = 3", "name must be text in quotes"),
-        ('name = "a"\nname = "b"', "spec.hcl:2,1: name is given twice"),
-        ('capabilities { enabled_task_drivers = "docker" }', "must be a list of texts"),
-        ("capabilities = {}", "capabilities is a block"),
-        ('capabilities "x" {}', "a capabilities block is written capabilities { ... }"),
+        ('nam = "x"', 'unknown key "nam": Did you mean "name"?\n  1 | nam = "x"\n    | ^^^'),
+        ("name = 3", "name must be a quoted string"),
+        ('name = "a"\nname = "b"', "spec.hcl:2,1: name is set more than once"),
+        ('capabilities { enabled_task_drivers = "docker" }', "must be a list of strings"),
+        ("capabilities = {}", "capabilities must be a block"),
+        ('capabilities "x" {}', "a capabilities block must have the form capabilities { ... }"),
         ("name = upper(x)", "spec.hcl:1"),
     ],
 )
@@ -138,7 +138,7 @@ def test_an_empty_list_in_an_unknown_namespace_says_that_there_is_none(
         for line in (*lists, ("job", "stop", "web")):
             status, out, err = run(capsys, *line, "-namespace=shpo")
             assert (status, out) == (1, "")
-            assert err == 'There is no namespace "shpo". Did you mean "shop"?\n'
+            assert err == 'Namespace "shpo" not found. Did you mean "shop"?\n'
         for known in ("shop", "default", "*"):
             line = ("job", "status", f"-namespace={known}")
             assert run(capsys, *line) == (0, "No running jobs\n", "")

@@ -40,8 +40,8 @@ def test_metadata_is_read_and_changed(
         assert run(capsys, *line) == (0, "", "")
         changes = {"rack": "r2", "empty": "", "zone": None, "row": None}
         assert agent.asked[-1][2] == {"NodeID": "", "Meta": changes}
-        assert "is not key=value" in run(capsys, "node", "meta", "apply", "rack")[2]
-        assert "Name what is to change" in run(capsys, "node", "meta", "apply")[2]
+        assert "Expected key=value" in run(capsys, "node", "meta", "apply", "rack")[2]
+        assert "Specify at least one key=value pair" in run(capsys, "node", "meta", "apply")[2]
 
 
 def test_configuration_files_are_checked_without_an_agent(

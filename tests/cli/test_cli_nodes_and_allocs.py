@@ -74,7 +74,7 @@ def test_of_events_at_the_same_time_the_later_one_is_shown_first(
     ("prefix", "words"),
     [
         ("a", "at least two characters"),
-        ("zz", "ids are made of the digits"),
+        ("zz", "IDs contain only 0-9"),
         ("ffff", 'No allocation(s) with prefix or ID "ffff" found'),
     ],
 )
@@ -144,7 +144,7 @@ def test_logs_of_an_unknown_task_name_the_tasks_there_are(
     with answering(routes(), monkeypatch):
         status, _, err = run(capsys, "logs", AID, "nope")
     assert status == 1
-    assert "it has: task" in err
+    assert "Available tasks: task" in err
 
 
 def test_logs_of_a_job_take_its_running_allocation(
@@ -184,7 +184,7 @@ def test_frames_may_be_cut_anywhere_and_an_errors_text_is_an_error() -> None:
         assert b"".join(frames(chunks)) == b"abc"
     with pytest.raises(CliError, match="no such file"):
         list(frames([b"stat x: no such file"]))
-    with pytest.raises(CliError, match="within a frame"):
+    with pytest.raises(CliError, match="incomplete frame"):
         list(frames([b'{"Data":"YQ=']))
 
 
@@ -232,7 +232,7 @@ def test_self_is_the_asked_agents_node(
         assert run(capsys, "node", "status", "-self", "-short")[0] == 0
         agent.routes["GET /v1/agent/self"] = {"stats": {}}
         status, _, err = run(capsys, "node", "status", "-self")
-        assert (status, "runs no client" in err) == (1, True)
+        assert (status, "is not a client" in err) == (1, True)
 
 
 def test_drain_sends_the_deadline_and_follows_to_the_end(
@@ -260,7 +260,7 @@ def test_a_full_node_says_that_it_takes_no_new_work(
     full = {**NODE, "Attributes": {"unique.pressure": "disk at least 95% full"}}
     with answering(routes() | {f"GET /v1/node/{NID}": full}, monkeypatch):
         out = run(capsys, "node", "status", "-short", NID)[1]
-        assert "= takes no new work: disk at least 95% full" in out
+        assert "= not accepting new allocations: disk at least 95% full" in out
 
 
 def test_a_node_shows_what_its_drain_waits_for(
@@ -280,7 +280,7 @@ def test_a_node_shows_what_its_drain_waits_for(
     more = {f"GET /v1/node/{NID}": node, f"GET /v1/node/{NID}/drain": {"Allocations": [alloc]}}
     with answering(routes() | more, monkeypatch) as agent:
         out = run(capsys, "node", "status", NID)[1]
-        assert "waits for its group; until 2026-12-18T18:00:00Z at most, and 5s to stop" in out
+        assert "waits for its group; deadline 2026-12-18T18:00:00Z, plus up to 5s to stop" in out
         # Nomad's own servers have no such route.
         del agent.routes[f"GET /v1/node/{NID}/drain"]
         status, out, _ = run(capsys, "node", "status", NID)
@@ -294,7 +294,7 @@ def test_the_end_of_a_drain_says_which_groups_fell_below_their_availability(
     more = {f"GET /v1/node/{NID}": {**NODE, "Events": [event]}}
     with answering(routes() | more, monkeypatch):
         out = run(capsys, "node", "drain", "-monitor", NID)[1]
-        assert "below their availability: web/front" in out
+        assert "below their minimum availability: web/front" in out
 
 
 @pytest.mark.parametrize(
@@ -410,13 +410,13 @@ def test_evaluations_are_deleted_while_the_broker_is_paused(
         monkeypatch.setattr(
             "builtins.input", lambda question: "n" if "3 evaluations" in question else ""
         )
-        assert run(capsys, *by_filter)[1] == "Cancelled; nothing was deleted\n"
+        assert run(capsys, *by_filter)[1] == "Canceled. Nothing was deleted.\n"
         assert agent.asked[-1][0] == "GET /v1/evaluations/count"
         assert agent.asked[-1][1]["namespace"] == "*"
         out = run(capsys, "eval", "delete", "-yes", *by_filter[2:])[1]
-        assert out == "Deleted 2 evaluations\nLeft 1 evaluation that living jobs still need\n"
+        assert out == "Deleted 2 evaluations\nKept 1 evaluation that active jobs still need\n"
         assert agent.asked[-1][2] == {"Filter": "JobID == web"}
-        assert "Name one evaluation, or give -filter" in run(capsys, "eval", "delete")[2]
+        assert "Specify either an evaluation ID or -filter" in run(capsys, "eval", "delete")[2]
 
 
 def test_a_refused_unblock_says_what_the_agent_said(
@@ -443,9 +443,9 @@ def test_status_finds_out_what_an_id_is(
         status, out, _ = run(capsys, "status", AID[:8])
         assert (status, "Client Status" in out) == (0, True)
         agent.routes["PUT /v1/search"] = {"Matches": {"allocs": [AID], "nodes": [AID]}}
-        assert "may be several things" in run(capsys, "status", AID[:8])[2]
+        assert "matches multiple object types" in run(capsys, "status", AID[:8])[2]
         agent.routes["PUT /v1/search"] = {"Matches": {}}
-        assert "Nothing has the prefix" in run(capsys, "status", "beef")[2]
+        assert "No object matches the prefix" in run(capsys, "status", "beef")[2]
 
 
 def test_operator_api_passes_bodies_and_headers(
@@ -566,7 +566,7 @@ def test_exec_that_the_token_does_not_permit_says_what_it_lacks() -> None:
     assert done.stderr.startswith(
         b"Error executing: Permission denied\nYour token lacks alloc-node-exec in namespace shop. "
     )
-    assert b'capabilities = ["alloc-node-exec"] does.' in done.stderr
+    assert b'requires capabilities = ["alloc-node-exec"]' in done.stderr
 
 
 def test_exec_without_a_command_is_refused(
@@ -574,7 +574,7 @@ def test_exec_without_a_command_is_refused(
 ) -> None:
     with answering(routes(), monkeypatch) as agent:
         status, _, err = run(capsys, "alloc", "exec", AID)
-        assert (status, "A command is needed" in err) == (1, True)
+        assert (status, "Specify a command" in err) == (1, True)
         # An agent that does not upgrade answers with an error like any other.
         agent.routes[f"GET /v1/client/allocation/{AID}/exec"] = (403, "Permission denied")
         status, _, err = run(capsys, "alloc", "exec", AID, "ls")

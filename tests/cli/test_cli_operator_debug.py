@@ -40,7 +40,7 @@ def test_an_archive_has_what_was_answered_and_says_what_was_not(
     with answering(ROUTES, monkeypatch) as agent:
         flags = ("-duration", "10ms", "-node-class", "big", "-event-topic=Job:*", "-stale")
         status, out, _ = run(capsys, "operator", "debug", *flags)
-        assert (status, "Gathering from 3 agents" in out) == (0, True)
+        assert (status, "Collecting from 3 agents" in out) == (0, True)
         assert agent.of("GET /v1/jobs")[0][0] == {"namespace": "*", "stale": "true"}
         assert not any("/v1/job/" in path or "/v1/var" in path for path, _, _ in agent.asked)
     (archive,) = tmp_path.iterdir()
@@ -67,7 +67,7 @@ def test_a_directory_is_left_as_it_is_and_one_agent_can_be_chosen(
 ) -> None:
     with answering(ROUTES, monkeypatch) as agent:
         flags = ("-duration=0s", "-server-id=s1", "-max-nodes=0", f"-output={tmp_path}")
-        assert "Gathering from 1 agent for" in run(capsys, "debug", *flags)[1]
+        assert "Collecting from 1 agent for" in run(capsys, "debug", *flags)[1]
         assert agent.of("GET /v1/agent/monitor") == []
     (root,) = tmp_path.iterdir()
     assert (root / "server" / "s1.global" / "goroutine.txt").exists()
@@ -79,5 +79,5 @@ def test_without_an_agent_there_is_no_archive(
     monkeypatch.chdir(tmp_path)
     with answering({}, monkeypatch):
         assert run(capsys, "operator", "debug")[0] == 1
-        assert "is not a duration" in run(capsys, "operator", "debug", "-duration", "x")[2]
+        assert "must be a duration" in run(capsys, "operator", "debug", "-duration", "x")[2]
     assert list(tmp_path.iterdir()) == []

@@ -44,7 +44,7 @@ def test_a_peer_is_removed_by_its_id_or_its_address(
         for words in ([], ["-peer-id=a", "-peer-address=h:1"]):
             status, _, told = run(capsys, "operator", "raft", "remove-peer", *words)
             assert status != 0
-            assert "Name one server" in told
+            assert "Specify either -peer-id or -peer-address" in told
 
 
 def test_leadership_is_handed_to_the_server_that_is_named(

@@ -115,9 +115,9 @@ def test_only_a_command_that_the_caller_may_use_is_proposed_for_a_quota(
     with answering(ROUTES, monkeypatch) as agent:
         client = Client(Settings(address=agent.address))
         command = "nomadpy quota status default-quota"
-        assert failure_lines(client, metrics)[1].endswith(f"See what is used of it with: {command}")
+        assert failure_lines(client, metrics)[1].endswith(f"To see quota usage, run: {command}")
         agent.routes["GET /v1/quota/default-quota"] = DENIED
         lines = failure_lines(client, metrics)
         assert limit in lines[0]
-        assert 'a token needs quota { policy = "read" }' in lines[1]
+        assert 'your token needs quota { policy = "read" }' in lines[1]
         assert command not in lines[1]

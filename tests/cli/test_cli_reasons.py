@@ -128,7 +128,7 @@ def test_an_interrupted_run_says_that_the_job_goes_on(
     with answering(following(), monkeypatch):
         status, _, err = run(capsys, "job", "run", job_file)
     assert status == 130
-    assert "the job goes on" in err
+    assert "The job is not affected" in err
     assert "nomadpy job status web" in err
 
 

@@ -13,11 +13,15 @@ LACKS = {HEADER: "lacks list-jobs in namespace caf%C3%A9"}
 @pytest.mark.parametrize(
     ("token", "headers", "words"),
     [
-        ("", {}, "The request had no token.\nSet NOMAD_TOKEN"),
-        ("", LACKS, "The request had no token, and this needs list-jobs in namespace café.\n"),
+        ("", {}, "No token was provided.\nSet NOMAD_TOKEN"),
+        (
+            "",
+            LACKS,
+            "No token was provided, and this operation requires list-jobs in namespace café.\n",
+        ),
         ("t", LACKS, "Your token lacks list-jobs in namespace café."),
         ("t", {HEADER: EXPIRED}, "Your token has expired."),
-        ("t", {HEADER: UNKNOWN}, "The cluster does not know this token"),
+        ("t", {HEADER: UNKNOWN}, "The cluster does not recognize this token"),
     ],
 )
 def test_each_kind_of_refusal_has_its_own_advice(
@@ -42,7 +46,10 @@ def test_an_agent_that_gives_no_reason_is_asked_whose_the_token_is(
     monkeypatch.setenv("NOMAD_TOKEN", "t")
     refusal = (403, "Permission denied")
     with answering({"GET /v1/jobs": refusal}, monkeypatch) as agent:
-        for mine, words in (({"Type": "client"}, "Your token is good"), (refusal, "not know")):
+        for mine, words in (
+            ({"Type": "client"}, "Your token is valid"),
+            (refusal, "not recognize"),
+        ):
             agent.routes["GET /v1/acl/token/self"] = mine
             assert words in run(capsys, "job", "status")[2]
 

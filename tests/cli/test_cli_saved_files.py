@@ -32,8 +32,8 @@ def test_a_misspelled_limit_in_json_gets_a_warning(
     )
     with answering({"PUT /v1/quota": None}, monkeypatch):
         status, out, err = run(capsys, "quota", "apply", str(file))
-    assert (status, err.count("has no effect")) == (0, 1)
-    assert '"Memory" has no effect. Known here: CPU, Cores, MemoryMB' in err
+    assert (status, err.count("ignoring unknown key")) == (0, 1)
+    assert 'ignoring unknown key "Memory". Valid keys: CPU, Cores, MemoryMB' in err
     assert '"q"' in out
 
 
@@ -54,4 +54,4 @@ def test_json_with_a_trailing_comma_is_not_taken_for_configuration(
     file.write_text('{"Name": "q", "Limits": [],}')
     err = run(capsys, "config", "validate", str(file))[2]
     assert "is not valid: a quota" in err
-    assert "is not JSON" in err
+    assert "is not valid JSON" in err

@@ -48,7 +48,7 @@ def test_a_policy_is_shown_with_its_last_evaluation(
     with answering(routes(LastEvaluation=EVALUATION), monkeypatch):
         status, out, _ = run(capsys, "scaling", "policy", "info", "3cd0")
     assert status == 0
-    assert "Held   = cooling down until 2023-11-14T22:14:20Z at least" in out
+    assert "Held   = cooling down until at least 2023-11-14T22:14:20Z" in out
     lines = [line.split() for line in out.splitlines()]
     assert ["cpu", "nomad-apm", "avg_cpu", "12.5", "target-value", "70"] in lines
     assert ["queue", "nomad-apm", "avg_cpu", "no", "answer", "target-value", "70"] in lines

@@ -95,7 +95,4 @@ def test_a_token_that_no_header_can_carry_is_refused_without_being_shown(
         for token in ("sec\nret", "s€cret"):
             status, out, err = run(capsys, "job", "status", f"-token={token}")
             assert (status, out) == (1, "")
-            assert (
-                err
-                == "The token has characters that no token has. Correct NOMAD_TOKEN or -token.\n"
-            )
+            assert err == "The token contains invalid characters. Check NOMAD_TOKEN or -token.\n"

@@ -69,11 +69,11 @@ def test_one_table_off_a_terminal(
         assert sorted(asked) == ["n1", "n1", "n2", "n2"]
         out = run(capsys, "top", "-sort", "name", "nodes")[1].splitlines()
         assert out[1].split()[:5] == ["n1", "n1", "3", "ready", "250"]
-        assert "no answer" in out[2]
+        assert "no response" in out[2]
         (found,) = json.loads(run(capsys, "top", "-json", "-filter=db", "allocs")[1])
         assert (found["ID"], found["CPUMHz"], found["MemoryBytesGiven"]) == ("b1", 20, 10 * MIB)
-        assert "none of jobs, allocs, nodes" in run(capsys, "top", "x")[2]
-        assert "-sort is one of" in run(capsys, "top", "-sort=x")[2]
+        assert "Use one of: jobs, allocs, nodes" in run(capsys, "top", "x")[2]
+        assert "-sort must be one of" in run(capsys, "top", "-sort=x")[2]
 
 
 def test_a_large_cluster_is_asked_in_turns(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -101,7 +101,7 @@ def test_rows_are_sorted_and_filtered_by_what_they_show() -> None:
 def test_keys_change_what_a_terminal_shows(monkeypatch: pytest.MonkeyPatch) -> None:
     with answering(ROUTES, monkeypatch):
         terminal = OnTerminal(sys.executable, "-m", "nomadpy", "top", columns=90)
-        assert "3 nodes; 1 do not answer, 4 running allocations" in terminal.until("jobs by cpu")
+        assert "3 nodes; 1 not responding, 4 running allocations" in terminal.until("jobs by cpu")
         terminal.type("nm")
         terminal.until("nodes by memory")
         terminal.type("a/db\r")

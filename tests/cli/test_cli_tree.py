@@ -58,7 +58,7 @@ def test_no_reason_is_given_for_what_is_here() -> None:
 @pytest.mark.parametrize(
     ("line", "words"),
     [
-        (["job", "run", "-vault-namespace=x", "f"], "Only Nomad Enterprise has it."),
+        (["job", "run", "-vault-namespace=x", "f"], "It is available only in Nomad Enterprise."),
         (["agent", "-consul-token", "x"], "does not use Consul"),
         (["operator", "raft", "logs"], "list-peers"),
     ],

@@ -67,7 +67,7 @@ def test_get_shows_a_table_json_hcl_or_one_item(
         status, _, err = run(capsys, "var", "get", "-item", "none", "app/config")
         assert (status, err) == (1, 'Variable "app/config" does not contain item "none"\n')
         status, _, err = run(capsys, "var", "get", "-out=go-template", "app/config")
-        assert (status, "go together" in err) == (1, True)
+        assert (status, "must be used together" in err) == (1, True)
         line = ("var", "get", "-template={{.Items.password}}", "app/config")
         assert run(capsys, *line)[1] == "s3cret\n"
 
@@ -78,7 +78,7 @@ def test_get_of_nothing_says_so(
     with answering({"GET /v1/var/x": (404, "variable not found")}, monkeypatch):
         assert run(capsys, "var", "get", "x")[::2] == (
             1,
-            'Variable "x" not found. See them with: nomadpy var list\n',
+            'Variable "x" not found. To list variables, run: nomadpy var list\n',
         )
 
 
@@ -110,7 +110,7 @@ def test_purge_with_and_without_a_check(
     with answering({"DELETE /v1/var/app/config": (409, json.dumps(VARIABLE))}, monkeypatch):
         status, _, err = run(capsys, "var", "purge", "-check-index=7", "app/config")
         assert status == 1
-        assert "the variable on the server has index 9" in err
+        assert "(modify index 9," in err
         assert "add -check-index=9." in err
 
 
@@ -182,13 +182,13 @@ def test_a_specification_carries_its_check_and_the_line_wins(
 @pytest.mark.parametrize(
     ("line", "words"),
     [
-        (["app/config", "novalue"], '"novalue" is not key=value'),
-        (["app/config", "=x"], '"=x" is not key=value'),
-        (["@/none/such"], "cannot be read"),
-        (["-in=yaml", "-"], "-in is json or hcl"),
-        (["-out=xml", "app/config", "a=b"], "-out is one of"),
+        (["app/config", "novalue"], 'Expected key=value, got "novalue"'),
+        (["app/config", "=x"], 'Expected key=value, got "=x"'),
+        (["@/none/such"], "Cannot read"),
+        (["-in=yaml", "-"], "-in must be json or hcl"),
+        (["-out=xml", "app/config", "a=b"], "-out must be one of"),
         (["app/config", "a=-", "b=-"], "only once"),
-        (["-", "x=y"], "is not JSON"),
+        (["-", "x=y"], "is not valid JSON"),
         ([], "at least one argument"),
     ],
 )
@@ -205,11 +205,11 @@ def test_a_line_that_makes_no_variable_is_refused(
 @pytest.mark.parametrize(
     ("conflict", "line", "words"),
     [
-        (VARIABLE, [], "the variable on the server has index 9"),
+        (VARIABLE, [], "(modify index 9,"),
         (VARIABLE, [], "add -check-index=9 or -force."),
-        (ZERO, [], 'The variable "app/config" is locked'),
-        (ZERO, ["-force"], 'The variable "app/config" is locked'),
-        (ZERO, ["-check-index=5"], "there is no such variable, or it is locked"),
+        (ZERO, [], 'Variable "app/config" is locked'),
+        (ZERO, ["-force"], 'Variable "app/config" is locked'),
+        (ZERO, ["-check-index=5"], "the variable does not exist or is locked"),
     ],
 )
 def test_a_conflict_says_what_is_in_the_way(
@@ -338,7 +338,7 @@ def test_it_waits_for_the_lock_or_returns_early(
         assert server.asked == ["lock-acquire"] * 3 + ["lock-release"]
         server.busy = 1
         status, _, err = run(capfd, "var", "lock", "-early-return", "app/config", "true")
-        assert (status, err) == (1, 'The lock of "app/config" is held by another\n')
+        assert (status, err) == (1, 'The lock on "app/config" is held by another process\n')
 
 
 def test_arguments_of_the_command_are_its_own(
@@ -351,7 +351,7 @@ def test_arguments_of_the_command_are_its_own(
         assert run(capfd, "var", "lock", *line)[:2] == (0, "-ttl $HOME\n")
         assert server.bodies[0]["Items"] == {"a": "b"}
         status, _, err = run(capfd, "var", "lock", "-shell=false", "app/config", "/none/such")
-        assert (status, err) == (1, "/none/such cannot be run: No such file or directory\n")
+        assert (status, err) == (1, "Cannot run /none/such: No such file or directory\n")
         assert server.asked[-1] == "lock-release"
 
 
@@ -368,8 +368,8 @@ def test_the_lock_is_renewed_while_the_command_runs(
 @pytest.mark.parametrize(
     ("renewal", "words"),
     [
-        ((409, json.dumps(ZERO)), "the servers gave it up"),
-        ((404, "variable doesn't exist"), "the servers gave it up"),
+        ((409, json.dumps(ZERO)), "the servers released it"),
+        ((404, "variable doesn't exist"), "the servers released it"),
         ((500, "No cluster leader"), "could not be renewed in time"),
     ],
 )
@@ -419,7 +419,7 @@ def test_some_failed_renewals_are_survived_and_too_many_are_not(
         timer.join()
         server.renewal = (500, "No cluster leader")
         status, _, err = run(capfd, "var", "lock", "-max-retry=1", "app/config", "sleep 30")
-        assert (status, "2 renewals in a row failed" in err) == (1, True)
+        assert (status, "2 consecutive renewals failed" in err) == (1, True)
 
 
 def test_a_command_that_ignores_the_end_is_killed(
@@ -432,7 +432,7 @@ def test_a_command_that_ignores_the_end_is_killed(
         began = time.monotonic()
         script = "trap '' TERM; while :; do sleep 0.1; done"
         status, _, err = run(capfd, "var", "lock", "app/config", script)
-        assert (status, "is killed" in err) == (1, True)
+        assert (status, "sending SIGKILL" in err) == (1, True)
         assert time.monotonic() - began < 5
 
 
@@ -455,7 +455,7 @@ def test_a_wrong_duration_is_refused(
     with answering({}, monkeypatch) as agent:
         status, _, err = run(capsys, "var", "lock", "-ttl=soon", "app/config", "true")
         assert (status, agent.asked) == (1, [])
-        assert '-ttl "soon" is not a duration' in err
+        assert '-ttl must be a duration such as 15s, not "soon"' in err
 
 
 # -- root keys ------------------------------------------------------------------------------------------
@@ -491,4 +491,4 @@ def test_keys_are_rotated_and_removed(
         assert run(capsys, "operator", "root", "keyring", "remove", "-force", "7316")[0] == 0
         assert agent.of(remove)[0][0] == {"force": "true"}
         status, _, err = run(capsys, "operator", "root", "keyring", "remove", "ffff")
-        assert (status, 'begins with "ffff"' in err) == (1, True)
+        assert (status, 'matches the ID prefix "ffff"' in err) == (1, True)

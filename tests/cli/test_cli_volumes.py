@@ -115,15 +115,18 @@ def test_sizes_are_decimal_unless_they_say_otherwise(text: str, bytes_: int) -> 
     [
         ('nam = "x"', 'Did you mean "name"?'),
         ("capability = 3", "capability must be a block"),
-        ('capability { mode = "x" }', "capability has no 'mode'; it has access_mode"),
+        (
+            'capability { mode = "x" }',
+            "unknown field 'mode' in capability. Valid fields: access_mode",
+        ),
         ('capacity_min = "much"', 'capacity_min must be a size such as "10GiB"'),
-        ('type = "csi"', 'type "csi" is not supported'),
-        ("name = [1]", "name must be text"),
+        ('type = "csi"', 'unsupported type "csi"'),
+        ("name = [1]", "name must be a string"),
         ("parameters = 3", "parameters must be a block"),
         ('name = "x', "spec:1"),
-        ("{", "is not JSON"),
-        ("{" * 100_000, "is not JSON"),
-        ('{"Volume": 3}', "has no 'Volume'"),
+        ("{", "is not valid JSON"),
+        ("{" * 100_000, "is not valid JSON"),
+        ('{"Volume": 3}', "unknown host volume field 'Volume'"),
     ],
 )
 def test_a_specification_that_makes_no_sense_says_where(text: str, said: str) -> None:
@@ -179,7 +182,7 @@ def test_create_says_what_the_servers_say_and_what_is_wrong_with_the_file(
         status, _, err = run(capsys, "volume", "create", str(spec))
         assert (status, 'no node for volume "data"' in err) == (1, True)
     status, _, err = run(capsys, "volume", "create", str(tmp_path / "none.hcl"))
-    assert (status, "there is no file" in err) == (1, True)
+    assert (status, "no such file" in err) == (1, True)
     (tmp_path / "binary.hcl").write_bytes(b"\xff\xfe?")
     status, _, err = run(capsys, "volume", "create", str(tmp_path / "binary.hcl"))
     assert (status, "is not UTF-8 text" in err) == (1, True)
@@ -221,9 +224,9 @@ def test_status_lists_volumes_and_shows_one(
         assert "Allocations" not in run(capsys, "volume", "status", "-short", "data")[1]
         assert json.loads(run(capsys, "volume", "status", "-json", "data")[1]) == parameters
         status, _, err = run(capsys, "volume", "status", "80b4")
-        assert (status, "is not one volume" in err) == (1, True)
+        assert (status, "matches multiple volumes" in err) == (1, True)
         status, _, err = run(capsys, "volume", "status", "zz")
-        assert (status, 'No volume with the ID, prefix or name "zz"' in err) == (1, True)
+        assert (status, 'No volume matches the ID, prefix, or name "zz"' in err) == (1, True)
         assert run(capsys, "volume", "status", "-type=csi")[0] == 1
     with answering({LIST: []}, monkeypatch):
         assert run(capsys, "volume", "status")[1] == "No dynamic host volumes\n"
@@ -276,7 +279,7 @@ def test_claims_are_listed_and_deleted(
     with answering({"GET /v1/volumes/claims": []}, monkeypatch):
         assert run(capsys, "volume", "claim", "list")[1] == "No volume claims\n"
         status, _, err = run(capsys, "volume", "claim", "delete", "c0ffee")
-        assert (status, "No volume claim with prefix" in err) == (1, True)
+        assert (status, "No volume claims match the prefix" in err) == (1, True)
 
 
 def test_init_writes_an_example_that_create_takes(
@@ -291,4 +294,4 @@ def test_init_writes_an_example_that_create_takes(
         pathlib.Path("mine.json").read_text(), name="x"
     )
     status, _, err = run(capsys, "volume", "init")
-    assert (status, "exists already" in err) == (1, True)
+    assert (status, "already exists" in err) == (1, True)

@@ -14,4 +14,4 @@ def test_a_command_opens_the_page_of_what_it_shows(
     with answering({"GET /v1/jobs": []}, monkeypatch) as agent:
         status, out, err = run(capsys, "job", "status", "-ui")
     assert (status, out) == (0, "No running jobs\n")
-    assert err == f"See it in a browser: {agent.address}/ui/jobs\n"
+    assert err == f"View it in a browser: {agent.address}/ui/jobs\n"

@@ -40,7 +40,9 @@ def test_an_action_runs_in_its_task_with_its_environment(dev_agent: ApiClient) -
 
     until(running, seconds=30, what="the task")
     assert typed(dev_agent, "job action -job polite greet", status=3) == "hello world\n"
-    assert "There are: greet of main" in typed(dev_agent, "job action -job polite dance", status=1)
+    assert "Available actions: greet in task main" in typed(
+        dev_agent, "job action -job polite dance", status=1
+    )
     typed(dev_agent, "job stop -purge polite")
 
 

@@ -59,15 +59,17 @@ def test_the_demo_shows_containers_processes_and_a_failover_and_leaves_nothing(
     said, _ = process.communicate(timeout=LIMIT_S)
     print(said)
     assert process.returncode == 0, said
-    assert "3 servers and 3 agents are up" in said
+    assert "3 servers and 3 clients started" in said
     assert (
         len(re.findall(r"containers on client-\d  container [0-9a-f]{12}  log: container on", said))
         == 2
     )
     assert len(re.findall(r"processes  on client-\d  pid \d+  log: process \d+ on", said)) == 2
-    assert re.search(r"server-\d leads now; the next write was accepted \d+\.\d s after", said)
-    assert "All 4 tasks kept their pids and containers" in said
-    assert said.rstrip().endswith("Everything is stopped and removed.")
+    assert re.search(
+        r"server-\d is the new leader; the next write was accepted \d+\.\d s after", said
+    )
+    assert "All 4 tasks kept their PIDs and containers" in said
+    assert said.rstrip().endswith("Stopped the demo and removed its files.")
     shown = set(re.findall(r"container ([0-9a-f]{12})", said))
     assert len(shown) == 2
     assert not shown & {one[:12] for one in containers(docker)}
@@ -88,15 +90,15 @@ def test_without_docker_the_demo_uses_processes_and_ctrl_c_ends_all_of_it(place:
     said = []
     for line in process.stdout:
         said.append(line)
-        if "Ctrl-C stops everything" in line:
+        if "Press Ctrl-C to stop the demo" in line:
             break
     assert process.poll() is None, "".join(said)
     process.send_signal(signal.SIGINT)
     rest, _ = process.communicate(timeout=LIMIT_S)
     text = "".join(said) + rest
     assert process.returncode == 0, text
-    assert "Using processes only: no Docker daemon answers" in text
-    assert "All 2 tasks kept their pids and containers" in text
+    assert "Using processes only: no Docker daemon is reachable" in text
+    assert "All 2 tasks kept their PIDs and containers" in text
     assert "export NOMAD_ADDR=https://127.0.0.1:" in text
     assert "Stopping." in rest.splitlines()
     until(lambda: not processes_of(place), seconds=5, what="the last process to end")
@@ -111,13 +113,13 @@ def test_the_command_demo_offers_a_service_and_a_login_and_survives_the_loss_of_
     text = ""
     for line in process.stdout:
         text += line
-        if line.startswith("Ctrl-C ends"):
+        if line.startswith("Press Ctrl-C"):
             break
     assert process.poll() is None, text
     shown = {
         name: re.search(pattern, text)[1]  # type: ignore[index]
         for name, pattern in {
-            "api": r"Web interface +http://(\S+)/ui/",
+            "api": r"Web UI +http://(\S+)/ui/",
             "ticket": r"ott=(\S+)",
             "service": r"The service +(\S+)",
             "token": r"NOMAD_TOKEN=(\S+)",

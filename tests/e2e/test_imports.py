@@ -138,7 +138,7 @@ def test_a_repeat_launches_its_graph_as_often_as_it_says(
     (tmp_path / "clock.json").write_text(json.dumps(jobs))
     cli("import", "-apply", "chronos", tmp_path / "clock.json")
     wait_for_lines(cluster, cli, "clock", ["tick", "tock"] * 3)
-    assert "none is left" in cli("job", "status", "tick")
+    assert "none (no future launches)" in cli("job", "status", "tick")
     states = {
         (one["JobID"], one["TaskGroup"]): one["TaskStates"] for one in allocations(cli, "clock")
     }
@@ -195,7 +195,7 @@ def test_a_stack_that_is_refused_changes_nothing(
     cluster.any_api.put("/v1/jobs", {"Job": job("second-a", group(shell("true"), count=0))})
     assert "belongs to no stack" in cli("stack", "deploy", "-c", file, "second", status=1)
     assert "second" not in cli("volume", "status") + cli("stack", "ls")
-    assert "no stack" in cli("stack", "rm", "first", "second", status=1)
+    assert "not found in this namespace" in cli("stack", "rm", "first", "second", status=1)
     assert "first-a" in cli("stack", "ps", "first")
     assert "published: 18090" in cli("export", "compose", "first-a")
 

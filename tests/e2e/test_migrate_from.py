@@ -144,9 +144,9 @@ def test_what_was_changed_here_stays_unless_it_is_to_be_overwritten(
     new.any_api.put("/v1/var/key", locked, namespace="later", **{"lock-acquire": ""})
     kept = migrate(*words)
     assert kept.status == 2
-    assert "differs in Items" in kept.notes["variable key"]
-    assert 'differs in group "group"' in kept.notes["job api"]
-    assert "locked here" in migrate(*words, "-overwrite").notes["variable key"]
+    assert "with different Items" in kept.notes["variable key"]
+    assert 'with different group "group"' in kept.notes["job api"]
+    assert "locked in the destination" in migrate(*words, "-overwrite").notes["variable key"]
     here = new.any_api.get("/v1/job/api", namespace="later")
     assert (here["Stop"], here["TaskGroups"][0]["Count"]) == (True, 1)
 
@@ -157,8 +157,8 @@ def test_trouble_with_the_source_names_the_flags_of_the_source(
     words = source(old, "shy")
     assert "-source-ca-cert" in migrate(words[0]).error
     assert "NOMAD_SOURCE_TOKEN" in migrate(*words[:4]).error
-    assert 'no namespace "typo"' in migrate(*words, "-source-namespace=typo").error
-    assert "without a user" in migrate(words[0].replace("//", "//me:hunter2@")).error
+    assert 'Namespace "typo" not found' in migrate(*words, "-source-namespace=typo").error
+    assert "with no username" in migrate(words[0].replace("//", "//me:hunter2@")).error
     rules = 'namespace "shy" { capabilities = ["read-logs"] }'
     old.any_api.put("/v1/acl/policy/shy", {"Name": "shy", "Rules": rules})
     token = old.any_api.put("/v1/acl/token", {"Type": "client", "Policies": ["shy"]})["SecretID"]
@@ -271,6 +271,6 @@ def test_a_source_that_misbehaves_ends_the_run_with_what_was_done(
     nomad.answers["/v1/vars"] = "<html>"
     report = migrate(nomad.url, "-dry-run")
     assert (report.status, report.results["namespace default"]) == (1, "unchanged")
-    assert "/v1/vars does not answer as Nomad's API does" in report.error
+    assert "/v1/vars did not return a Nomad API response" in report.error
     nomad.next_token = "again"
-    assert "does not end" in migrate(nomad.url).error
+    assert "is stuck in a loop" in migrate(nomad.url).error

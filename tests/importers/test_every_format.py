@@ -192,4 +192,4 @@ def test_files_are_written_once_and_secrets_for_their_owner_only(
     assert [(one.name, one.stat().st_mode & 0o777) for one in secret] == [("dump.nv.json", 0o600)]
     assert main(["job", "run", "-output", str(tmp_path / "dump.nomad.hcl")]) == 0
     assert main(words) == 1
-    assert "exists already" in capsys.readouterr().err
+    assert "already exists" in capsys.readouterr().err

@@ -141,16 +141,16 @@ def test_the_workers_program_needs_only_the_standard_library() -> None:
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
-        ("-output in", "exists already"),
+        ("-output in", "already exists"),
         ("-input absent", "matches no file"),
         ("-input /dev/null", "no regular file"),
         ("-file dos.sh", "CRLF"),
-        ("-workers 0", "use 1 to 40"),
+        ("-workers 0", "use a value from 1 to 40"),
         ("-split-size lots", "such as 64MiB"),
         ("-sort-by 2n", "within -key-fields"),
         ("-timeout 5", "use a duration"),
-        ("-driver docker", "needs -image"),
-        ("-cmdenv hunter2", "for flag -cmdenv: write NAME=VALUE"),
+        ("-driver docker", "requires -image"),
+        ("-cmdenv hunter2", "for flag -cmdenv: use NAME=VALUE"),
     ],
 )
 def test_a_mistake_is_named_before_anything_starts(

@@ -13,7 +13,7 @@ SIGNS = (
     "AssertionError",
     "raft cannot go on",
     "Task exception was never retrieved",
-    "This is a fault of nomadpy",
+    "This is a bug in nomadpy",
     "the state of a server differs",
 )
 

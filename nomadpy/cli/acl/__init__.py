@@ -1,1 +1,1 @@
-"""Commands of access control, and `login`."""
+"""The ACL commands and `login`."""

@@ -1,4 +1,4 @@
-"""`acl auth-method ...`: whom logins trust, and what tokens they give."""
+"""The `acl auth-method` commands, which configure trusted identity providers."""
 
 from __future__ import annotations
 
@@ -15,33 +15,47 @@ TYPES = ("OIDC", "JWT")
 
 _FIELDS = (
     text(
-        "type", "OIDC for people with a browser, JWT for programs that have a signed token.", "type"
+        "type",
+        "The method type: OIDC for browser logins, or JWT for programs that have a signed token.",
+        "type",
     ),
-    text("max-token-ttl", "How long the tokens of a login are good, such as 8h.", "duration"),
+    text("max-token-ttl", "The lifetime of tokens issued by this method, such as 8h.", "duration"),
     text(
-        "token-locality", "local or global: whether the tokens are for one region or all.", "kind"
+        "token-locality",
+        "Whether tokens are valid in one region (local) or in all regions (global).",
+        "kind",
     ),
     text(
         "token-name-format",
-        "The tokens' names; ${value.NAME} is a mapped claim. ${auth_method_type}-${auth_method_name} without it.",
+        "The template for token names. Use ${value.NAME} for a mapped claim. "
+        "Defaults to ${auth_method_type}-${auth_method_name}.",
         "format",
     ),
-    Flag("default", "Use this method when `nomadpy login` names none."),
-    text("config", "The configuration in JSON; @FILE reads a file, - standard input.", "json"),
+    Flag("default", "Use this method when `nomadpy login` is run without -method."),
+    text(
+        "config",
+        "The configuration as JSON. Use @FILE to read it from a file, or - for stdin.",
+        "json",
+    ),
 )
 
 
 @command(
     "acl auth-method create [options]",
-    """Make an auth method. Binding rules then say what a login by it gets: `nomadpy acl binding-rule create`.""",
-    flags=(text("name", "Letters, digits and dashes.", "name"), *_FIELDS, JSON),
+    "Create an auth method. To grant permissions to users who log in with it, run `nomadpy acl "
+    "binding-rule create`.",
+    flags=(
+        text("name", "The auth method name. Can contain letters, digits, and dashes.", "name"),
+        *_FIELDS,
+        JSON,
+    ),
 )
 def create(call: Call) -> int:
-    """Make."""
+    """Create an auth method."""
     needed = ("name", "type", "max-token-ttl", "token-locality", "config")
     missing = [f"-{name}" for name in needed if not call.options.text(name)]
     if missing:
-        raise UsageError(f"An auth method needs {', '.join(missing)}")
+        raise UsageError(f"Missing required flags: {', '.join(missing)}")
     method = {"Name": call.options.text("name"), **_given(call)}
     made = call.client.put("/v1/acl/auth-method", method, doing="creating ACL auth method")
     return _shown(call, made)
@@ -49,12 +63,13 @@ def create(call: Call) -> int:
 
 @command(
     "acl auth-method update [options] <name>",
-    "Change an auth method. What is not given stays; -config replaces the whole configuration.",
+    "Update an auth method. Settings you omit are unchanged. "
+    "The -config flag replaces the entire configuration.",
     flags=(*_FIELDS, JSON),
     operands=(1, 1),
 )
 def update(call: Call) -> int:
-    """Change."""
+    """Update an auth method."""
     changes = _given(call)
     if not changes:
         raise UsageError("Please provide at least one flag to update the ACL auth method")
@@ -65,18 +80,18 @@ def update(call: Call) -> int:
 
 @command(
     "acl auth-method info [options] <name>",
-    "Show an auth method, without its secrets.",
+    "Show an auth method. Secrets are redacted.",
     flags=(JSON,),
     operands=(1, 1),
 )
 def info(call: Call) -> int:
-    """Show."""
+    """Show an auth method."""
     return _shown(call, call.client.get(_path(call), doing="reading ACL auth method"))
 
 
-@command("acl auth-method list [options]", "List the auth methods.", flags=(JSON,))
+@command("acl auth-method list [options]", "List auth methods.", flags=(JSON,))
 def list_(call: Call) -> int:
-    """List."""
+    """List auth methods."""
     methods = call.client.get("/v1/acl/auth-methods", doing="listing ACL auth methods")
     if call.formatted(methods):
         return 0
@@ -89,11 +104,11 @@ def list_(call: Call) -> int:
 
 @command(
     "acl auth-method delete [options] <name>",
-    "Delete an auth method. Tokens that it gave stay good until they expire.",
+    "Delete an auth method. Tokens it issued remain valid until they expire.",
     operands=(1, 1),
 )
 def delete(call: Call) -> int:
-    """Delete."""
+    """Delete an auth method."""
     call.client.delete(_path(call), doing="deleting ACL auth method")
     say(f"ACL auth method {call.operand()} successfully deleted")
     return 0
@@ -104,7 +119,7 @@ def _path(call: Call) -> str:
 
 
 def _given(call: Call) -> dict[str, Any]:
-    """The fields that the line names."""
+    """Return the fields set on the command line."""
     options = call.options
     fields: dict[str, Any] = {}
     kind, locality = options.text("type").upper(), options.text("token-locality")
@@ -118,7 +133,7 @@ def _given(call: Call) -> dict[str, Any]:
         fields["TokenLocality"] = locality
     if options.text("max-token-ttl"):
         if not parse_duration(options.text("max-token-ttl")):
-            raise UsageError("-max-token-ttl is a duration such as 8h or 90m")
+            raise UsageError("-max-token-ttl must be a duration such as 8h or 90m")
         fields["MaxTokenTTL"] = options.text("max-token-ttl")
     if "token-name-format" in options.given:
         fields["TokenNameFormat"] = options.text("token-name-format")

@@ -1,4 +1,4 @@
-"""`acl binding-rule ...`: what a login gets."""
+"""The `acl binding-rule` commands, which map logins to roles and policies."""
 
 from __future__ import annotations
 
@@ -15,44 +15,46 @@ _FIELDS = {"description": "Description", "selector": "Selector", "bind-type": "B
     "auth-method": "AuthMethod",
 }
 _FLAGS = (
-    text("description", "What the rule is for.", "text"),
+    text("description", "A description of the rule.", "text"),
     text(
         "selector",
-        """Whom the rule is for, such as '"eng" in list.groups and value.org == acme'; everybody without it.""",
+        'An expression that selects the users the rule applies to, such as \'"eng" in list.groups and '
+        "value.org == acme'. Defaults to all users.",
         "expression",
     ),
-    text("bind-type", "role, policy, or management, which may do everything.", "type"),
-    text("bind-name", "The role or policy; may hold ${value.NAME}, a mapped claim.", "name"),
-    text("auth-method", "The auth method whose logins the rule is for.", "name"),
+    text("bind-type", "What the rule grants: role, policy, or management (full access).", "type"),
+    text("bind-name", "The role or policy to grant. Use ${value.NAME} for a mapped claim.", "name"),
+    text("auth-method", "The auth method the rule applies to.", "name"),
 )
 
 
 @command(
     "acl binding-rule create [options]",
-    "Give logins by an auth method a role or policy, or all rights.",
+    "Create a binding rule, which grants a role, a policy, or management access to users who log in with "
+    "an auth method.",
     flags=(*_FLAGS, JSON),
 )
 def create(call: Call) -> int:
-    """Make."""
+    """Create a binding rule."""
     missing = [f"-{name}" for name in ("auth-method", "bind-type") if not call.options.text(name)]
     if missing:
-        raise UsageError(f"A binding rule needs {' and '.join(missing)}")
+        raise UsageError(f"Missing required flags: {' and '.join(missing)}")
     made = call.client.put("/v1/acl/binding-rule", _given(call), doing="creating ACL binding rule")
     return _shown(call, made)
 
 
 @command(
     "acl binding-rule update [options] <id>",
-    "Change a binding rule. What is not given stays; its auth method cannot change.",
+    "Update a binding rule. Settings you omit are unchanged. You cannot change the rule's auth method.",
     flags=(
         *_FLAGS,
-        Flag("no-merge", "Take only what is given, and nothing from the rule as it is."),
+        Flag("no-merge", "Replace the rule instead of merging with its current settings."),
         JSON,
     ),
     operands=(1, 1),
 )
 def update(call: Call) -> int:
-    """Change."""
+    """Update a binding rule."""
     before: dict[str, Any] = call.client.get(_path(call), doing="reading ACL binding rule")
     if call.options.on("no-merge"):
         before = {"ID": before["ID"], "AuthMethod": before["AuthMethod"]}
@@ -69,13 +71,13 @@ def update(call: Call) -> int:
     operands=(1, 1),
 )
 def info(call: Call) -> int:
-    """Show."""
+    """Show a binding rule."""
     return _shown(call, call.client.get(_path(call), doing="reading ACL binding rule"))
 
 
-@command("acl binding-rule list [options]", "List the binding rules.", flags=(JSON,))
+@command("acl binding-rule list [options]", "List binding rules.", flags=(JSON,))
 def list_(call: Call) -> int:
-    """List."""
+    """List binding rules."""
     rules = call.client.get("/v1/acl/binding-rules", doing="listing ACL binding rules")
     if call.formatted(rules):
         return 0
@@ -89,11 +91,11 @@ def list_(call: Call) -> int:
 
 @command(
     "acl binding-rule delete [options] <id>",
-    "Delete a binding rule. Tokens that it gave stay good until they expire.",
+    "Delete a binding rule. Tokens issued under it remain valid until they expire.",
     operands=(1, 1),
 )
 def delete(call: Call) -> int:
-    """Delete."""
+    """Delete a binding rule."""
     call.client.delete(_path(call), doing="deleting ACL binding rule")
     say(f"ACL binding rule {call.operand()} successfully deleted")
     return 0
@@ -104,7 +106,7 @@ def _path(call: Call) -> str:
 
 
 def _given(call: Call) -> dict[str, str]:
-    """The fields that the line names."""
+    """Return the fields set on the command line."""
     options = call.options
     return {wire: options.text(flag) for flag, wire in _FIELDS.items() if flag in options.given}
 

@@ -1,4 +1,4 @@
-"""`login`: exchange an identity of somebody else's for a token of this cluster."""
+"""The `login` command, which exchanges an external identity for an ACL token."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ CALLBACK = "localhost:4649"
 
 @command(
     "login [options]",
-    """Log in with an identity provider, and show the token that this gives.
-
-With OIDC your browser is opened at the provider, which sends it back to this command. With JWT the token that the provider has
-given you, such as the one of a CI job, is exchanged at once.""",
+    "Log in with an identity provider and print the resulting ACL token.\n\n"
+    "With OIDC, the command opens the provider's login page in your browser and waits for the redirect. "
+    "With JWT, it exchanges a token you already have, such as a CI job's token.",
     flags=(
-        text("method", "The auth method; the cluster's default one without it.", "name"),
-        text("type", "OIDC or JWT, to be sure that the method is of this type.", "type"),
+        text("method", "The auth method to use. Defaults to the cluster's default method.", "name"),
+        text("type", "Require the auth method to be of this type: OIDC or JWT.", "type"),
         text(
             "oidc-callback-addr",
-            f"Where this command waits for your browser; {CALLBACK} without it. The auth method must permit it.",
+            "The address to listen on for the OIDC redirect. The auth method must allow it. "
+            f"Defaults to {CALLBACK}.",
             "host:port",
         ),
         text(
             "login-token",
-            "The token of the provider, for JWT; - reads it from standard input.",
+            "The provider's token, for JWT logins. Use - to read it from stdin.",
             "jwt",
         ),
         JSON,
@@ -38,20 +38,20 @@ given you, such as the one of a CI job, is exchanged at once.""",
     examples=("nomadpy login -method okta",),
 )
 def login(call: Call) -> int:
-    """Log in."""
+    """Log in with an identity provider."""
     method = _method(call)
     said = call.options.text("login-token")
     if method["Type"] == "JWT":
         if not said:
             raise UsageError(
-                f"The auth method {method['Name']} is of type JWT and needs -login-token"
+                f"Auth method {method['Name']} is a JWT method and requires -login-token"
             )
         jwt = read_file(said) if said == "-" else said
         body = {"AuthMethodName": method["Name"], "LoginToken": jwt.strip()}
         token = call.client.put("/v1/acl/login", body, doing="logging in")
     elif said:
         raise UsageError(
-            f"The auth method {method['Name']} is of type OIDC: -login-token is for JWT"
+            f"Auth method {method['Name']} is an OIDC method. Use -login-token only with JWT methods."
         )
     else:
         token = _by_browser(call, method["Name"])
@@ -64,7 +64,7 @@ def login(call: Call) -> int:
 
 
 def _method(call: Call) -> dict[str, Any]:
-    """The row of the auth method that is meant. Raises CliError."""
+    """Return the selected auth method, or raise CliError."""
     name, kind = call.options.text("method"), call.options.text("type").upper()
     rows: list[dict[str, Any]] = call.client.get(
         "/v1/acl/auth-methods", doing="listing ACL auth methods"
@@ -72,15 +72,13 @@ def _method(call: Call) -> dict[str, Any]:
     found = [row for row in rows if (row["Name"] == name if name else row["Default"])]
     if not found:
         names = ", ".join(row["Name"] for row in rows)
-        there = f"There are: {names}" if names else "The cluster has none"
-        what = f"There is no auth method {name}" if name else "No auth method is the default one"
+        there = f"Available methods: {names}" if names else "The cluster has no auth methods"
+        what = f"Auth method {name} not found" if name else "No default auth method is set"
         raise CliError(
             f"{what}. {there}." + ("" if name or not names else " Choose one with -method.")
         )
     if kind and kind != found[0]["Type"]:
-        raise CliError(
-            f"The auth method {found[0]['Name']} is of type {found[0]['Type']}, not {kind}"
-        )
+        raise CliError(f"Auth method {found[0]['Name']} has type {found[0]['Type']}, not {kind}")
     return found[0]
 
 
@@ -95,9 +93,11 @@ def _by_browser(call: Call, method: str) -> dict[str, Any]:
         }
         url = call.client.put("/v1/acl/oidc/auth-url", begun, doing="logging in")["AuthURL"]
         opened = open_browser(url)
-        # Not to standard output: that is for the token alone.
+        # Print to stderr so that stdout contains only the token.
         warn(
-            f"{'Your browser should open. If it does not, visit' if opened else 'Visit'} this address to log in:\n\n{url}\n"
+            f"{'Your browser should open. If it does not, visit' if opened else 'Visit'} this URL to log "
+            "in:\n\n"
+            f"{url}\n"
         )
         answer = callback.wait(url)
         token: dict[str, Any] = call.client.put(

@@ -1,4 +1,4 @@
-"""`acl policy ...`: the rules that tokens and roles refer to by name."""
+"""The `acl policy` commands, which manage the named rule sets used by tokens and roles."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ from nomadpy.cli.output import pairs, say, section, table, warn
 
 @command(
     "acl policy apply [options] <name> <path>",
-    """Make a policy, or replace the one of this name, by the rules in a file or on standard input (-).
-
-With -job, or with -namespace alone, the tasks of that job or namespace have the policy without a token.""",
+    "Create or replace a policy from a rules file. Use - to read the rules from stdin.\n\n"
+    "With -job, or with -namespace alone, the policy applies to the tasks in that job or namespace "
+    "through their workload identity.",
     flags=(
-        text("description", "What the policy is for.", "text"),
-        text("job", "The job, in -namespace, whose tasks have the policy.", "id"),
-        text("group", "Only the tasks of this group of the job.", "name"),
-        text("task", "Only this task of the group.", "name"),
+        text("description", "A description of the policy.", "text"),
+        text("job", "Attach the policy to this job in -namespace.", "id"),
+        text("group", "Attach the policy to only this group of the job.", "name"),
+        text("task", "Attach the policy to only this task in the group.", "name"),
     ),
     operands=(2, 2),
     examples=('nomadpy acl policy apply -description "Read-only access" readonly readonly.hcl',),
 )
 def apply(call: Call) -> int:
-    """Write."""
+    """Create or replace a policy."""
     name, path = call.operands
     rules = read_file(path)
     policy = {
@@ -49,7 +49,7 @@ def apply(call: Call) -> int:
 
 @command("acl policy info [options] <name>", "Show a policy.", flags=(JSON,), operands=(1, 1))
 def info(call: Call) -> int:
-    """Show."""
+    """Show a policy."""
     policy = call.client.get(_path(call), doing="reading ACL policy")
     if call.formatted(policy):
         return 0
@@ -70,7 +70,7 @@ def info(call: Call) -> int:
 
 @command("acl policy list [options]", "List policies.", flags=(JSON,))
 def list_(call: Call) -> int:
-    """List."""
+    """List policies."""
     policies = call.client.get("/v1/acl/policies", doing="listing ACL policies")
     if call.formatted(policies):
         return 0
@@ -83,13 +83,13 @@ def list_(call: Call) -> int:
 
 @command(
     "acl policy self [options]",
-    "List the policies of the token that NOMAD_TOKEN or -token names.",
+    "List the policies attached to the token in NOMAD_TOKEN or -token.",
     flags=(JSON,),
 )
 def self_(call: Call) -> int:
-    """List the own ones."""
+    """List the policies attached to your token."""
     if not call.wants_data and _is_management(call.client):
-        say("This is a management token: it may do everything, and has no policies.")
+        say("This is a management token. It has full access and no policies.")
         return 0
     policies = call.client.get("/v1/acl/policy/self", doing="reading ACL policies")
     if call.formatted(policies):
@@ -103,24 +103,24 @@ def self_(call: Call) -> int:
 
 @command(
     "acl policy delete [options] <name>",
-    "Delete a policy. Tokens and roles that have it lose its rights at once.",
+    "Delete a policy. Tokens and roles that use it lose its permissions immediately.",
     operands=(1, 1),
 )
 def delete(call: Call) -> int:
-    """Delete."""
+    """Delete a policy."""
     call.client.delete(_path(call), doing="deleting ACL policy")
     say(f"Successfully deleted {call.operand()} policy!")
     roles = _roles_with(call.client, call.operand())
     if roles:
         warn(
-            f"These roles still name it, and grant nothing by it: {', '.join(roles)}.\n"
-            "Change them with `nomadpy acl role update -no-merge`, or make a policy of this name again."
+            f"These roles still reference the deleted policy: {', '.join(roles)}.\n"
+            "Update them with `nomadpy acl role update -no-merge`, or recreate the policy."
         )
     return 0
 
 
 def _roles_with(client: Client, policy: str) -> list[str]:
-    """The names of the roles that have a policy, as far as the caller may see them."""
+    """Return the names of the roles visible to the caller that use a policy."""
     try:
         roles = client.get("/v1/acl/roles")
     except ApiError:
@@ -133,7 +133,7 @@ def _roles_with(client: Client, policy: str) -> list[str]:
 
 
 def _is_management(client: Client) -> bool:
-    """Whether the caller's token may do everything. A task has an identity and no token."""
+    """Return whether the caller has a management token. A task has a workload identity instead of a token."""
     try:
         token = client.get("/v1/acl/token/self", doing="reading token")
     except ApiError as error:
@@ -144,7 +144,7 @@ def _is_management(client: Client) -> bool:
 
 
 def _show_mistakes(rules: str, name: str, doing: str) -> None:
-    """Raise CliError with the mistakes in rules that the server has refused; it does not know the file's name."""
+    """Raise CliError with the errors in rejected rules, adding the file name, which the server does not know."""
     from nomadpy.acl.policy import check_rules
     from nomadpy.errors import InvalidRequestError
     from nomadpy.hcl.faults import HclFaultsError
@@ -152,7 +152,7 @@ def _show_mistakes(rules: str, name: str, doing: str) -> None:
     try:
         check_rules(rules, name=name)
     except HclFaultsError as fault:
-        raise CliError(f"Error {doing}: its rules have mistakes.\n{fault.message}") from fault
+        raise CliError(f"Error {doing}: invalid policy rules.\n{fault.message}") from fault
     except InvalidRequestError as fault:
         raise CliError(f"Error {doing}: {name}: {fault.message}") from fault
 
@@ -162,7 +162,7 @@ def _path(call: Call) -> str:
 
 
 def _workload(call: Call) -> dict[str, str] | None:
-    """Whose tasks have the policy. NOMAD_NAMESPACE alone binds it to nobody."""
+    """Return the workload to attach the policy to. NOMAD_NAMESPACE alone does not attach it."""
     names = {"JobID": "job", "Group": "group", "Task": "task"}
     given = {wire: call.options.text(flag) for wire, flag in names.items()}
     if not any(given.values()) and "namespace" not in call.options.given:

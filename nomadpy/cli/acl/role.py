@@ -1,4 +1,4 @@
-"""`acl role ...`: policies under one name, for tokens."""
+"""The `acl role` commands, which manage named sets of policies."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from nomadpy.cli.errors import ApiError, UsageError
 from nomadpy.cli.flags import Flag, many, text
 from nomadpy.cli.output import pairs, say, table
 
-_NAME = text("name", "The name: letters, digits and dashes.", "name")
-_DESCRIPTION = text("description", "What the role is for.", "text")
-_POLICY = many("policy", "A policy that the role has; may be given several times.", "name")
+_NAME = text("name", "The role name. Can contain letters, digits, and dashes.", "name")
+_DESCRIPTION = text("description", "A description of the role.", "text")
+_POLICY = many("policy", "A policy to attach to the role. Can be repeated.", "name")
 
 
 @command(
     "acl role create [options]",
-    "Make a role. Its policies must exist.",
+    "Create a role. Its policies must already exist.",
     flags=(_NAME, _DESCRIPTION, _POLICY, JSON),
     examples=("nomadpy acl role create -name developers -policy readonly",),
 )
 def create(call: Call) -> int:
-    """Make."""
+    """Create a role."""
     role = _described(call)
     made = call.client.put("/v1/acl/role", role, doing="creating ACL role")
     if not call.formatted(made):
@@ -32,25 +32,25 @@ def create(call: Call) -> int:
 
 @command(
     "acl role update [options] <id>",
-    "Change a role: its name, its description, or the policies that it has besides those before.",
+    "Update a role's name or description, or attach more policies to it.",
     flags=(
         _NAME,
         _DESCRIPTION,
         _POLICY,
-        Flag("no-merge", "Replace the whole role by what is given."),
+        Flag("no-merge", "Replace the role instead of merging with its current settings."),
         JSON,
     ),
     operands=(1, 1),
 )
 def update(call: Call) -> int:
-    """Change."""
+    """Update a role."""
     options = call.options
     role = call.client.get(_path(call), doing="reading ACL role")
     if options.on("no-merge"):
         role = {"ID": role["ID"], **_described(call)}
     else:
         if not any(name in options.given for name in ("name", "description", "policy")):
-            raise UsageError("Nothing is to be changed: give -name, -description or -policy")
+            raise UsageError("Nothing to update. Specify -name, -description, or -policy.")
         role["Name"] = options.text("name") or role["Name"]
         role["Description"] = options.text("description") or role["Description"]
         role["Policies"] = (role["Policies"] or []) + _links(call)
@@ -63,11 +63,11 @@ def update(call: Call) -> int:
 @command(
     "acl role info [options] <id>",
     "Show a role.",
-    flags=(Flag("by-name", "The argument is the role's name."), JSON),
+    flags=(Flag("by-name", "Look up the role by name instead of ID."), JSON),
     operands=(1, 1),
 )
 def info(call: Call) -> int:
-    """Show."""
+    """Show a role."""
     path = _path(call)
     if call.options.on("by-name"):
         path = f"/v1/acl/role/name/{escaped(call.operand())}"
@@ -79,7 +79,7 @@ def info(call: Call) -> int:
 
 @command("acl role list [options]", "List roles.", flags=(JSON,))
 def list_(call: Call) -> int:
-    """List."""
+    """List roles."""
     roles = call.client.get("/v1/acl/roles", doing="listing ACL roles")
     if call.formatted(roles):
         return 0
@@ -94,11 +94,11 @@ def list_(call: Call) -> int:
 
 @command(
     "acl role delete [options] <id>",
-    "Delete a role. Tokens that have it lose its rights at once.",
+    "Delete a role. Tokens that use it lose its permissions immediately.",
     operands=(1, 1),
 )
 def delete(call: Call) -> int:
-    """Delete."""
+    """Delete a role."""
     call.client.delete(_path(call), doing="deleting ACL role")
     say(f"ACL role {call.operand()} successfully deleted")
     return 0
@@ -113,10 +113,10 @@ def _links(call: Call) -> list[dict[str, str]]:
 
 
 def _described(call: Call) -> dict[str, Any]:
-    """A whole role. Raises UsageError when the line says too little for one."""
+    """Build a complete role from the flags. Raises UsageError if a required flag is missing."""
     name, policies = call.options.text("name"), _links(call)
     if not name or not policies:
-        raise UsageError("A role has a name and policies: give -name and at least one -policy")
+        raise UsageError("A role requires -name and at least one -policy")
     return {"Name": name, "Description": call.options.text("description"), "Policies": policies}
 
 
@@ -125,7 +125,7 @@ def _names(role: dict[str, Any]) -> list[str]:
 
 
 def _missing(client: Client, roles: list[dict[str, Any]]) -> frozenset[str]:
-    """The policies of roles that do not exist any more. Whoever may see a role sees its policies in the list."""
+    """Return the roles' policies that no longer exist. Anyone who can read a role can list its policies."""
     named = frozenset(name for role in roles for name in _names(role))
     try:
         return named - {policy["Name"] for policy in client.get("/v1/acl/policies")}

@@ -1,4 +1,4 @@
-"""`acl bootstrap` and `acl token ...`. A secret is printed only for who asked for a token."""
+"""The `acl bootstrap` and `acl token` commands. Secrets are printed only when a specific token is requested."""
 
 from __future__ import annotations
 
@@ -13,30 +13,29 @@ from nomadpy.cli.lookup import find_by_prefix
 from nomadpy.cli.output import pairs, parse_duration, say, stamp, stamp_text, table, warn
 
 _WHOLE_ID = 36
-_NAME = text("name", "A name for people.", "name")
-_TYPE = text("type", "client (the default), or management, which may do everything.", "type")
-_POLICY = many("policy", "A policy that the token has; may be given several times.", "name")
-_ROLE_ID = many("role-id", "A role that the token has, by its ID.", "id")
-_ROLE_NAME = many("role-name", "A role that the token has, by its name.", "name")
+_NAME = text("name", "A human-readable name for the token.", "name")
+_TYPE = text("type", "The token type: client (the default) or management (full access).", "type")
+_POLICY = many("policy", "A policy to attach to the token. Can be repeated.", "name")
+_ROLE_ID = many("role-id", "The ID of a role to attach to the token.", "id")
+_ROLE_NAME = many("role-name", "The name of a role to attach to the token.", "name")
 
 
 @command(
     "acl bootstrap [options] [<path>]",
-    """Make the first management token of a cluster with access control. It works once.
-
-The secret of the token may come from a file, or from standard input (-): a UUID.""",
+    "Create the initial management token for a cluster with ACLs enabled. You can do this only once.\n\n"
+    "To choose the token's secret, pass a file that contains a UUID, or - to read it from stdin.",
     flags=(JSON,),
     operands=(0, 1),
     examples=("nomadpy acl bootstrap",),
 )
 def bootstrap(call: Call) -> int:
-    """Make the first token."""
+    """Create the initial management token."""
     body = {"BootstrapSecret": read_file(call.operand()).strip()} if call.operand() else None
-    token = call.client.put("/v1/acl/bootstrap", body, doing="bootstrapping access control")
+    token = call.client.put("/v1/acl/bootstrap", body, doing="bootstrapping ACLs")
     if not call.formatted(token):
         show(token, secret=True)
         say(
-            "\nThis token may do everything. Keep it where only operators can read it. To use it:\n\n"
+            "\nThis token has full access. Store it where only operators can read it. To use it:\n\n"
             f"    export NOMAD_TOKEN={token['SecretID']}"
         )
     return 0
@@ -44,28 +43,32 @@ def bootstrap(call: Call) -> int:
 
 @command(
     "acl token create [options] [<path>]",
-    """Make a token, and show its secret.
-
-With -accessor a client token that was lost is made again as it was; its secret comes from a file, or from standard input (-).""",
+    "Create a token and print its secret.\n\n"
+    "To recreate a lost client token, pass its accessor ID with -accessor and a file that contains its "
+    "secret. Use - to read the secret from stdin.",
     flags=(
         _NAME,
         _TYPE,
         _POLICY,
         _ROLE_ID,
         _ROLE_NAME,
-        Flag("global", "Mark the token as good for every region."),
-        text("ttl", "How long the token is good, such as 8h; for ever without it.", "duration"),
-        text("accessor", "The accessor ID of a token that is made again.", "id"),
+        Flag("global", "Make the token valid in all regions."),
+        text(
+            "ttl",
+            "The token's lifetime, such as 8h. By default, the token never expires.",
+            "duration",
+        ),
+        text("accessor", "The accessor ID of the token to recreate.", "id"),
         JSON,
     ),
     operands=(0, 1),
     examples=("nomadpy acl token create -name ci -policy deploy -ttl 8h",),
 )
 def create(call: Call) -> int:
-    """Make."""
+    """Create a token."""
     options, path, accessor = call.options, call.operand(), call.options.text("accessor")
     if bool(path) != bool(accessor):
-        raise UsageError("-accessor and a file with the secret are given together, or neither")
+        raise UsageError("-accessor and a secret file must be specified together")
     token: dict[str, Any] = {
         "Name": options.text("name"),
         "Type": options.text("type") or "client",
@@ -85,12 +88,12 @@ def create(call: Call) -> int:
 
 @command(
     "acl token update [options] <accessor>",
-    "Change a token. Policies that are given replace those that it has, and so do roles.",
+    "Update a token. Any policies or roles you specify replace the current ones.",
     flags=(_NAME, _TYPE, _POLICY, _ROLE_ID, _ROLE_NAME, JSON),
     operands=(1, 1),
 )
 def update(call: Call) -> int:
-    """Change."""
+    """Update a token."""
     options = call.options
     token = _read(call)
     token["Name"] = options.text("name") or token["Name"]
@@ -107,32 +110,30 @@ def update(call: Call) -> int:
 
 @command(
     "acl token info [options] <accessor>",
-    "Show a token with its secret. The beginning of its accessor ID suffices.",
+    "Show a token, including its secret. You can use a prefix of the accessor ID.",
     flags=(JSON,),
     operands=(1, 1),
 )
 def info(call: Call) -> int:
-    """Show."""
+    """Show a token."""
     token = _read(call)
     if not call.formatted(token):
         show(token, secret=True)
     return 0
 
 
-@command(
-    "acl token self [options]", "Show the token that NOMAD_TOKEN or -token names.", flags=(JSON,)
-)
+@command("acl token self [options]", "Show the token in NOMAD_TOKEN or -token.", flags=(JSON,))
 def self_(call: Call) -> int:
-    """Show the own one."""
+    """Show your token."""
     token = call.client.get("/v1/acl/token/self", doing="reading token")
     if not call.formatted(token):
         show(token, secret=True)
     return 0
 
 
-@command("acl token list [options]", "List tokens, without their secrets.", flags=(JSON,))
+@command("acl token list [options]", "List tokens. Secrets are not shown.", flags=(JSON,))
 def list_(call: Call) -> int:
-    """List."""
+    """List tokens."""
     tokens = call.client.get("/v1/acl/tokens", doing="listing tokens")
     if call.formatted(tokens):
         return 0
@@ -149,11 +150,11 @@ def list_(call: Call) -> int:
 
 @command(
     "acl token delete [options] <accessor>",
-    "Delete a token by its whole accessor ID: it opens nothing from then on.",
+    "Delete a token, revoking its access immediately. Requires the full accessor ID.",
     operands=(1, 1),
 )
 def delete(call: Call) -> int:
-    """Delete."""
+    """Delete a token."""
     call.client.delete(_path(call.operand()), doing="deleting token")
     say(f"Token {call.operand()} successfully deleted")
     return 0
@@ -192,7 +193,7 @@ def _path(accessor: str) -> str:
 
 
 def _read(call: Call) -> dict[str, Any]:
-    """The token whose accessor ID is the operand, or begins so."""
+    """Return the token whose accessor ID matches or starts with the operand."""
     accessor = call.operand()
     if len(accessor) < _WHOLE_ID:
         accessor = find_by_prefix(
@@ -217,15 +218,17 @@ def _ttl(text_: str) -> int:
         return 0
     ttl = parse_duration(text_)
     if ttl is None:
-        raise UsageError(f'-ttl is a duration such as 8h or 90m, not "{text_}"')
+        raise UsageError(f'-ttl must be a duration such as 8h or 90m, not "{text_}"')
     return ttl
 
 
 def _warn_of_missing(client: Client, policies: list[str]) -> None:
-    """A token may have policies that are made later, or never because of a mistyped name."""
+    """Warn about policies that do not exist. They may be created later, or the name may be a typo."""
     for name in dict.fromkeys(policies):
         try:
             client.get(f"/v1/acl/policy/{escaped(name)}")
         except ApiError as error:
             if error.code == 404:
-                warn(f"There is no policy {name} yet. Make it with: nomadpy acl policy apply")
+                warn(
+                    f"Policy {name} does not exist yet. To create it, run: nomadpy acl policy apply"
+                )

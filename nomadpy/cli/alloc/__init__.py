@@ -1,1 +1,1 @@
-"""Commands of allocations."""
+"""The allocation commands."""

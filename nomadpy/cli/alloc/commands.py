@@ -1,4 +1,4 @@
-"""`alloc status`, `stop`, `restart`, `signal`, `stats`."""
+"""The `alloc status`, `stop`, `restart`, `signal`, `pause`, and `stats` commands."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ from nomadpy.cli.web import UI, open_page
 from nomadpy.printable import one_line
 
 Row = dict[str, Any]
-TASK = text("task", "The task; may be left out when there is only one.", "task-name")
+TASK = text("task", "The task name. Optional if the allocation has only one task.", "task-name")
 
 
 @command(
     "alloc status [options] <allocation>",
-    "Show an allocation: where it runs, its tasks and what happened to them.",
+    "Show an allocation's status, including its node, tasks, and recent events.",
     flags=(
         JSON,
-        Flag("short", "Without task events."),
-        Flag("stats", "With what the tasks use."),
+        Flag("short", "Omit task events."),
+        Flag("stats", "Include resource usage for each task."),
         UI,
         VERBOSE,
     ),
@@ -45,7 +45,7 @@ TASK = text("task", "The task; may be left out when there is only one.", "task-n
     examples=("nomadpy alloc status 5f3a9c1e",),
 )
 def status(call: Call) -> int:
-    """Show."""
+    """Show an allocation's status."""
     alloc = find_alloc(call.client, call.operand())
     open_page(call, f"allocations/{alloc['ID']}")
     if call.formatted(alloc):
@@ -63,7 +63,7 @@ def status(call: Call) -> int:
         _show_task(alloc, name, state, usage.get(name), events=not call.options.on("short"))
     if call.options.on("verbose") and (metrics := alloc.get("Metrics")):
         say("\nPlacement Metrics")
-        say(each_line(failure_lines(call.client, metrics)) or "  * placed without a filtered node")
+        say(each_line(failure_lines(call.client, metrics)) or "  * No nodes were filtered out")
         for line in metrics.get("ScoreMetaData") or []:
             scores = ", ".join(f"{k} {v:.3g}" for k, v in sorted((line["Scores"] or {}).items()))
             say(f"  node {short(line['NodeID'], length)}: {line['NormScore']:.3g} ({scores})")
@@ -72,13 +72,13 @@ def status(call: Call) -> int:
 
 @command(
     "alloc stop [options] <allocation>",
-    "Stop an allocation; the scheduler places a new one.",
-    flags=(DETACH, Flag("no-shutdown-delay", "Do not wait for shutdown delays."), VERBOSE),
+    "Stop an allocation. The scheduler places a replacement.",
+    flags=(DETACH, Flag("no-shutdown-delay", "Skip the group and task shutdown delays."), VERBOSE),
     operands=(1, 1),
     examples=("nomadpy alloc stop 5f3a9c1e",),
 )
 def stop(call: Call) -> int:
-    """Stop and follow."""
+    """Stop and reschedule an allocation."""
     alloc = find_alloc(call.client, call.operand())
     query = {"no_shutdown_delay": call.options.on("no-shutdown-delay") or None}
     answer = call.client.put(
@@ -92,9 +92,9 @@ def stop(call: Call) -> int:
 
 @command(
     "alloc restart [options] <allocation> [<task>]",
-    "Restart the running tasks of an allocation in place, or one task.",
+    "Restart an allocation's running tasks in place, or restart a single task.",
     flags=(
-        Flag("all-tasks", "Also tasks that have ended, in the order of their lifecycle."),
+        Flag("all-tasks", "Also restart tasks that have exited, in lifecycle order."),
         TASK,
         VERBOSE,
     ),
@@ -102,7 +102,7 @@ def stop(call: Call) -> int:
     examples=("nomadpy alloc restart 5f3a9c1e",),
 )
 def restart(call: Call) -> int:
-    """Restart."""
+    """Restart an allocation's tasks."""
     alloc = find_alloc(call.client, call.operand())
     body = {
         "TaskName": call.options.text("task") or call.operand(1),
@@ -116,13 +116,13 @@ def restart(call: Call) -> int:
 
 @command(
     "alloc signal [options] <allocation> [<task>]",
-    "Send a signal to all tasks of an allocation, or to one.",
-    flags=(text("s", "The signal, SIGKILL without the flag.", "signal"), TASK, VERBOSE),
+    "Send a signal to all tasks in an allocation, or to a single task.",
+    flags=(text("s", "The signal to send. Defaults to SIGKILL.", "signal"), TASK, VERBOSE),
     operands=(1, 2),
     examples=("nomadpy alloc signal -s SIGHUP 5f3a9c1e app",),
 )
 def signal(call: Call) -> int:
-    """Signal."""
+    """Send a signal to an allocation's tasks."""
     alloc = find_alloc(call.client, call.operand())
     body = {
         "Signal": call.options.text("s") or "SIGKILL",
@@ -136,17 +136,17 @@ def signal(call: Call) -> int:
 
 @command(
     "alloc pause [options] <allocation> [<task>]",
-    "Show or override what the schedule of a task does. Only Nomad Enterprise has schedules.",
+    "Show or override a task's schedule state. Task schedules are available only in Nomad Enterprise.",
     flags=(
-        text("state", "pause, run or scheduled; pause without the flag.", "state"),
-        Flag("status", "Only show it."),
+        text("state", "The state to set: pause, run, or scheduled. Defaults to pause.", "state"),
+        Flag("status", "Show the current state without changing it."),
         TASK,
         VERBOSE,
     ),
     operands=(1, 2),
 )
 def pause(call: Call) -> int:
-    """Pause."""
+    """Override a task's schedule."""
     alloc = find_alloc(call.client, call.operand())
     path = f"/v1/client/allocation/{alloc['ID']}/pause"
     task = call.options.text("task") or call.operand(1)
@@ -161,12 +161,12 @@ def pause(call: Call) -> int:
 
 @command(
     "alloc stats [options] <allocation>",
-    "Show what the tasks of an allocation use now.",
+    "Show the current resource usage of an allocation's tasks.",
     flags=(JSON, VERBOSE),
     operands=(1, 1),
 )
 def stats(call: Call) -> int:
-    """Show."""
+    """Show an allocation's resource usage."""
     alloc = find_alloc(call.client, call.operand())
     found = call.client.get(f"/v1/client/allocation/{alloc['ID']}/stats", doing="querying stats")
     if call.formatted(found):
@@ -180,7 +180,7 @@ def stats(call: Call) -> int:
 
 
 def one_task(alloc: Row, wanted: str) -> str:
-    """The task that is meant. Raises CliError when it is not plain, naming the tasks there are."""
+    """Return the selected task. Raises CliError, listing the tasks, if the choice is unknown or ambiguous."""
     groups = (alloc.get("Job") or {}).get("TaskGroups") or []
     tasks = [
         task["Name"]
@@ -191,12 +191,13 @@ def one_task(alloc: Row, wanted: str) -> str:
     if wanted:
         if wanted not in tasks:
             raise CliError(
-                f'Allocation "{short(alloc["ID"])}" has no task "{wanted}"; it has: {", ".join(tasks)}'
+                f'Allocation "{short(alloc["ID"])}" has no task "{wanted}". Available tasks: '
+                f"{', '.join(tasks)}"
             )
         return wanted
     if len(tasks) != 1:
         raise CliError(
-            f'Allocation "{short(alloc["ID"])}" has several tasks; name one: {", ".join(tasks)}'
+            f'Allocation "{short(alloc["ID"])}" has multiple tasks. Specify one of: {", ".join(tasks)}'
         )
     return str(tasks[0])
 
@@ -273,7 +274,7 @@ def _show_task(alloc: Row, name: str, state: Row, usage: Row | None, *, events: 
     )
     recent = state.get("Events") or []
     if events and recent:
-        # Of events with the same time, the later one stands behind the other.
+        # Events with the same timestamp are stored in the order they occurred.
         newest = sorted(recent, key=lambda e: int(e["Time"]))[::-1]
         rows = [[stamp(e["Time"]), e["Type"], e.get("DisplayMessage") or ""] for e in newest]
         section("Recent Events:", table("Time|Type|Description", rows))
@@ -283,7 +284,7 @@ def _usage(client: Client, alloc: Row) -> Row:
     try:
         found = client.get(f"/v1/client/allocation/{alloc['ID']}/stats", doing="querying stats")
     except CliError:
-        # The node may be gone; what the servers know is still worth showing.
+        # The node may be unreachable, but the servers' data is still worth showing.
         return {}
     return dict(found.get("Tasks") or {})
 

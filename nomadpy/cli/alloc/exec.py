@@ -1,4 +1,4 @@
-"""`alloc exec` and `job action`: a command in a task, its terminal connected to this one."""
+"""The `alloc exec` and `job action` commands, which run a command in a task and attach the local terminal."""
 
 from __future__ import annotations
 
@@ -29,24 +29,25 @@ CHUNK = 32 * 1024
 _SESSION = (
     text(
         "e",
-        "The escape character; followed by . at a line's start it ends the session. none: no escape.",
+        "The escape character. Type it at the start of a line, followed by a period, to close the "
+        "session. Use none to disable it.",
         "escape",
     ),
-    text("group", "With -job: an allocation of this group.", "group-name"),
-    Flag("i", "Pass standard input on (the default)."),
-    Flag("t", "Allocate a terminal (the default when standard input and output are one)."),
+    text("group", "With -job, choose an allocation from this task group.", "group-name"),
+    Flag("i", "Forward stdin to the command. Defaults to true."),
+    Flag("t", "Allocate a pseudo-terminal. Defaults to true if stdin and stdout are terminals."),
     TASK,
 )
 
 
 @command(
     "alloc exec [options] <allocation> <command> [<args>...]",
-    "Run a command in a task. Flags end at the allocation; what follows is the command.\n"
-    "The exit code is the command's.",
+    "Run a command in a task and exit with that command's exit code.\n\n"
+    "Put flags before the allocation ID. Everything after it is passed to the task as the command.",
     flags=(
         text(
             "job",
-            "Take an allocation of this job; the first operand is then the command.",
+            "Choose an allocation from this job. The first argument is then the command.",
             "job-id",
         ),
         *_SESSION,
@@ -56,36 +57,40 @@ _SESSION = (
     examples=("nomadpy alloc exec 5f3a9c1e /bin/sh", "nomadpy alloc exec -task app -job web env"),
 )
 def exec_(call: Call) -> int:
-    """Run and connect."""
+    """Run a command in a task."""
     alloc, words = chosen_alloc(call)
     if words and words[0] == "--":
         words = words[1:]
     if not words:
-        raise UsageError("A command is needed after the allocation")
+        raise UsageError("Specify a command after the allocation ID")
     query = {"task": one_task(alloc, call.options.text("task")), "command": json.dumps(words)}
     return _connect(call, f"/v1/client/allocation/{alloc['ID']}/exec", query)
 
 
 @command(
     "job action [options] <action>",
-    "Run an action that a job file gives one of its tasks. The exit code is the action's.",
+    "Run an action defined in a job file and exit with the action's exit code.",
     flags=(
-        text("alloc", "In this allocation instead of one that runs.", "allocation"),
-        text("job", "The job.", "job-id"),
+        text(
+            "alloc",
+            "The allocation to run the action in. Defaults to a running allocation.",
+            "allocation",
+        ),
+        text("job", "The job that defines the action.", "job-id"),
         *_SESSION,
     ),
     operands=(1, 1),
     examples=("nomadpy job action -job web -group app -task app migrate",),
 )
 def action(call: Call) -> int:
-    """Find the task, run and connect."""
+    """Run an action defined in a job."""
     options, name = call.options, call.operand()
     if options.text("alloc"):
         alloc = find_alloc(call.client, options.text("alloc"))
     elif options.text("job"):
         alloc, _ = chosen_alloc(call)
     else:
-        raise UsageError("A job is needed: -job JOB, or an allocation: -alloc ALLOCATION")
+        raise UsageError("Specify a job with -job or an allocation with -alloc")
     place = {"namespace": alloc["Namespace"]}
     path = f"/v1/job/{escaped(alloc['JobID'])}"
     found = call.client.get(f"{path}/actions", place, doing="listing actions")
@@ -93,14 +98,16 @@ def action(call: Call) -> int:
     tasks = [row["TaskName"] for row in here if row["Name"] == name]
     task = options.text("task") or (tasks[0] if len(tasks) == 1 else "")
     if task not in tasks:
-        offered = ", ".join(f"{row['Name']} of {row['TaskName']}" for row in here) or "none"
-        raise CliError(f'No action "{name}" or no single task that has it. There are: {offered}')
+        offered = ", ".join(f"{row['Name']} in task {row['TaskName']}" for row in here) or "none"
+        raise CliError(
+            f'Action "{name}" was not found or is defined by more than one task. Available actions: {offered}'
+        )
     query = {**place, "task": task, "action": name, "allocID": alloc["ID"]}
     return _connect(call, f"{path}/action", query)
 
 
 def _connect(call: Call, path: str, query: dict[str, Any]) -> int:
-    """Connect the terminal until the command has ended."""
+    """Attach the terminal until the command exits."""
     terminal = sys.stdin.isatty() and sys.stdout.isatty()
     tty = bool(call.options.given.get("t", terminal))
     target = call.client.target(path, {**query, "tty": tty})
@@ -123,7 +130,7 @@ def _connect(call: Call, path: str, query: dict[str, Any]) -> int:
 
 
 class _RefusedError(Exception):
-    """reason: of acl/missing.py, "" when the agent gives none."""
+    """The agent rejected the session. `reason` comes from acl/missing.py and is empty if the agent gave none."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -131,7 +138,7 @@ class _RefusedError(Exception):
 
 
 class _Session:
-    """Passes bytes between this process and the websocket until the command has ended."""
+    """Relays bytes between this process and the WebSocket until the command exits."""
 
     def __init__(self, socket: WebSocket, *, stdin: bool, escape: str) -> None:
         self._socket = socket
@@ -167,13 +174,13 @@ class _Session:
                     raise _RefusedError(reason)
                 if message.code != 1000:
                     raise CliError(
-                        f"Error executing: {message.reason or 'the session ended without a result'}"
+                        f"Error executing: {message.reason or 'the session closed without an exit code'}"
                     )
                 return self._exit
             self._show(json.loads(message))
 
     def _pass_input(self) -> bool:
-        """Send what was typed. True when the escape sequence ends the session."""
+        """Forward typed input. Return True if the escape sequence closed the session."""
         data = os.read(self._stdin, CHUNK)
         if not data:
             self._stdin = -1
@@ -222,7 +229,7 @@ class _Session:
 
 @contextlib.contextmanager
 def _raw_terminal() -> Iterator[None]:
-    """Every key goes to the task; the terminal is put back whatever happens."""
+    """Put the terminal in raw mode so that every key reaches the task, and always restore it."""
     import termios
     import tty
 

@@ -1,4 +1,4 @@
-"""`alloc logs` and `alloc fs`: what tasks wrote, streamed."""
+"""The `alloc logs` and `alloc fs` commands, which stream task logs and files."""
 
 from __future__ import annotations
 
@@ -17,28 +17,28 @@ from nomadpy.cli.lookup import find_alloc, find_job, in_namespace
 from nomadpy.cli.output import say, size, stamp_text, table, warn
 from nomadpy.cli.progress.task_trouble import reason
 
-_BYTES_A_LINE = 120  # how far from the end -n looks, a line
+_BYTES_A_LINE = 120  # estimated line length, used to seek back for -n
 _FOLLOW = (
-    Flag("f", "Go on with what is written."),
-    Flag("tail", "Begin at the end instead of the start."),
-    number("n", "How many lines from the end (with -tail; 10 without the flag).", "lines"),
-    number("c", "How many bytes from the end (with -tail).", "bytes"),
+    Flag("f", "Follow the output as it is written."),
+    Flag("tail", "Start at the end of the file instead of the beginning."),
+    number("n", "With -tail, the number of lines to show. Defaults to 10.", "lines"),
+    number("c", "With -tail, the number of bytes to show.", "bytes"),
 )
 _JOB = text(
-    "job", "Take an allocation of this job; the operand is then not an allocation.", "job-id"
+    "job", "Choose an allocation from this job instead of specifying an allocation ID.", "job-id"
 )
-_GROUP = text("group", "With -job: an allocation of this group.", "group-name")
+_GROUP = text("group", "With -job, choose an allocation from this task group.", "group-name")
 
 
 @command(
     "alloc logs [options] <allocation> [<task>]",
-    "Show what a task wrote to stdout or stderr.",
+    "Show a task's stdout or stderr log.",
     flags=(
         *_FOLLOW,
         _JOB,
         _GROUP,
-        Flag("stderr", "Standard error."),
-        Flag("stdout", "Standard output (the default)."),
+        Flag("stderr", "Show the stderr log."),
+        Flag("stdout", "Show the stdout log. This is the default."),
         TASK,
         VERBOSE,
     ),
@@ -46,10 +46,10 @@ _GROUP = text("group", "With -job: an allocation of this group.", "group-name")
     examples=("nomadpy alloc logs 5f3a9c1e", "nomadpy alloc logs -f -stderr -job web"),
 )
 def logs(call: Call) -> int:
-    """Show or follow."""
+    """Show a task's logs."""
     alloc, rest = chosen_alloc(call)
     if len(rest) > 1:
-        raise UsageError("This command takes an allocation and perhaps a task")
+        raise UsageError("This command takes an allocation and an optional task")
     task = one_task(alloc, call.options.text("task") or (rest[0] if rest else ""))
     kind = "stderr" if call.options.on("stderr") else "stdout"
     query: dict[str, Any] = {"task": task, "type": kind}
@@ -65,29 +65,29 @@ def logs(call: Call) -> int:
         why = reason((alloc.get("TaskStates") or {}).get(task) or {})
         if not why:
             raise
-        raise CliError(f'Task "{task}" has no logs, because it did not start: {why}') from error
+        raise CliError(f'Task "{task}" has no logs because it did not start: {why}') from error
     return 0
 
 
 @command(
     "alloc fs [options] <allocation> [<path>]",
-    "List a directory of an allocation, or print a file.",
+    "List a directory or print a file in an allocation.",
     flags=(
         *_FOLLOW,
-        Flag("H", "Accepted; sizes are always readable."),
+        Flag("H", "Ignored. Sizes are always human-readable."),
         _JOB,
         _GROUP,
-        Flag("stat", "Show the file's properties instead of the file."),
+        Flag("stat", "Show the file's metadata instead of its contents."),
         VERBOSE,
     ),
     operands=(0, 2),
     examples=("nomadpy alloc fs 5f3a9c1e alloc/logs",),
 )
 def fs(call: Call) -> int:
-    """List or print."""
+    """Browse an allocation's files."""
     alloc, rest = chosen_alloc(call)
     if len(rest) > 1:
-        raise UsageError("This command takes an allocation and perhaps a path")
+        raise UsageError("This command takes an allocation and an optional path")
     path = rest[0] if rest else "/"
     identity = alloc["ID"]
     found = call.client.get(
@@ -106,11 +106,11 @@ def fs(call: Call) -> int:
 
 
 def chosen_alloc(call: Call) -> tuple[dict[str, Any], list[str]]:
-    """The allocation that is meant, and the operands after it. With -job, the newest that runs."""
+    """Return the selected allocation and the remaining operands. With -job, pick the newest running allocation."""
     name = call.options.text("job")
     if not name:
         if not call.operands:
-            raise UsageError("An allocation is needed, or -job with a job")
+            raise UsageError("Specify an allocation ID, or a job with -job")
         return find_alloc(call.client, call.operand()), call.operands[1:]
     stub = find_job(call.client, name)
     rows = call.client.get(
@@ -122,7 +122,7 @@ def chosen_alloc(call: Call) -> tuple[dict[str, Any], list[str]]:
     fit = [r for r in rows if not group or r["TaskGroup"] == group]
     if not fit:
         raise CliError(
-            f'Job "{stub["ID"]}" has no allocation' + (f' of group "{group}"' if group else "")
+            f'Job "{stub["ID"]}" has no allocations' + (f' in group "{group}"' if group else "")
         )
     best = max(fit, key=lambda r: (r["ClientStatus"] == "running", r["CreateIndex"]))
     alloc = call.client.get(f"/v1/allocation/{best['ID']}", doing="querying allocation")
@@ -130,7 +130,7 @@ def chosen_alloc(call: Call) -> tuple[dict[str, Any], list[str]]:
 
 
 def frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """The data of a framed stream; heartbeats are empty. Raises CliError for what is no frame (an error's text)."""
+    """Yield each frame's data (empty for heartbeats). Raises CliError if the stream carries error text instead."""
     decoder = json.JSONDecoder()
     pending = ""
     for chunk in chunks:
@@ -148,11 +148,11 @@ def frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
             if event := frame.get("FileEvent"):
                 warn(f"[{event}]")
     if pending.strip():
-        raise CliError(f"Error reading the stream: it ended within a frame: {pending[:80]}")
+        raise CliError(f"Error reading the stream: incomplete frame: {pending[:80]}")
 
 
 def _has_ended(client: Client, alloc_id: str, task: str) -> bool:
-    """Whether a task will write no more. What cannot be asked now has not ended."""
+    """Return whether a task has finished writing. Assume it has not if the query fails."""
     try:
         alloc = client.get(f"/v1/allocation/{alloc_id}", doing="querying allocation")
     except CliError:
@@ -168,7 +168,7 @@ def _show(
     *,
     over: Callable[[], bool] = lambda: False,
 ) -> None:
-    """Print a stream, the last lines of it when they are asked for. over: whether nothing more can come."""
+    """Print a stream, or only its last lines if requested. `over` reports whether the source has finished."""
     options = call.options
     lines, count = options.number("n"), options.number("c")
     tail = options.on("tail") or lines is not None or count is not None
@@ -183,7 +183,7 @@ def _show(
 def _read(
     client: Client, path: str, query: dict[str, Any], doing: str, over: Callable[[], bool]
 ) -> Iterator[bytes]:
-    """The data as it comes. A stream that is followed ends two heartbeats after its source has."""
+    """Yield data as it arrives. A followed stream stops two heartbeats after its source finishes."""
     ended = False
     with client.stream(path, query, doing=doing) as chunks:
         for data in frames(chunks):
@@ -197,7 +197,7 @@ def _read(
 
 
 def _begin_with_last_lines(parts: Iterator[bytes], lines: int | None) -> Iterator[bytes]:
-    """Of the first part (what there was), only the last lines; then everything."""
+    """Yield the last lines of the existing content, then all new content."""
     first = next(parts, b"")
     if lines is not None:
         kept = first.splitlines(keepends=True)[-lines:] if lines else []

@@ -1,1 +1,1 @@
-"""Read the files that users name: jobs and specifications."""
+"""Readers for job files and specification files."""

@@ -1,4 +1,4 @@
-"""The fields that each driver accepts in a task's Config, for checks of job files."""
+"""The task Config fields that each driver accepts, used to validate job files."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ __all__ = ["config_faults", "schema_of"]
 
 
 def config_faults(job: dict[str, Any]) -> list[str]:
-    """Why tasks of a job (in wire case) could not start, by their Config alone.
+    """Return the Config errors that would keep a job's tasks from starting. The job is in wire case.
 
-    A Config that a node completes (`${...}`) gets warnings instead.
+    A Config with runtime interpolation (`${...}`) produces warnings instead.
     """
     return [
         block.finding(problem)

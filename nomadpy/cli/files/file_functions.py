@@ -1,4 +1,4 @@
-"""The functions of job files that read files: `file`, `fileset`, `pathexpand` and others. Only the command line has them."""
+"""HCL functions that access the file system, such as `file`, `fileset`, and `pathexpand`. Available only in the CLI."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from nomadpy.hcl.functions.signature import Function, FunctionError, text
 from nomadpy.hcl.values import set_of
 
 MAX_BYTES = 4 * 1024 * 1024
-"""Size of the largest file that is read."""
+"""The maximum file size."""
 
 
 def file_functions(folder: str) -> list[Function]:
-    """Return the functions; relative paths begin at `folder`, where the job file is."""
+    """Return the functions. Relative paths are resolved against `folder`, the job file's directory."""
 
     def absolute(path: str) -> str:
         return os.path.normpath(Path(folder, Path(path).expanduser()))
@@ -25,7 +25,7 @@ def file_functions(folder: str) -> list[Function]:
             with Path(where).open("rb") as file:
                 data = file.read(MAX_BYTES + 1)
         except OSError as cause:
-            raise FunctionError(f"{where} cannot be read: {cause.strerror}") from cause
+            raise FunctionError(f"cannot read {where}: {cause.strerror}") from cause
         if len(data) > MAX_BYTES:
             raise FunctionError(f"{where} is larger than {MAX_BYTES} bytes")
         return data
@@ -41,19 +41,19 @@ def file_functions(folder: str) -> list[Function]:
     def exists(path: str) -> bool:
         where = absolute(path)
         if Path(where).is_dir():
-            raise FunctionError(f"{where} is a folder, not a file")
+            raise FunctionError(f"{where} is a directory, not a file")
         return Path(where).is_file()
 
     def matching(path: str, pattern: str) -> object:
         root = Path(absolute(path))
         if Path(pattern).is_absolute() or ".." in Path(pattern).parts:
-            raise FunctionError("the pattern must stay below the folder")
+            raise FunctionError("the pattern must not match paths outside the directory")
         try:
             return set_of(
                 [str(one.relative_to(root)) for one in root.glob(pattern) if one.is_file()]
             )
         except (OSError, ValueError) as cause:
-            raise FunctionError(f"{root} cannot be listed: {cause}") from cause
+            raise FunctionError(f"cannot list {root}: {cause}") from cause
 
     path = (text("path"),)
     return [

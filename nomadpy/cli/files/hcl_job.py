@@ -1,4 +1,4 @@
-"""Job files in HCL on the command line: variables from flags, files and the environment."""
+"""Parsing of HCL job files, with variables from flags, files, and the environment."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from nomadpy.cli.files.text_input import read_job_text
 from nomadpy.cli.flags import Flag, Options, many
 
 VARIABLES = (
-    many("var", "A variable of an HCL job file.", "name=value"),
-    many("var-file", "A file with variables of an HCL job file.", "path"),
+    many("var", "Set a variable in an HCL job file. Can be repeated.", "name=value"),
+    many("var-file", "Load HCL job variables from a file. Can be repeated.", "path"),
     Flag(
         "hcl2-strict",
-        "Refuse values for variables that the file does not define (the default; -hcl2-strict=false allows them).",
+        "Reject values for variables that the job file does not declare. Defaults to true.",
     ),
 )
-"""The flags of every command that reads a job file."""
+"""The flags shared by all commands that read a job file."""
 
 _OPENING = re.compile(
     r"(?:\s+|\#[^\n]*|//[^\n]*|/\*.*?\*/)*"
@@ -31,7 +31,7 @@ _ENVIRONMENT = "NOMAD_VAR_"
 
 
 class Variables(NamedTuple):
-    """flags: from -var. files: paths of -var-file. strict: whether unknown names are an error."""
+    """Variable inputs: -var values (`flags`), -var-file paths (`files`), and whether to reject unknown names."""
 
     flags: dict[str, str]
     files: tuple[str, ...] = ()
@@ -39,13 +39,13 @@ class Variables(NamedTuple):
 
 
 def variables(options: Options) -> Variables:
-    """Read the flags of VARIABLES. Raises CliError."""
+    """Parse the VARIABLES flags. Raises CliError."""
     flags: dict[str, str] = {}
     for given in options.many("var"):
         name, equals, value = given.partition("=")
         if not equals:
             raise CliError(
-                f'Error getting job struct: -var "{given}" is not name=value, such as -var count=3'
+                f'Error getting job struct: -var "{given}" must be name=value, such as -var count=3'
             )
         flags[name.strip()] = value
     strict = bool(options.given.get("hcl2-strict", True))
@@ -53,12 +53,12 @@ def variables(options: Options) -> Variables:
 
 
 def as_given(options: Options) -> list[str]:
-    """The flags of VARIABLES that set values, for a command that does the same again."""
+    """Return the -var and -var-file flags as given, for use in a suggested command."""
     return [f"-{name}={value}" for name in ("var-file", "var") for value in options.many(name)]
 
 
 def is_hcl(path: str, text: str) -> bool:
-    """Whether a job file is HCL, or HCL's JSON form, and not the API's JSON or YAML."""
+    """Return whether a job file is HCL (native or JSON syntax) rather than API JSON or YAML."""
     if path.endswith((".hcl", ".nomad")):
         return True
     if path.endswith((".yaml", ".yml")):
@@ -67,7 +67,7 @@ def is_hcl(path: str, text: str) -> bool:
 
 
 def _is_json_form(text: str) -> bool:
-    """`{"job": {"web": {...}}}`: a name where the API's JSON has the job's fields."""
+    """Detect `{"job": {"web": {...}}}`, which has a job name where API JSON has job fields."""
     if not re.match(r'\s*\{\s*"(?:job|variables?|locals|//)"\s*:', text):
         return False
     try:
@@ -84,7 +84,7 @@ def _is_json_form(text: str) -> bool:
 
 
 def parse(text: str, path: str, given: Variables) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the job, and what is stored as its submission. Raises CliError with every mistake."""
+    """Return the job and the submission to store with it. Raises CliError listing all errors."""
     from nomadpy.cli.files.file_functions import file_functions
     from nomadpy.entropy import SystemEntropy
     from nomadpy.hcl.faults import HclFaultsError, NamedText
@@ -123,7 +123,7 @@ def parse(text: str, path: str, given: Variables) -> tuple[dict[str, Any], dict[
 
 
 def _declared(text: str) -> set[str]:
-    """The names of the variables that a job file defines. The file was parsed before, so it has no mistakes."""
+    """Return the names of the variables that a job file declares. The file is already known to parse."""
     from nomadpy.hcl.body_parser import parse_body
     from nomadpy.hcl.lenient import Part, read_json
 
@@ -136,13 +136,11 @@ def _declared(text: str) -> set[str]:
 
 
 def run_with(submission: dict[str, Any]) -> list[str]:
-    """The values that a stored job file was run with, as lines of comments; empty when there were none."""
+    """Return the variable values submitted with a stored job file as comment lines, if there are any."""
     flags: dict[str, str] = submission.get("VariableFlags") or {}
     files = str(submission.get("Variables") or "").splitlines()
     lines = [f"-var {shlex.quote(f'{name}={value}')}" for name, value in sorted(flags.items())]
-    found = (
-        ["", "# It was run with these flags:", *(f"#   {one}" for one in lines)] if lines else []
-    )
+    found = ["", "# Submitted with these flags:", *(f"#   {one}" for one in lines)] if lines else []
     if files:
-        found += ["", "# It was run with this file of variables:", *(f"#   {one}" for one in files)]
+        found += ["", "# Submitted with this variable file:", *(f"#   {one}" for one in files)]
     return found

@@ -1,4 +1,4 @@
-"""Check a job without an agent: everything that does not depend on the cluster."""
+"""Offline job validation, covering everything that does not depend on the cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from nomadpy.server.unsupported import refused, without_effect
 
 
 def check_job(job: dict[str, Any], namespace: str = "") -> tuple[list[str], list[str]]:
-    """Return the errors and the warnings. Limits that a server's settings can raise are not applied."""
+    """Return errors and warnings. Limits that the server configuration can raise are not enforced."""
     try:
         raw = decode(job, Job, path="Job")
         if too_large := size_errors(raw):

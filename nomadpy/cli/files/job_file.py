@@ -1,4 +1,4 @@
-"""Read a job file (HCL, JSON or YAML, a path or `-`) into what the API takes."""
+"""Reads an HCL, JSON, or YAML job from a file or stdin and converts it to the API format."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from nomadpy.jobspec.faults import format_errors, format_warnings
 
 
 class JobFile(NamedTuple):
-    """job: in wire case. submission: what is stored with the version. path: "-" for standard input."""
+    """A parsed job file: the job in wire case, the submission stored with its version, and the path ("-" for stdin)."""
 
     job: dict[str, Any]
     submission: dict[str, Any]
     path: str = "-"
 
     def annotate(self, text: str) -> str:
-        """A list of warnings or errors, with the file and line of each item."""
+        """Add the file name and line number to each item in a list of warnings or errors."""
         from nomadpy.cli.files.job_lines import JobLines
 
         name = "standard input" if self.path == "-" else self.path
@@ -35,7 +35,7 @@ class JobFile(NamedTuple):
             warn(f"Job Warnings:\n{self.annotate(text)}\n")
 
     def rejected(self, error: ApiError) -> CliError:
-        """The error for a job that the servers rejected. Their response has no warnings, so these are found here."""
+        """Build the error for a job that the servers rejected. The response omits warnings, so compute them locally."""
         if " occurred:\n" not in error.body:
             return error
         from nomadpy.cli.files.job_check import check_job
@@ -45,13 +45,13 @@ class JobFile(NamedTuple):
 
 
 def read(path: str, variables: Variables | None = None) -> JobFile:
-    """variables: for a file in HCL. Raises CliError naming the file and what is wrong with it."""
+    """Read a job file, applying `variables` if it is HCL. Raises CliError with the file name and the problem."""
     text = read_job_text(path)
     if hcl_job.is_hcl(path, text):
         return _checked(*hcl_job.parse(text, path, variables or Variables({})), path)
     if variables and (variables.flags or variables.files):
-        raise CliError("Error getting job struct: only job files in HCL have variables")
-    # Only commands with a job file pay for these.
+        raise CliError("Error getting job struct: variables are supported only in HCL job files")
+    # Imported here so that only commands that read a job file pay the cost.
     from nomadpy.cli.files.driver_fields import schema_of
     from nomadpy.jobspec.parse import parse
 
@@ -63,15 +63,15 @@ def read(path: str, variables: Variables | None = None) -> JobFile:
         raise CliError(f"Error getting job struct: {said}") from error
     if not job.get("ID"):
         raise CliError(
-            f'Error getting job struct: {name} names no job: "ID" is missing.\n'
-            'The smallest job has "ID", "Type", "Datacenters" and "TaskGroups".'
+            f'Error getting job struct: {name} does not define a job: "ID" is missing.\n'
+            'A minimal job has "ID", "Type", "Datacenters", and "TaskGroups".'
         )
     stored = "json" if text.lstrip().startswith("{") else "yaml"
     return _checked(job, {"Source": text, "Format": stored}, path)
 
 
 def _checked(job: dict[str, Any], submission: dict[str, Any], path: str) -> JobFile:
-    """Check what the drivers would refuse."""
+    """Check for configuration that the drivers would reject."""
     from nomadpy.cli.files.driver_fields import config_faults
 
     file = JobFile(job, submission, path)
@@ -86,7 +86,7 @@ def _checked(job: dict[str, Any], submission: dict[str, Any], path: str) -> JobF
 
 
 def place(job: dict[str, Any], namespace: str, region: str) -> dict[str, str]:
-    """The query for a job's write: what the user chose, else what the job says."""
+    """Return the query parameters for writing a job. The user's settings override the job file's."""
     query = {"namespace": namespace or str(job.get("Namespace") or "")}
     if region:
         query["region"] = region
@@ -94,14 +94,14 @@ def place(job: dict[str, Any], namespace: str, region: str) -> dict[str, str]:
 
 
 def ask_its_region(client: Client, job: dict[str, Any], answer: dict[str, Any]) -> None:
-    """Send further requests to the region that answered a write of the job."""
+    """Send subsequent requests to the region that handled the job write."""
     named = "" if job.get("Region") == "global" else job.get("Region")
     region = answer.get("Region") or client.settings.region or named or ""
     client.settings = client.settings._replace(region=region)
 
 
 def as_json(job: dict[str, Any]) -> str:
-    """A job as the API's JSON, for -output."""
+    """Return a job as API JSON, for -output."""
     import base64
 
     def encode(value: object) -> str:

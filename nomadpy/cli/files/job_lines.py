@@ -1,4 +1,4 @@
-"""Add file names and line numbers to the warnings and errors about a job, from the place that each one starts with."""
+"""Adds file names and line numbers to job warnings and errors, based on the location each message starts with."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from nomadpy.jobspec.findings.blocks import CHILDREN
 _STRING = r'"(?:[^"\\]|\\.)*"'
 _STEP = re.compile(
     rf"(group|task|service|volume|template|artifact|secret|config)(?: ({_STRING}))?: "
-    # The validation errors that Nomad also has.
+    # Validation errors shared with Nomad.
     rf"|(Task group|Task|Service|service|Group) ({_STRING}|\S+) (?:validation failed|has warnings): "
 )
 _TEMPLATE_LINE = re.compile(r"line (\d+): ")
@@ -28,7 +28,7 @@ _LABEL_ATTRIBUTES = {"service": "name", "template": "destination", "artifact": "
 
 @dataclass
 class _Section:
-    """A block of the file. text_line: where a template's text is. is_inline: its lines follow that one."""
+    """A block in the file. `text_line` is where a template's text starts, and `is_inline` is whether it continues there."""
 
     kind: str
     label: str
@@ -39,14 +39,14 @@ class _Section:
     is_inline: bool = False
 
     def below(self, kind: str) -> Iterator[_Section]:
-        """Children of a kind, then deeper blocks of it."""
+        """Return direct children of a kind, followed by deeper descendants of that kind."""
         yield from (child for child in self.children if child.kind == kind)
         for child in self.children:
             yield from child.below(kind)
 
 
 class JobLines:
-    """The lines of one job file. source_format: hcl2 | json | yaml."""
+    """Locates messages in one job file. `source_format` is hcl2, json, or yaml."""
 
     def __init__(self, name: str, text: str, source_format: str) -> None:
         self._name = name
@@ -60,7 +60,7 @@ class JobLines:
                 read = document.read_json if source_format == "json" else document.read_yaml
                 self._add_entries(self._root, "job", read(text, name))
         except (FaultError, NomadError):
-            # HCL's JSON form allows more than JSON. Its messages are located by their quoted text alone.
+            # HCL's JSON syntax is more permissive than JSON, so locate its messages by their quoted text only.
             self._root.children = []
 
     def annotate(self, text: str) -> str:
@@ -68,7 +68,7 @@ class JobLines:
         return _BULLET.sub(lambda item: item[1] + self.located(item[2]), text)
 
     def located(self, message: str) -> str:
-        """One message with its prefix."""
+        """Return a message with its location prefix."""
         line = self._line_of(message)
         return f"{self._name}:{line}: {message}" if line else message
 
@@ -101,7 +101,7 @@ class JobLines:
         return candidates[0] if len(candidates) == 1 else parent
 
     def _search(self, section: _Section, word: str) -> int:
-        """The first line with the word outside of comments and labels, or 0."""
+        """Return the first line that contains the word outside comments and labels, or 0."""
         if not word or word.isdecimal():
             return 0
         start = r"(?<![\w-])" if word[0].isalnum() else ""
@@ -144,7 +144,7 @@ class JobLines:
             elif key in children:
                 child_kind, label_key = children[key]
                 for label, first, item in _items(value, label_key.lower()):
-                    # The end of the parent will do: a search finds the first match.
+                    # The parent's end is good enough, because a search returns the first match.
                     child = _Section(child_kind, label, first, section.last)
                     self._add_entries(child, child_kind, item)
                     section.children.append(child)

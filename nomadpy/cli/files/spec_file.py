@@ -1,7 +1,7 @@
-"""Read a specification file (of a namespace, quota or node pool): HCL by a schema, or JSON as the API takes it.
+"""Reads namespace, quota, and node pool specifications, as schema-checked HCL or as API JSON.
 
-What an HCL file holds is named by position when it is wrong. JSON begins with a brace. The API ignores its unknown keys, so
-each gets a warning: a misspelled limit would otherwise silently be no limit.
+HCL errors include their position. A file that starts with a brace is JSON. The API ignores unknown JSON keys, so each
+one produces a warning. Otherwise, a misspelled limit would silently mean no limit.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ Spec = dict[str, Any]
 _API_ONLY = frozenset(
     {"createindex", "modifyindex", "hash", "requiredextraclaims", "optionalextraclaims"}
 )
-"""Keys of the API's answers that no HCL file has, in lower case."""
+"""Lowercase keys that appear in API responses but never in HCL files."""
 
 
 class Field(NamedTuple):
-    """An attribute. wire: its name in the API. read: makes its value; raises ValueError that says what it must be."""
+    """An attribute. `wire` is its API name. `read` converts its value or raises ValueError with the expected type."""
 
     wire: str
     read: Callable[[Any], Any]
 
 
 class Part(NamedTuple):
-    """A block. label: the wire name of its label, "" for none. many: whether there may be several."""
+    """A block. `label` is the API name of its label ("" for none), and `many` is whether it can repeat."""
 
     wire: str
     fields: Schema
@@ -46,7 +46,7 @@ Schema = Mapping[str, "Field | Part"]
 
 
 def read_spec(path: str, schema: Schema) -> Spec:
-    """What a file (`-`: standard input) describes, in wire case. Raises CliError that says where it is wrong."""
+    """Read a specification from a file (`-` for stdin) in wire case. Raises CliError with the error's location."""
     text, name = read_file(path), "standard input" if path == "-" else path
     if text.lstrip().startswith("{"):
         return _json_spec(with_numbers(read_json(text, name)), schema, name)
@@ -61,46 +61,46 @@ def read_spec(path: str, schema: Schema) -> Spec:
 
 
 def text(value: Any) -> str:
-    """Text."""
+    """Read a string."""
     if isinstance(value, str):
         return value
-    raise ValueError('text in quotes, such as "name"')
+    raise ValueError('a quoted string, such as "name"')
 
 
 def number(value: Any) -> int:
-    """A whole number; in quotes too, as Nomad reads it."""
+    """Read an integer. Like Nomad, accept quoted integers too."""
     if isinstance(value, str) and value.removeprefix("-").isdecimal():
         return int(value)
     if isinstance(value, int) and not isinstance(value, bool):
         return value
-    raise ValueError("a whole number")
+    raise ValueError("an integer")
 
 
 def truth(value: Any) -> bool:
-    """true or false."""
+    """Read a boolean."""
     if isinstance(value, bool):
         return value
     raise ValueError("true or false")
 
 
 def texts(value: Any) -> list[str]:
-    """A list of texts."""
+    """Read a list of strings."""
     if isinstance(value, list) and all(isinstance(one, str) for one in value):
         return value
-    raise ValueError('a list of texts, such as ["one", "two"]')
+    raise ValueError('a list of strings, such as ["one", "two"]')
 
 
 def pairs(value: Any) -> dict[str, str]:
-    """A map of texts; numbers and truth values are taken as they are written."""
+    """Read a map of strings. Numbers and booleans are kept as written."""
     if isinstance(value, dict) and all(
         isinstance(one, str | int | float) for one in value.values()
     ):
         return {key: _written(one) for key, one in value.items()}
-    raise ValueError("a block of texts")
+    raise ValueError("a block of string values")
 
 
 def mebibytes(value: Any) -> int:
-    """MiB, or text with a unit such as "100 GiB"; what is begun counts whole."""
+    """Read a number of MiB or a size such as "100 GiB", rounding up."""
     if isinstance(value, str) and not value.removeprefix("-").isdecimal():
         size = size_in_bytes(value)
         if size is None:
@@ -111,14 +111,14 @@ def mebibytes(value: Any) -> int:
 
 def _json_spec(raw: Spec, schema: Schema, name: str) -> Spec:
     first, *others = schema.values()
-    # Where the HCL file is a single block, as for a node pool, JSON has its content.
+    # When the HCL form is a single block, as for a node pool, the JSON form is that block's content.
     if not others and isinstance(first, Part) and first.wire not in raw:
         return _json_object(raw, first, name)
     return _json_object(raw, Part("", schema), name)
 
 
 def _json_object(raw: Spec, part: Part, name: str) -> Spec:
-    """The object with known keys in the API's letter case. Warns of unknown keys that have a value."""
+    """Normalize known keys to the API's capitalization, and warn about unknown keys that have a value."""
     fields = [*part.fields.values(), *([Field(part.label, text)] if part.label else [])]
     by_key = {field.wire.lower(): field for field in fields}
     found: Spec = {}
@@ -126,7 +126,7 @@ def _json_object(raw: Spec, part: Part, name: str) -> Spec:
         known = by_key.get(key.lower())
         if known is None and value and key.lower() not in _API_ONLY:
             names = ", ".join(field.wire for field in fields)
-            warn(one_line(f'{name}: the key "{key}" has no effect. Known here: {names}.'))
+            warn(one_line(f'{name}: ignoring unknown key "{key}". Valid keys: {names}.'))
         found[known.wire if known else key] = _json_value(value, known, name)
     return found
 
@@ -151,11 +151,11 @@ def _body(braces: Braces, schema: Schema, document: Document) -> Spec:
     for entry in braces.entries:
         known = schema.get(entry.name)
         if known is None:
-            hint = did_you_mean(entry.name, schema) or f"Known here: {', '.join(schema)}."
-            raise document.error(entry, f'there is no "{entry.name}" here', hint)
+            hint = did_you_mean(entry.name, schema) or f"Valid keys: {', '.join(schema)}."
+            raise document.error(entry, f'unknown key "{entry.name}"', hint)
         many = isinstance(known, Part) and known.many
         if known.wire in found and not many:
-            raise document.error(entry, f"{entry.name} is given twice; keep one of them")
+            raise document.error(entry, f"{entry.name} is set more than once; remove the duplicate")
         if isinstance(known, Field):
             try:
                 found[known.wire] = known.read(_value(entry.value))
@@ -163,7 +163,7 @@ def _body(braces: Braces, schema: Schema, document: Document) -> Spec:
                 raise document.error(entry.value, f"{entry.name} must be {fault}") from None
             continue
         if not (isinstance(entry.value, Braces) and entry.value.is_block):
-            raise document.error(entry, f"{entry.name} is a block: write {entry.name} {{ ... }}")
+            raise document.error(entry, f"{entry.name} must be a block: {entry.name} {{ ... }}")
         made = _labelled(entry, known, _body(entry.value, known.fields, document), document)
         if many:
             found.setdefault(known.wire, []).append(made)
@@ -175,12 +175,12 @@ def _body(braces: Braces, schema: Schema, document: Document) -> Spec:
 def _labelled(entry: Entry, known: Part, made: Spec, document: Document) -> Spec:
     if len(entry.labels) != bool(known.label):
         wanted = f'{entry.name} "name" {{ ... }}' if known.label else f"{entry.name} {{ ... }}"
-        raise document.error(entry, f"a {entry.name} block is written {wanted}")
+        raise document.error(entry, f"a {entry.name} block must have the form {wanted}")
     return {known.label: entry.labels[0], **made} if known.label else made
 
 
 def _value(node: Any) -> Any:
-    """A plain value; anything else of the language means nothing in a specification."""
+    """Return a literal value. Specifications do not support other expressions."""
     from nomadpy.hcl.expressions import Items, Literal
     from nomadpy.hcl.lenient import Part as Braces
 
@@ -190,4 +190,4 @@ def _value(node: Any) -> Any:
         return [_value(one) for one in node.items]
     if isinstance(node, Braces):
         return {entry.name: _value(entry.value) for entry in node.entries}
-    raise ValueError("a plain value")
+    raise ValueError("a literal value")

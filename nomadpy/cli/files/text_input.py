@@ -1,4 +1,4 @@
-"""Read and write text files that a user names on the command line; `-` is standard input."""
+"""Reads and writes text files specified on the command line. `-` means stdin."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from nomadpy.printable import one_line
 
 
 def read_file(path: str) -> str:
-    """The text of a file, or of standard input for `-`, in any encoding that says what it is.
+    """Return the text of a file, or of stdin for `-`, detecting its encoding.
 
-    Raises CliError that names the file and what to do.
+    Raises CliError with the file name and the cause.
     """
     from nomadpy.hcl.text_files import read_text
 
@@ -20,9 +20,9 @@ def read_file(path: str) -> str:
     try:
         data = read_bytes(path)
     except FileNotFoundError as cause:
-        raise CliError(f"{path} cannot be read: there is no file of this name.") from cause
+        raise CliError(f"Cannot read {path}: no such file.") from cause
     except OSError as cause:
-        raise CliError(f"{path} cannot be read: {cause.strerror}.") from cause
+        raise CliError(f"Cannot read {path}: {cause.strerror}.") from cause
     try:
         return read_text(data)
     except ValueError as fault:
@@ -30,20 +30,20 @@ def read_file(path: str) -> str:
 
 
 def write_new(path: str, content: str) -> None:
-    """Write a file that does not exist yet. Raises CliError that names it and what to do."""
+    """Write a new file. Raises CliError if it already exists or cannot be written."""
     try:
         with open(path, "x", encoding="utf-8") as file:
             file.write(content)
     except FileExistsError as cause:
-        raise CliError(f"{path} exists already; name another file") from cause
+        raise CliError(f"{path} already exists. Choose a different file name.") from cause
     except OSError as cause:
-        raise CliError(f"{path} cannot be written: {cause.strerror}") from cause
+        raise CliError(f"Cannot write {path}: {cause.strerror}") from cause
 
 
 def read_json(text: str, name: str) -> dict[str, Any]:
-    """The object that a JSON text holds; numbers are text as it was typed. name: for errors.
+    """Parse a JSON object, keeping numbers as written. `name` is used in errors.
 
-    Raises CliError that says where it is wrong, also for a key that stands twice.
+    Raises CliError with the location of a syntax error, or for a duplicate key.
     """
     import json
 
@@ -52,13 +52,13 @@ def read_json(text: str, name: str) -> dict[str, Any]:
         if len(found) < len(pairs):
             keys = [key for key, _ in pairs]
             again = next(key for key in keys if keys.count(key) > 1)
-            raise CliError(f'{name}: "{again}" is given twice; keep one of them')
+            raise CliError(f'{name}: "{again}" is set more than once; remove the duplicate')
         return found
 
     try:
         raw = json.loads(text, object_pairs_hook=once, parse_int=Number, parse_float=Number)
     except ValueError as cause:
-        raise CliError(f"{name} is not JSON: {cause}") from cause
+        raise CliError(f"{name} is not valid JSON: {cause}") from cause
     except RecursionError as cause:
         raise CliError(f"{name} is nested too deeply") from cause
     if not isinstance(raw, dict):
@@ -67,18 +67,18 @@ def read_json(text: str, name: str) -> dict[str, Any]:
 
 
 class Number(str):
-    """A number of a JSON text as it was typed."""
+    """A JSON number, kept as written."""
 
     __slots__ = ()
 
     @property
     def number(self) -> int | float:
-        """What it stands for."""
+        """Return the numeric value."""
         return int(self) if self.lstrip("-").isdigit() else float(self)
 
 
 def with_numbers(value: Any) -> Any:
-    """A value of `read_json` as JSON has it, with real numbers."""
+    """Convert the Number objects in a `read_json` result to numbers."""
     if isinstance(value, Number):
         return value.number
     if isinstance(value, dict):
@@ -89,7 +89,7 @@ def with_numbers(value: Any) -> Any:
 
 
 def agreed(question: str) -> bool:
-    """Whether the user says yes; the end of standard input is a no."""
+    """Prompt for confirmation. EOF counts as no."""
     try:
         reply = input(f"{one_line(question)} [y/N] ")
     except EOFError:
@@ -100,7 +100,7 @@ def agreed(question: str) -> bool:
 def read_bytes(path: str) -> bytes:
     """The bytes of a file, or of standard input for `-`. Raises OSError."""
     if path == "-":
-        # Whoever calls main() may have put a text in place of standard input.
+        # A caller of main() may have replaced stdin with a text stream.
         raw = getattr(sys.stdin, "buffer", None)
         return raw.read() if raw is not None else sys.stdin.read().encode()
     with open(path, "rb") as file:
@@ -108,7 +108,7 @@ def read_bytes(path: str) -> bytes:
 
 
 def read_job_text(path: str) -> str:
-    """As `read_file`, with Nomad's words before an error."""
+    """Like `read_file`, but with Nomad's error prefix."""
     try:
         return read_file(path)
     except CliError as error:

@@ -1,4 +1,4 @@
-"""Variable specifications: JSON and HCL text to a variable, and a variable to JSON, HCL or a table."""
+"""Parses variable specifications from JSON or HCL, and formats variables as JSON, HCL, or a table."""
 
 from __future__ import annotations
 
@@ -32,18 +32,18 @@ EXAMPLE = {
 
 
 def read_spec(text: str, form: str, *, name: str) -> dict[str, Any]:
-    """The variable that a specification describes, in wire case. form: hcl or json; name: for errors."""
+    """Parse a specification into a variable in wire case. `form` is hcl or json, and `name` is used in errors."""
     found = _from_json(text, name) if form == "json" else _from_hcl(text, name)
     items = found.get("Items")
     if items is not None and not (
         isinstance(items, dict) and all(isinstance(v, str) for v in items.values())
     ):
-        raise CliError(f"{name}: Items must be a map whose values are text")
+        raise CliError(f"{name}: Items must be a map of strings")
     return found
 
 
 def form_of(path: str, default: str) -> str:
-    """hcl or json, by a file's name."""
+    """Return hcl or json, based on the file name."""
     suffix = Path(path).suffix.lower()
     return {".json": "json", ".hcl": "hcl"}.get(suffix, default)
 
@@ -55,13 +55,13 @@ def _from_json(text: str, name: str) -> dict[str, Any]:
         if key.lower() not in wanted and not key.startswith(("_", "$", "//")):
             from nomadpy.hcl.suggest import did_you_mean
 
-            hint = did_you_mean(key, wanted) or f"It has {', '.join(wanted.values())}."
-            raise CliError(f'{name}: a variable has no "{key}". {hint}')
+            hint = did_you_mean(key, wanted) or f"Valid fields: {', '.join(wanted.values())}."
+            raise CliError(f'{name}: unknown variable field "{key}". {hint}')
     found = {wanted[k.lower()]: v for k, v in raw.items() if k.lower() in wanted}
     items = found.pop("Items", None)
     found = {key: with_numbers(value) for key, value in found.items()}
     if isinstance(items, dict):
-        # The values are text, so a number is what was typed.
+        # Values are strings, so keep numbers exactly as written.
         items = {
             key: str(value).lower() if isinstance(value, bool) else value
             for key, value in items.items()
@@ -85,7 +85,7 @@ def _from_hcl(text: str, name: str) -> dict[str, Any]:
                 found[_FIELDS[entry.name]] = _scalar(document, entry)
             elif entry.name != "lock":
                 raise CliError(
-                    f"{name}: a variable has no {entry.name!r}; it has {', '.join(_FIELDS)}, items"
+                    f"{name}: unknown variable field {entry.name!r}. Valid fields: {', '.join(_FIELDS)}, items"
                 )
     except HclFaultsError as error:
         raise CliError(error.message) from error
@@ -93,11 +93,13 @@ def _from_hcl(text: str, name: str) -> dict[str, Any]:
 
 
 def _items(document: Document, part: Part) -> dict[str, str]:
-    """The items of a variable; numbers are the text that was typed."""
+    """Return a variable's items, keeping numbers as written."""
     found: dict[str, str] = {}
     for entry in part.entries:
         if entry.name in found:
-            raise CliError(f'{document.text.name}: "{entry.name}" is given twice; keep one of them')
+            raise CliError(
+                f'{document.text.name}: "{entry.name}" is set more than once; remove the duplicate'
+            )
         value = _scalar(document, entry)
         found[entry.name] = value if isinstance(value, str) else document.typed(entry.value)
     return found
@@ -108,11 +110,11 @@ def _scalar(document: Document, entry: Entry) -> Any:
 
     if isinstance(entry.value, Literal) and entry.value.value is not None:
         return entry.value.value
-    raise CliError(f"{document.text.name}: {entry.name} must be text")
+    raise CliError(f"{document.text.name}: {entry.name} must be a string")
 
 
 def as_table(variable: dict[str, Any]) -> str:
-    """A variable as it is shown on a terminal."""
+    """Format a variable for display in a terminal."""
     rows: list[tuple[str, object]] = [
         ("Namespace", variable["Namespace"]),
         ("Path", variable["Path"]),
@@ -129,18 +131,18 @@ def as_table(variable: dict[str, Any]) -> str:
     if not items:
         return text
     width = max(map(len, items))
-    # A value of several lines, such as a certificate, stays one.
+    # Keep multiline values, such as certificates, intact.
     shown = [f"{one_line(key).ljust(width)} = {items[key] or '<none>'}" for key in sorted(items)]
     return "\n".join([text, "", "Items", *shown])
 
 
 def as_json(variable: dict[str, Any]) -> str:
-    """A variable as the API has it, indented."""
+    """Format a variable as indented API JSON."""
     return json.dumps(variable, indent=2, ensure_ascii=False, sort_keys=True)
 
 
 def as_hcl(variable: dict[str, Any]) -> str:
-    """A variable as a specification that `var put` reads again."""
+    """Format a variable as an HCL specification that `var put` accepts."""
     known = {name: variable[wire] for name, wire in _FIELDS.items() if variable.get(wire)}
     width = max((len(name) for name in known), default=0)
     lines = [f"{name.ljust(width)} = {_quoted(value)}" for name, value in known.items()]
@@ -157,5 +159,5 @@ def _quoted(value: Any) -> str:
     if not isinstance(value, str):
         return str(value)
     text = json.dumps(value, ensure_ascii=False)
-    # What begins an interpolation in HCL is doubled to stand for itself.
+    # Escape HCL interpolation markers by doubling them.
     return text.replace("${", "$${").replace("%{", "%%{")

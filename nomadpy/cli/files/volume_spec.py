@@ -1,4 +1,4 @@
-"""Volume specifications of host volumes: HCL or JSON text to what the API takes, and the examples of `volume init`."""
+"""Parses host volume specifications from HCL or JSON, and holds the examples for `volume init`."""
 
 from __future__ import annotations
 
@@ -33,21 +33,21 @@ _CONSTRAINT = {"attribute": "LTarget", "value": "RTarget", "operator": "Operand"
 _SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([kmgtp]?)(i?)b?", re.IGNORECASE)
 _POWER = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
 
-EXAMPLE_HCL = """# A directory on a node, made by the plugin mkdir that every agent has.
+EXAMPLE_HCL = """# A directory on a node, created by the built-in mkdir plugin.
 name      = "example"
 namespace = "default"
 type      = "host"
 plugin_id = "mkdir"
 
-# One node, or a pool and constraints to choose it by. Without them any node that has the plugin will do.
+# Choose a node by ID, or by node pool and constraints. Defaults to any node that has the plugin.
 # node_id   = "00000000-0000-0000-0000-000000000000"
 # node_pool = "default"
 
-# What the plugin is asked for; mkdir sets no bounds.
+# The capacity to request from the plugin. mkdir does not enforce it.
 # capacity_min = "1GiB"
 # capacity_max = "2GiB"
 
-# What jobs may do with the volume: at least one block.
+# How jobs can access the volume. At least one block is required.
 # access_mode: single-node-reader-only, single-node-writer, single-node-single-writer, single-node-multi-writer
 capability {
   access_mode     = "single-node-writer"
@@ -59,7 +59,7 @@ constraint {
   value     = "linux"
 }
 
-# Handed to the plugin as they are.
+# Passed to the plugin unchanged.
 parameters {
   mode = "0700"
 }
@@ -77,17 +77,17 @@ EXAMPLE_JSON: Spec = {
 
 
 def read_spec(text: str, *, name: str) -> Spec:
-    """The volume that a specification describes, in wire case. name: for errors. JSON begins with a brace.
+    """Parse a specification into a volume in wire case. Text that starts with a brace is JSON.
 
-    Raises CliError that says where it is wrong.
+    Raises CliError with `name` and the error's location.
     """
     raw = read_json(text, name) if text.lstrip().startswith("{") else _hcl(text, name)
     if "Volume" in raw and isinstance(raw["Volume"], dict):
-        # The body of a request, as the API takes it.
+        # An API request body.
         return dict(with_numbers(raw["Volume"]))
     kind = raw.pop("type", "host")
     if kind != "host":
-        raise CliError(f'{name}: type "{kind}" is not supported: only host volumes are')
+        raise CliError(f'{name}: unsupported type "{kind}". Only host volumes are supported.')
     found: Spec = {}
     for key, value in raw.items():
         if key in _WORDS:
@@ -108,8 +108,8 @@ def read_spec(text: str, *, name: str) -> Spec:
             from nomadpy.hcl.suggest import did_you_mean
 
             known = (*_WORDS, *_SIZES, "type", "capability", "constraint", "parameters")
-            hint = did_you_mean(key, known) or f"It has {', '.join(known)}."
-            raise CliError(f"{name}: a host volume has no {key!r}. {hint.strip()}")
+            hint = did_you_mean(key, known) or f"Valid fields: {', '.join(known)}."
+            raise CliError(f"{name}: unknown host volume field {key!r}. {hint.strip()}")
     return found
 
 
@@ -122,7 +122,9 @@ def _named(block: Any, fields: dict[str, str], name: str, what: str) -> Spec:
     found = {}
     for key, value in _map(block, name, what).items():
         if key not in fields:
-            raise CliError(f"{name}: {what} has no {key!r}; it has {', '.join(fields)}")
+            raise CliError(
+                f"{name}: unknown field {key!r} in {what}. Valid fields: {', '.join(fields)}"
+            )
         found[fields[key]] = _text(value, name, f"{what}.{key}")
     return found
 
@@ -144,11 +146,11 @@ def _text(value: Any, name: str, key: str) -> str:
         return "true" if value else "false"
     if isinstance(value, str | int | float):
         return str(value)
-    raise CliError(f"{name}: {key} must be text")
+    raise CliError(f"{name}: {key} must be a string")
 
 
 def _bytes(value: Any, name: str, key: str) -> int:
-    """A number of bytes, or text with a unit: 1GiB is 2**30, 1GB and 1G are 10**9."""
+    """Read a byte count or a size with a unit. 1GiB is 2**30 bytes, and 1GB and 1G are 10**9."""
     value = value.number if isinstance(value, Number) else value
     if isinstance(value, int) and not isinstance(value, bool):
         return value
@@ -159,7 +161,7 @@ def _bytes(value: Any, name: str, key: str) -> int:
 
 
 def size_in_bytes(text: str) -> int | None:
-    """The bytes of a size with a unit: 1GiB is 2**30, 1GB and 1G are 10**9; None when it is no size."""
+    """Convert a size with a unit to bytes, or return None if it is invalid. 1GiB is 2**30, and 1GB and 1G are 10**9."""
     match = _SIZE.fullmatch(text.strip())
     if match is None:
         return None

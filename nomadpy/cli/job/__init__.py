@@ -1,1 +1,1 @@
-"""Commands of jobs."""
+"""The job commands."""

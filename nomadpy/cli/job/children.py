@@ -1,4 +1,4 @@
-"""`job dispatch` and `job periodic force`: launch a job that another one stands for."""
+"""The `job dispatch` and `job periodic force` commands, which launch child jobs."""
 
 from __future__ import annotations
 
@@ -21,19 +21,27 @@ MAX_PAYLOAD = 16 * 1024
 
 @command(
     "job dispatch [options] <job> [<file>]",
-    "Run a parameterized job once. The payload is that of a file, or of standard input for -.\n"
-    "Exit code 0: dispatched, with -wait also ended well; 1: an error; 2: it could not be placed.",
+    "Dispatch an instance of a parameterized job. "
+    "To send a payload, pass a file, or - to read it from stdin.\n\n"
+    "The exit code is 0 if the job was dispatched (and, with -wait, succeeded), 1 on error, and 2 if the "
+    "job could not be placed.",
     flags=(
-        many("meta", "Metadata of this run; may be given several times.", "key=value"),
+        many(
+            "meta", "Metadata for the dispatched job, as key=value. Can be repeated.", "key=value"
+        ),
         text(
             "idempotency-token",
-            "A second dispatch with this token answers with the first.",
+            "A token that prevents duplicates. Dispatching again with the same token returns the original job.",
             "token",
         ),
-        text("id-prefix-template", "Stands in the job's id, before the time.", "prefix"),
-        number("priority", "The priority of this run (1 to 100) instead of the job's."),
+        text(
+            "id-prefix-template",
+            "A prefix to insert before the timestamp in the dispatched job's ID.",
+            "prefix",
+        ),
+        number("priority", "Override the job's priority (1 to 100) for this dispatch."),
         UI,
-        Flag("wait", "Wait until the job has ended; exit with 1 when something in it failed."),
+        Flag("wait", "Wait for the job to finish, and exit with code 1 if any allocation failed."),
         DETACH,
         VERBOSE,
     ),
@@ -41,7 +49,7 @@ MAX_PAYLOAD = 16 * 1024
     examples=("nomadpy job dispatch -meta customer=acme report payload.json",),
 )
 def dispatch(call: Call) -> int:
-    """Dispatch and follow."""
+    """Dispatch a parameterized job."""
     stub = find_job(call.client, call.operand())
     options = call.options
     body: dict[str, Any] = {
@@ -57,7 +65,7 @@ def dispatch(call: Call) -> int:
     job_id, eval_id = answer["DispatchedJobID"], answer["EvalID"]
     say(pairs([("Dispatched Job ID", job_id), ("Evaluation ID", eval_id[: call.id_length])]))
     if not eval_id:
-        say("This token was used before: it is the job of that dispatch.")
+        say("This idempotency token was already used. Showing the job from the original dispatch.")
     open_page(call, job_page({"ID": job_id, "Namespace": stub["Namespace"]}))
     if options.on("detach"):
         return 0
@@ -71,13 +79,13 @@ def dispatch(call: Call) -> int:
 
 @command(
     "job periodic force [options] <job>",
-    "Launch a periodic job now, whatever its schedule says.",
+    "Launch a periodic job immediately, regardless of its schedule.",
     flags=(DETACH, VERBOSE),
     operands=(1, 1),
     examples=("nomadpy job periodic force backup",),
 )
 def force(call: Call) -> int:
-    """Launch and follow."""
+    """Launch a periodic job now."""
     stub = find_job(call.client, call.operand())
     path = f"/v1/job/{escaped(stub['ID'])}/periodic/force"
     answer = call.client.put(path, None, in_namespace(stub), doing="forcing periodic job")
@@ -92,9 +100,11 @@ def _payload(path: str) -> str:
     try:
         data = read_bytes(path)
     except OSError as cause:
-        raise CliError(f"{path} cannot be read: {cause.strerror}") from cause
+        raise CliError(f"Cannot read {path}: {cause.strerror}") from cause
     if len(data) > MAX_PAYLOAD:
-        raise CliError(f"{path} has {len(data)} bytes; a payload has at most {MAX_PAYLOAD}")
+        raise CliError(
+            f"{path} is {len(data)} bytes, which exceeds the payload limit of {MAX_PAYLOAD} bytes"
+        )
     return base64.b64encode(data).decode()
 
 
@@ -103,18 +113,20 @@ def _meta(given: list[str]) -> dict[str, str]:
     for one in given:
         key, sign, value = one.partition("=")
         if not sign or not key:
-            raise UsageError(f'-meta "{one}" is not key=value')
+            raise UsageError(f'-meta must be key=value, not "{one}"')
         found[key] = value
     return found
 
 
 def _wait(call: Call, parent: dict[str, Any], job_id: str) -> int:
-    """Wait until a dispatched job has ended. Raises CliError when the user ends that."""
+    """Wait for a dispatched job to finish. Raises CliError if the user interrupts."""
     try:
         return _until_ended(call, parent, job_id)
     except KeyboardInterrupt as cause:
         see = proposed(call.client.settings, "job status", [job_id], namespace=parent["Namespace"])
-        raise CliError(f"Waiting ended; the job goes on. See it with: {see}", status=130) from cause
+        raise CliError(
+            f"Stopped waiting. The job is still running. To check on it, run: {see}", status=130
+        ) from cause
 
 
 def _until_ended(call: Call, parent: dict[str, Any], job_id: str) -> int:
@@ -125,7 +137,9 @@ def _until_ended(call: Call, parent: dict[str, Any], job_id: str) -> int:
         if job["Status"] == "dead":
             break
         index = job["ModifyIndex"]
-    groups = call.client.get(f"{path}/summary", in_namespace(parent), doing="reading its summary")
+    groups = call.client.get(
+        f"{path}/summary", in_namespace(parent), doing="reading the job summary"
+    )
     failed = sum(group["Failed"] + group["Lost"] for group in groups["Summary"].values())
-    say(f"Job {job_id} has ended" + (f"; {failed} allocations failed" if failed else ""))
+    say(f"Job {job_id} finished" + (f"; {failed} allocations failed" if failed else ""))
     return 1 if failed else 0

@@ -1,4 +1,4 @@
-"""`job run`, `stop`, `scale`, `revert`, `eval`: commands that change a job and follow the evaluation."""
+"""The `job run`, `stop`, `scale`, `revert`, and `eval` commands, which change a job and monitor the evaluation."""
 
 from __future__ import annotations
 
@@ -23,26 +23,31 @@ from nomadpy.cli.progress.follow import INTERRUPTED, Follower
 from nomadpy.cli.web import UI, job_page, open_page
 
 _PRIORITY = number(
-    "eval-priority", "The priority of the evaluation (1 to 100) instead of the job's.", "priority"
+    "eval-priority",
+    "The evaluation's priority (1 to 100). Defaults to the job's priority.",
+    "priority",
 )
-_YES = Flag("yes", "Do not ask.")
+_YES = Flag("yes", "Skip the confirmation prompt.")
 
 
 @command(
     "job run [options] <path>",
-    "Run the job of a file in HCL, JSON or YAML (- is standard input), or change the one that runs.\n"
-    "Exit code 0: placed and deployed; 1: an error, or the deployment failed; 2: not everything could be placed.",
+    "Run a new job or update an existing one from an HCL, JSON, or YAML file. "
+    "Use - to read from stdin.\n\n"
+    "The exit code is 0 if the job was placed and deployed, 1 on error or if the deployment failed, and "
+    "2 if some allocations could not be placed.",
     flags=(
         number(
             "check-index",
-            "Change the job only if its modify index is still this (from `job plan`); 0: it must not exist.",
+            "Update the job only if its modify index matches this value from `job plan`. "
+            "Use 0 to require that the job does not exist.",
             "index",
         ),
         DETACH,
         _PRIORITY,
-        Flag("json", "The file is JSON (also found out without the flag)."),
-        Flag("output", "Print the job as JSON and do nothing."),
-        Flag("policy-override", "Override soft policies."),
+        Flag("json", "Parse the file as JSON. The format is detected automatically by default."),
+        Flag("output", "Print the job as JSON without submitting it."),
+        Flag("policy-override", "Override soft-mandatory policies."),
         *PRESERVE,
         UI,
         *VARIABLES,
@@ -55,7 +60,7 @@ _YES = Flag("yes", "Do not ask.")
     ),
 )
 def run(call: Call) -> int:
-    """Register and follow."""
+    """Run a new job or update an existing one."""
     options = call.options
     file = job_file.read(call.operand(), variables(options))
     if options.on("output"):
@@ -80,7 +85,7 @@ def run(call: Call) -> int:
             words = [*repeated(options), *as_given(options), call.operand()]
             again = proposed(mine, "job plan", words, usual=str(file.job.get("Namespace") or ""))
             raise CliError(
-                f"{error.body}\n\nThe job was changed since it was planned. Plan it again: {again}"
+                f"{error.body}\n\nThe job has changed since it was planned. To plan it again, run: {again}"
             ) from error
         raise file.rejected(error) from None
     file.show_warnings(answer.get("Warnings"))
@@ -90,7 +95,7 @@ def run(call: Call) -> int:
     if not answer.get("EvalID"):
         say("Job registration successful")
         if file.job.get("Periodic"):
-            # The job is registered, also when the token may not read it.
+            # The job is registered even if the token lacks permission to read it.
             with contextlib.suppress(ApiError):
                 path = f"/v1/job/{escaped(file.job['ID'])}"
                 launch = next_launch(call.client.get(path, query, doing="querying job"))
@@ -104,13 +109,13 @@ def run(call: Call) -> int:
 
 @command(
     "job stop [options] <job>...",
-    "Stop jobs. The job's id may be shortened where it stays unique.",
+    "Stop one or more jobs. You can use a unique prefix of a job ID.",
     flags=(
         DETACH,
         _PRIORITY,
-        Flag("global", "In all regions of the job."),
-        Flag("no-shutdown-delay", "Do not wait for the shutdown delay of groups and tasks."),
-        Flag("purge", "Forget the job at once instead of when garbage is collected."),
+        Flag("global", "Stop a multiregion job in all of its regions."),
+        Flag("no-shutdown-delay", "Skip the group and task shutdown delays."),
+        Flag("purge", "Remove the job immediately instead of waiting for garbage collection."),
         _YES,
         VERBOSE,
     ),
@@ -118,7 +123,7 @@ def run(call: Call) -> int:
     examples=("nomadpy job stop web", "nomadpy job stop -purge web"),
 )
 def stop(call: Call) -> int:
-    """Deregister and follow."""
+    """Stop a job."""
     status = 0
     for name in call.operands:
         try:
@@ -126,14 +131,14 @@ def stop(call: Call) -> int:
         except CliError as error:
             if len(call.operands) == 1 or error.status == INTERRUPTED:
                 raise
-            # One job that cannot be stopped keeps none of the others running.
+            # A failure to stop one job must not leave the others running.
             warn(str(error))
             status = max(status, error.status)
     return status
 
 
 def _stop_one(call: Call, name: str) -> int:
-    """Deregister one job and follow."""
+    """Deregister one job and monitor the evaluation."""
     stub = find_job(call.client, name)
     sure = stub["ID"] == name or call.options.on("yes")
     if not sure and not agreed(f'Are you sure you want to stop job "{stub["ID"]}"?'):
@@ -148,34 +153,38 @@ def _stop_one(call: Call, name: str) -> int:
     }
     answer = call.client.delete(f"/v1/job/{escaped(stub['ID'])}", query, doing="deregistering job")
     if is_spread(stub) and not call.options.on("global"):
-        warn("The job is stopped in this region only; -global stops it in all of its regions.")
+        warn("The job was stopped in this region only. Use -global to stop it in all regions.")
     return _follow(call, answer.get("EvalID", ""), "Job stopped")
 
 
 @command(
     "job scale [options] <job> [<group>] <count>",
-    "Change the count of a task group. The group may be left out when there is only one.",
+    "Change a task group's count. The group name is optional if the job has only one group.",
     flags=(
-        number("check-index", "Only if the job's modify index is still this.", "index"),
+        number(
+            "check-index", "Scale the job only if its modify index matches this value.", "index"
+        ),
         DETACH,
-        Flag("policy-override", "Override soft policies."),
+        Flag("policy-override", "Override soft-mandatory policies."),
         VERBOSE,
     ),
     operands=(2, 3),
     examples=("nomadpy job scale web 5", "nomadpy job scale web frontend 5"),
 )
 def scale(call: Call) -> int:
-    """Scale and follow."""
+    """Change a task group's count."""
     stub = find_job(call.client, call.operand())
     count = call.operands[-1]
     if not re.fullmatch(r"\d{1,9}", count):
-        raise UsageError(f'The count "{count}" is not a whole number')
+        raise UsageError(f'The count must be an integer, not "{count}"')
     path = f"/v1/job/{escaped(stub['ID'])}/scale"
     group = call.operand(1) if len(call.operands) == 3 else ""
     if not group:
         groups = call.client.get(path, in_namespace(stub), doing="querying job")["TaskGroups"] or {}
         if len(groups) != 1:
-            raise UsageError(f"The job has several groups ({', '.join(sorted(groups))}); name one")
+            raise UsageError(
+                f"The job has multiple groups. Specify one of: {', '.join(sorted(groups))}"
+            )
         group = next(iter(groups))
     body: dict[str, Any] = {
         "Count": int(count),
@@ -193,13 +202,14 @@ def scale(call: Call) -> int:
 
 @command(
     "job revert [options] <job> <version>",
-    "Run an earlier version of a job again, as a new version. `job history` lists them.",
+    "Revert a job by resubmitting an earlier version as a new version. "
+    "To list versions, run `nomadpy job history`.",
     flags=(DETACH, VERBOSE),
     operands=(2, 2),
     examples=("nomadpy job revert web 3",),
 )
 def revert(call: Call) -> int:
-    """Revert and follow."""
+    """Revert a job to an earlier version."""
     stub = find_job(call.client, call.operand())
     version = call.operand(1)
     body: dict[str, Any] = {"JobID": stub["ID"], "JobVersion": 0}
@@ -216,19 +226,26 @@ def revert(call: Call) -> int:
         see = proposed(
             call.client.settings, "job history", [stub["ID"]], namespace=stub["Namespace"]
         )
-        raise CliError(f"{error}\nSee its versions with: {see}") from error
+        raise CliError(f"{error}\nTo list the job's versions, run: {see}") from error
     _show_warnings(answer)
     return _follow(call, answer.get("EvalID", ""), "Job reverted")
 
 
 @command(
     "job eval [options] <job>",
-    "Have the scheduler look at a job again.",
-    flags=(Flag("force-reschedule", "Also replace failed allocations that wait."), DETACH, VERBOSE),
+    "Force the scheduler to reevaluate a job.",
+    flags=(
+        Flag(
+            "force-reschedule",
+            "Also reschedule failed allocations that are waiting to be replaced.",
+        ),
+        DETACH,
+        VERBOSE,
+    ),
     operands=(1, 1),
 )
 def evaluate(call: Call) -> int:
-    """Evaluate and follow."""
+    """Force a new evaluation of a job."""
     stub = find_job(call.client, call.operand())
     body = {
         "JobID": stub["ID"],

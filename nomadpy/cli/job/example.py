@@ -1,8 +1,8 @@
-"""The job files that `job init` writes. They need no registry: their tasks run commands of the node."""
+"""The example job files for `job init`. Their tasks run host commands, so they need no image registry."""
 
 SHORT = """\
 job "example" {
-  # Healthy after a second; 10 seconds without this line.
+  # Consider an allocation healthy after 1 second. The default is 10 seconds.
   update {
     min_healthy_time = "1s"
   }
@@ -23,44 +23,44 @@ job "example" {
 """
 
 LONG = """\
-# Values that change between runs: nomadpy job run -var greeting=hi example.nomad.hcl
+# Override variables at run time: nomadpy job run -var greeting=hi example.nomad.hcl
 variable "greeting" {
   type        = string
   default     = "hello"
-  description = "What each instance says first."
+  description = "The first message that each instance prints."
 }
 
 job "example" {
-  # service: runs until it is stopped. batch: runs to its end. system: one instance on every node.
+  # A service job runs until stopped, a batch job runs to completion, and a system job runs on every node.
   type = "service"
 
-  # The datacenters that may run the job; "*" is any.
+  # The datacenters that can run the job. "*" matches all of them.
   datacenters = ["*"]
 
-  # Where it may run. Nodes show their attributes with: nomadpy node status -verbose NODE
+  # Limit which nodes can run the job. To see a node's attributes: nomadpy node status -verbose NODE
   constraint {
     attribute = "${attr.kernel.name}"
     value     = "linux"
   }
 
-  # A change replaces one instance at a time, and waits until the new one has run for a while.
+  # Update one instance at a time, waiting for each new one to become healthy.
   update {
     max_parallel     = 1
     min_healthy_time = "1s"
     health_check     = "task_states"
   }
 
-  # The tasks of a group run together on one node.
+  # All tasks in a group run together on the same node.
   group "counters" {
-    # How many instances of the group.
+    # The number of instances to run.
     count = 2
 
-    # A free port of the node, in NOMAD_PORT_http. With `static = 8080` it is always this one.
+    # Allocate a dynamic port, exposed as NOMAD_PORT_http. For a fixed port, set `static = 8080`.
     network {
       port "http" {}
     }
 
-    # A task that ends is started again on its node, here up to 3 times in 10 minutes.
+    # If a task exits, restart it on the same node, up to 3 times in 10 minutes.
     restart {
       attempts = 3
       interval = "10m"
@@ -69,7 +69,7 @@ job "example" {
     }
 
     task "count" {
-      # raw_exec runs a command of the node. docker runs an image: config { image = "busybox:1" }
+      # raw_exec runs a command on the host. To run a container, use docker: config { image = "busybox:1" }
       driver = "raw_exec"
 
       config {
@@ -77,7 +77,7 @@ job "example" {
         args    = ["-c", "echo $GREETING, port $NOMAD_PORT_http; while sleep 1; do echo tick; done"]
       }
 
-      # References that begin with NOMAD_, node, attr, meta or env are filled in on the node.
+      # References that start with NOMAD_, node, attr, meta, or env are resolved on the client.
       env {
         GREETING = "${var.greeting} from ${NOMAD_ALLOC_NAME}"
       }

@@ -1,4 +1,4 @@
-"""`job explain` and `eval explain`: why a job is placed or not placed, and what to do about it."""
+"""The `job explain` and `eval explain` commands, which explain placement decisions and suggest fixes."""
 
 from __future__ import annotations
 
@@ -17,21 +17,25 @@ from nomadpy.cli.progress.task_trouble import troubles
 
 Row = dict[str, Any]
 
-_NODES = number("nodes", "How many nodes to list for each group that misses a place; 5.", "num")
+_NODES = number(
+    "nodes",
+    "The number of nodes to list for each group with unplaced allocations. Defaults to 5.",
+    "num",
+)
 UNPLACED = 2
 
 
 @command(
     "job explain [options] <job>",
-    "Say where a job's allocations are and why, and what keeps the others from being placed.\n"
-    "With a job file: what would keep it from being placed, without running it.\n"
-    "Exit code 0: everything is placed, or would be; 2: something is missing.",
+    "Explain where a job's allocations were placed and why any others could not be. "
+    "If you pass a job file, the command checks placement without running the job.\n\n"
+    "The exit code is 0 if all allocations are or would be placed, and 2 otherwise.",
     flags=(JSON, _NODES, VERBOSE),
     operands=(1, 1),
     examples=("nomadpy job explain web",),
 )
 def job(call: Call) -> int:
-    """Explain a job that is registered, or a file."""
+    """Explain a registered job or a job file."""
     operand = call.operand()
     if os.path.isfile(operand):
         return _explain_file(call, operand)
@@ -53,27 +57,27 @@ def _explain_file(call: Call, name: str) -> int:
     stuck = any(group["Missing"] and group["Suggestions"] for group in found["Groups"] or [])
     if status == 0 or stuck or found.get("WaitsFor") or found.get("Failure"):
         return status
-    # An explanation says whether one more allocation fits. Only a plan says whether all do.
+    # An explanation covers only whether one more allocation fits. Checking all of them takes a plan.
     try:
         failed = call.client.put(f"{path}/plan", body, query, doing="during plan")["FailedTGAllocs"]
     except ApiError as error:
         warn(str(error))
         return UNPLACED
     if not call.wants_data:
-        partly = "Not all allocations would be placed; `job plan` says how many are left over."
+        partly = "Some allocations would not be placed. Run `nomadpy job plan` to see how many."
         say("\n" + (partly if failed else "All allocations would be placed."))
     return UNPLACED if failed else 0
 
 
 @command(
     "eval explain [options] <evaluation>",
-    "Say what an evaluation came to, and what keeps its job from being placed now.\n"
-    "Exit code 0: nothing is missing; 2: something is.",
+    "Show an evaluation's result and explain what currently prevents its job from being placed.\n\n"
+    "The exit code is 0 if all allocations are placed, and 2 otherwise.",
     flags=(JSON, _NODES, VERBOSE),
     operands=(1, 1),
 )
 def evaluation(call: Call) -> int:
-    """Explain the job of an evaluation."""
+    """Explain an evaluation's placement failures."""
     stub = find_eval(call.client, call.operand())
     query = {"nodes": str(_shown(call))}
     path = f"/v1/evaluation/{stub['ID']}/explain"
@@ -86,7 +90,7 @@ def _shown(call: Call) -> int:
 
 
 def _show_troubles(call: Call, stub: Row) -> None:
-    """What the newest allocation of each group says of its tasks, where they fail by themselves."""
+    """Show task failures from the newest allocation in each group."""
     rows = call.client.get(
         f"/v1/job/{escaped(stub['ID'])}/allocations",
         in_namespace(stub),
@@ -107,12 +111,12 @@ def _show(call: Call, found: Row) -> int:
 
 
 def lines(found: Row, length: int, shown: int) -> list[str]:
-    """The explanation as text."""
+    """Format the explanation as text."""
     out: list[str] = []
     if found["EvalID"]:
         out.append(
             f'Evaluation "{short(found["EvalID"], length)}" ({found["EvalTriggeredBy"]}) is '
-            f"{found['EvalStatus']}. Its job as it stands now:"
+            f"{found['EvalStatus']}. Current state of its job:"
         )
         out.append("")
     out.append(
@@ -120,17 +124,17 @@ def lines(found: Row, length: int, shown: int) -> list[str]:
         f'namespace "{found["Namespace"]}")'
     )
     if found.get("Failure"):
-        out += ["", f"It will not be placed: {found['Failure']}."]
+        out += ["", f"The job will not be placed: {found['Failure']}."]
     if found.get("WaitsFor"):
-        out += ["", "Before more of it is placed, it waits for:", *waits(found["WaitsFor"], "  ")]
+        out += ["", "Further placements are waiting for:", *waits(found["WaitsFor"], "  ")]
     for group in found["Groups"] or []:
         out += ["", *_group(group, length, shown)]
     if found["WaitingEval"]:
-        when = "it may" if found.get("WaitsFor") else "there is room for it"
+        when = "the job is unblocked" if found.get("WaitsFor") else "capacity is available"
         out += [
             "",
-            f'Evaluation "{short(found["WaitingEval"], length)}" waits, and places what is missing '
-            f"as soon as {when}.",
+            f'Evaluation "{short(found["WaitingEval"], length)}" will place the remaining allocations '
+            f"when {when}.",
         ]
     return out
 
@@ -138,10 +142,10 @@ def lines(found: Row, length: int, shown: int) -> list[str]:
 def _group(group: Row, length: int, shown: int) -> list[str]:
     out = [f'Group "{group["Name"]}": {group["Summary"]}.']
     if group["Suggestions"]:
-        out += ["", "  What to do:"]
+        out += ["", "  Suggested fixes:"]
         out += [f"  {number}. {text}" for number, text in enumerate(group["Suggestions"], 1)]
     if group["Missing"] and group["Tally"]:
-        out += ["", f"  What stands in the way, of {_nodes(group['TotalNodes'])}:"]
+        out += ["", f"  Placement blockers across {_nodes(group['TotalNodes'])}:"]
         out += [f"    {kind}: {_nodes(count)}" for kind, count in group["Tally"].items()]
     if group["Missing"]:
         out += _verdicts(group, length, shown)
@@ -158,7 +162,7 @@ def _group(group: Row, length: int, shown: int) -> list[str]:
             ]
             for one in group["Allocs"]
         ]
-        header = "Alloc|Name|Node|Status|Score|Made of|Next best"
+        header = "Alloc|Name|Node|Status|Score|Breakdown|Next best"
         out += ["", *("  " + line for line in table(header, rows).splitlines())]
     return out
 
@@ -167,19 +171,19 @@ def _verdicts(group: Row, length: int, shown: int) -> list[str]:
     listed = (group["Nodes"] or [])[:shown]
     if not listed:
         return []
-    out = ["", "  The nodes, the nearest first:"]
+    out = ["", "  Nodes, closest match first:"]
     for verdict in listed:
         where = f"{verdict['NodeName']} ({short(verdict['NodeID'], length)})"
         if verdict["Fits"]:
             out.append(f"    {where} fits, score {verdict['Score']:.3f}")
             continue
         count = len(verdict["Obstacles"])
-        noun = "one thing" if count == 1 else f"{count} things"
-        out.append(f"    {where}: {noun} in the way")
+        noun = "1 blocker" if count == 1 else f"{count} blockers"
+        out.append(f"    {where}: {noun}")
         out += [f"      - {one['Text']}" for one in verdict["Obstacles"]]
     more = group["LeftOut"] + len(group["Nodes"]) - len(listed)
     if more:
-        out.append(f"    and {more} more (-nodes lists them)")
+        out.append(f"    and {more} more (use -nodes to list them)")
     return out
 
 

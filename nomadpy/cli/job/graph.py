@@ -1,4 +1,4 @@
-"""`job graph`: show which jobs wait for which, and who is next in the queue of a parameterized job."""
+"""The `job graph` command, which shows job dependencies and the dispatch queues of parameterized jobs."""
 
 from __future__ import annotations
 
@@ -15,22 +15,23 @@ _Key = tuple[str, str]
 
 @command(
     "job graph [options] [<job>]",
-    "Show which jobs wait for which: those that others wait for come first, and below each what depends on it.\n"
-    "With a job: only what it depends on and what depends on it, and its queue of dispatches.",
+    "Show job dependencies as a tree, with each job's dependents listed below it.\n\n"
+    "If you specify a job, the output is limited to its dependencies, its dependents, and its dispatch "
+    "queue.",
     flags=(JSON,),
     operands=(0, 1),
 )
 def graph(call: Call) -> int:
-    """Ask for the graph and draw it."""
+    """Show dependencies between jobs."""
     query: dict[str, str] = {}
     if call.operands:
         stub = find_job(call.client, call.operand())
         query = {"job": stub["ID"], "namespace": stub["Namespace"]}
-    found = call.client.get("/v1/jobs/graph", query, doing="querying the graph of jobs")
+    found = call.client.get("/v1/jobs/graph", query, doing="querying job dependencies")
     if call.formatted(found):
         return 0
     lines = drawn(found)
-    say(each_line(lines) if lines else "No job here depends on another one")
+    say(each_line(lines) if lines else "No job dependencies found")
     if found["LeftOut"]:
         say(f"\nand {found['LeftOut']} more jobs")
     if found["Queue"]:
@@ -39,7 +40,7 @@ def graph(call: Call) -> int:
 
 
 def queue_table(rows: list[Row]) -> str:
-    """Who runs, and who waits at which place."""
+    """Format the running and queued dispatches, with their queue positions."""
     keyed = any(row["Key"] for row in rows)
     return table(
         "ID|Queue|Place" if keyed else "ID|Place",
@@ -51,7 +52,7 @@ def queue_table(rows: list[Row]) -> str:
 
 
 def drawn(found: Row) -> list[str]:
-    """The graph as indented lines. A job with several dependencies stands below each, its own dependents only once."""
+    """Format the graph as indented lines. A job appears under each dependency, but its dependents appear only once."""
     nodes: dict[_Key, Row] = {(one["Namespace"], one["JobID"]): one for one in found["Nodes"]}
     dependents: dict[_Key, dict[_Key, list[Row]]] = {}
     waiting: set[_Key] = set()
@@ -63,7 +64,7 @@ def drawn(found: Row) -> list[str]:
     spaces = len({namespace for namespace, _ in nodes}) > 1
     lines: list[str] = []
     told: set[_Key] = set()
-    # A chain may be longer than Python's stack is deep.
+    # A dependency chain can exceed Python's recursion limit.
     ahead: list[tuple[_Key, int, list[Row]]] = [
         (key, 0, []) for key in sorted(nodes.keys() - waiting, reverse=True)
     ]
@@ -84,9 +85,9 @@ def drawn(found: Row) -> list[str]:
 
 
 def _note(edge: Row) -> str:
-    """When the dependent may run, and how far that is."""
+    """Describe a dependency's condition and whether it is met."""
     what = {"complete": "is complete", "healthy": "is healthy", "running": "runs"}
     group = f'group "{edge["Group"]}" ' if edge["Group"] else ""
     source = f'group "{edge["OnGroup"]}"' if edge["OnGroup"] else "it"
-    when = f"{group}when {source} {what.get(edge['Condition'], 'is there')}"
+    when = f"{group}when {source} {what.get(edge['Condition'], 'exists')}"
     return when + {"holds": ": yes", "failed": ": it failed"}.get(edge["State"], ": not yet")

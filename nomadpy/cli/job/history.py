@@ -1,4 +1,4 @@
-"""`job history`: the versions of a job, and how they differ."""
+"""The `job history` command, which lists job versions and their differences."""
 
 from __future__ import annotations
 
@@ -18,13 +18,15 @@ Row = dict[str, Any]
 
 @command(
     "job history [options] <job>",
-    "List the versions of a job, newest first.",
+    "List a job's versions, newest first.",
     flags=(
-        Flag("p", "Show how each version differs from the one before it."),
-        number("diff-version", "Show how each version differs from this one.", "version"),
-        text("diff-tag", "Show how each version differs from the one with this tag.", "tag"),
-        Flag("full", "Show the whole definition of each version."),
-        text("version", "Only this version.", "version"),
+        Flag("p", "Show the diff between each version and the previous one."),
+        number("diff-version", "Show the diff between each version and this version.", "version"),
+        text(
+            "diff-tag", "Show the diff between each version and the version with this tag.", "tag"
+        ),
+        Flag("full", "Show the full job definition for each version."),
+        text("version", "Show only this version.", "version"),
         JSON,
         VERBOSE,
     ),
@@ -32,11 +34,11 @@ Row = dict[str, Any]
     examples=("nomadpy job history -p web",),
 )
 def history(call: Call) -> int:
-    """List versions."""
+    """Show a job's version history."""
     options = call.options
     base, tag = options.number("diff-version"), options.text("diff-tag")
     if base is not None and tag:
-        raise UsageError("-diff-version and -diff-tag exclude each other")
+        raise UsageError("-diff-version and -diff-tag are mutually exclusive")
     stub = find_job(call.client, call.operand())
     query = {
         **in_namespace(stub),
@@ -47,7 +49,7 @@ def history(call: Call) -> int:
     path = f"/v1/job/{escaped(stub['ID'])}/versions"
     found = call.client.get(path, query, doing="querying job versions")
     versions = found["Versions"] or []
-    # The oldest version has none before it, so there may be one difference less.
+    # The oldest version has no predecessor, so there may be one fewer diff than versions.
     diffs = [*(found.get("Diffs") or []), *[None] * len(versions)]
     shown = list(zip(versions, diffs, strict=False))
     if wanted := options.text("version"):
@@ -61,7 +63,7 @@ def history(call: Call) -> int:
 
 
 def _block(version: Row, diff: Row | None, *, full: bool) -> str:
-    """One version."""
+    """Format one version."""
     rows: list[tuple[str, object]] = [
         ("Version", version["Version"]),
         ("Stable", version["Stable"]),

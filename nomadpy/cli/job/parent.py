@@ -1,4 +1,4 @@
-"""What `job status` shows of a periodic or parameterized job: when it is launched, and the jobs that were launched from it."""
+"""The `job status` output for periodic and parameterized jobs: the next launch time and the child jobs."""
 
 from __future__ import annotations
 
@@ -14,26 +14,26 @@ _STATUSES = ("Pending", "Running", "Dead")
 
 
 def is_template(job: Row) -> bool:
-    """Whether a job is parameterized and waits for dispatches. A dispatched one has the same block."""
+    """Return whether a job is a parameterized parent. Dispatched children have the same block."""
     return bool(job.get("ParameterizedJob")) and not job.get("Dispatched")
 
 
 def is_parent(job: Row) -> bool:
-    """Whether other jobs run for this one, which has no allocations of its own."""
+    """Return whether a job launches child jobs instead of having its own allocations."""
     return bool(job.get("Periodic")) or is_template(job)
 
 
 def next_launch(job: Row) -> str:
-    """When a periodic job is launched next, by this machine's clock; or why it is not."""
-    from nomadpy.jobspec.cron import CronError, next_launch  # only periodic jobs pay for it
+    """Return a periodic job's next launch time by the local clock, or the reason it has none."""
+    from nomadpy.jobspec.cron import CronError, next_launch  # imported only for periodic jobs
 
     periodic: Row = job["Periodic"]
     if job.get("Stop"):
-        return "none: the job is stopped"
+        return "none (job stopped)"
     if not periodic["Enabled"]:
-        return "none: the schedule is not enabled"
+        return "none (schedule disabled)"
     if is_template(job):
-        return "none: each dispatched job has the schedule"
+        return "none (the schedule applies to each dispatched job)"
     now = now_ns()
     specs = periodic.get("Specs") or [periodic["Spec"]]
     try:
@@ -41,26 +41,30 @@ def next_launch(job: Row) -> str:
     except CronError as fault:
         return f"unknown: {fault}"
     launches = [one for one in found if one is not None]
-    return f"{stamp(min(launches))} ({until(min(launches))})" if launches else "none is left"
+    return (
+        f"{stamp(min(launches))} ({until(min(launches))})"
+        if launches
+        else "none (no future launches)"
+    )
 
 
 def _limits(rules: Row) -> list[tuple[str, object]]:
-    """How many dispatches run at once, where that is limited."""
+    """Return the dispatch concurrency limit, if there is one."""
     if not rules.get("MaxRunning"):
         return []
     key = rules.get("ConcurrencyKey")
-    return [("Run At Once", f"{rules['MaxRunning']}" + (f' for each "{key}"' if key else ""))]
+    return [("Max Concurrent", f"{rules['MaxRunning']}" + (f' for each "{key}"' if key else ""))]
 
 
 def queue_places(client: Client, job: Row) -> dict[str, int]:
-    """The places of launched jobs that wait for their turn; of a parent or of one such job."""
+    """Return the queue positions of waiting child jobs, given the parent or one of the children."""
     query = {**in_namespace(job), "job": job["ID"]}
     found = client.get("/v1/jobs/graph", query, doing="querying the queue")
     return {row["JobID"]: row["Place"] for row in found["Queue"] if row["Place"]}
 
 
 def show_children(client: Client, job: Row, summary: Row) -> None:
-    """What a dispatch may and must have, how many jobs were launched, and each of them, newest first."""
+    """Show the dispatch requirements, the child job summary, and the child jobs, newest first."""
     template = is_template(job)
     if template:
         rules = job["ParameterizedJob"]
@@ -92,7 +96,7 @@ def show_children(client: Client, job: Row, summary: Row) -> None:
     shown = [
         [
             row["ID"],
-            status_of(row) + (f" (place {places[row['ID']]})" if places.get(row["ID"]) else ""),
+            status_of(row) + (f" (position {places[row['ID']]})" if places.get(row["ID"]) else ""),
             stamp(row["SubmitTime"]),
         ]
         for row in children

@@ -1,4 +1,4 @@
-"""`job plan` and `job validate`: check a job file and show what it would change."""
+"""The `job plan` and `job validate` commands, which check a job file and preview its changes."""
 
 from __future__ import annotations
 
@@ -24,15 +24,13 @@ CHANGES = 1
 
 @command(
     "job plan [options] <path>",
-    "Show what running the job file would change.\n"
-    "Exit code 0: no allocation would be made or ended; 1: some would; 255: an error.",
+    "Preview the changes that running a job file would make. This is a dry run.\n\n"
+    "The exit code is 0 if no allocations would be created or stopped, 1 if some would, and 255 on error.",
     flags=(
-        Flag(
-            "diff", "Show the difference to the job that runs (the default; -diff=false hides it)."
-        ),
-        Flag("json", "The file is JSON (also found out without the flag)."),
-        Flag("json-output", "Print the API's JSON."),
-        Flag("policy-override", "Override soft policies."),
+        Flag("diff", "Show the diff against the current job. Defaults to true."),
+        Flag("json", "Parse the file as JSON. The format is detected automatically by default."),
+        Flag("json-output", "Print the plan as JSON."),
+        Flag("policy-override", "Override soft-mandatory policies."),
         *PRESERVE,
         TEMPLATE,
         *VARIABLES,
@@ -43,7 +41,7 @@ CHANGES = 1
     examples=("nomadpy job plan web.nomad.hcl",),
 )
 def plan(call: Call) -> int:
-    """Ask for a dry run and show it."""
+    """Preview the changes a job file would make."""
     file = job_file.read(call.operand(), variables(call.options))
     show_diff = bool(call.options.given.get("diff", True))
     body = {
@@ -93,7 +91,7 @@ def plan(call: Call) -> int:
         f"\nJob Modify Index: {index}\n"
         "To submit the job with version verification run:\n\n"
         f"{again}\n\n"
-        "The job is then run only if nobody has changed it since this plan."
+        "With -check-index, the job is submitted only if it has not changed since this plan."
     )
     return status
 
@@ -108,13 +106,13 @@ def _show(call: Call, plan: dict[str, Any], file: job_file.JobFile, query: dict[
         say(each_line(failed))
         ways = advice(call.client, file.job["ID"], query, file.job)
         if ways:
-            say(each_line(f"  What to do: {text}" for text in ways))
+            say(each_line(f"  Suggested fix: {text}" for text in ways))
     elif not (plan.get("WaitsFor") or plan.get("WillFail")):
         say("- All tasks successfully allocated.")
     if plan.get("WillFail"):
-        say(one_line(f"- WARNING: The job would fail at once: {plan['WillFail']}"))
+        say(one_line(f"- WARNING: The job would fail immediately: {plan['WillFail']}"))
     if plan.get("WaitsFor"):
-        say("- The job would wait, and be placed as soon as it may, for:")
+        say("- Placement would wait for:")
         say(each_line(waits(plan["WaitsFor"], "  ")))
     if preempted := (plan.get("Annotations") or {}).get("PreemptedAllocs"):
         say(f"\nPreemptions: {len(preempted)} allocations would be evicted:")
@@ -127,14 +125,17 @@ def _show(call: Call, plan: dict[str, Any], file: job_file.JobFile, query: dict[
 
 @command(
     "job validate [options] <path>",
-    "Check a job file for errors and for features that will not work here.\n"
-    "Without a reachable agent, the checks that need the cluster are skipped.",
-    flags=(Flag("json", "The file is JSON (also found out without the flag)."), *VARIABLES),
+    "Check a job file for errors and unsupported features. "
+    "If no agent is reachable, checks that require the cluster are skipped.",
+    flags=(
+        Flag("json", "Parse the file as JSON. The format is detected automatically by default."),
+        *VARIABLES,
+    ),
     operands=(1, 1),
     examples=("nomadpy job validate web.nomad.hcl",),
 )
 def validate(call: Call) -> int:
-    """Validate."""
+    """Validate a job file."""
     file = job_file.read(call.operand(), variables(call.options))
     mine = call.client.settings
     query = job_file.place(file.job, mine.namespace, mine.region)
@@ -159,7 +160,7 @@ def validate(call: Call) -> int:
 
 
 def _validate_locally(job: dict[str, Any], namespace: str) -> dict[str, str]:
-    """The result in the form of the API's response."""
+    """Validate without an agent, returning a result in the API's response format."""
     from nomadpy.cli.files.job_check import check_job
     from nomadpy.jobspec.faults import format_errors, format_warnings
 
@@ -168,9 +169,9 @@ def _validate_locally(job: dict[str, Any], namespace: str) -> dict[str, str]:
 
 
 def diff_lines(diff: dict[str, Any], *, whole: bool = False) -> list[str]:
-    """The structural difference of a job, marked with + - +/-; unchanged parts are left out.
+    """Format a job diff with +, -, and +/- markers, omitting unchanged parts.
 
-    What is new or gone is named alone, since the file says all of it; whole: with its fields.
+    Added and removed blocks are listed by name only, unless `whole` is set.
     """
     lines = [f'{_mark(diff)}Job: "{diff["ID"]}"']
     if whole or diff["Type"] in ("Edited", "None"):

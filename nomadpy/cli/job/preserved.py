@@ -1,4 +1,4 @@
-"""The flags of `job run` and `job plan` that keep what the running job has."""
+"""The `job run` and `job plan` flags that preserve values from the running job."""
 
 from __future__ import annotations
 
@@ -9,15 +9,16 @@ from nomadpy.cli.flags import Flag, Options
 PRESERVE = (
     Flag(
         "preserve-counts",
-        "Keep the counts that run now (=false takes those of the file). Without it, groups with an enabled scaling policy "
-        "keep theirs until the count in the file changes.",
+        "Keep the current group counts. Set to false to use the counts in the file. "
+        "By default, a group with an enabled scaling policy keeps its count until the count in the file "
+        "changes.",
     ),
-    Flag("preserve-resources", "Keep the resources that run now."),
+    Flag("preserve-resources", "Keep the current task resources."),
 )
 
 
 def preserved(options: Options) -> dict[str, Any]:
-    """Their part of the request."""
+    """Return the request fields for these flags."""
     body: dict[str, Any] = {"PreserveResources": options.on("preserve-resources")}
     if "preserve-counts" in options.given:
         body["PreserveCounts"] = options.on("preserve-counts")
@@ -25,6 +26,6 @@ def preserved(options: Options) -> dict[str, Any]:
 
 
 def repeated(options: Options) -> list[str]:
-    """The flags as they were given, for a command that does the same again."""
+    """Return the flags as given, for use in a suggested command."""
     given = ((flag.name, options.given.get(flag.name)) for flag in PRESERVE)
     return [f"-{name}" + ("" if on else "=false") for name, on in given if on is not None]

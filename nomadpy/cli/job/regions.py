@@ -1,4 +1,4 @@
-"""Show a multi-region job in each of its regions."""
+"""Shows the per-region status of a multiregion job."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ def regions_of(job: Row) -> list[str]:
 
 
 def is_spread(job: Row) -> bool:
-    """Whether a stored job was registered in its regions; a cluster without federation only keeps the block."""
+    """Return whether a job was registered in its regions. An unfederated cluster only stores the multiregion block."""
     return bool((job.get("Multiregion") or {}).get("Rollout"))
 
 
 def show_regions(client: Client, job: Row, id_length: int) -> None:
-    """One line for each region; nothing for an ordinary job."""
+    """Print one line per region, or nothing for a single-region job."""
     if is_spread(job):
         rows = [[name, *_cells(client, job, name, id_length)] for name in regions_of(job)]
         section("Multiregion Deployment", table("Region|ID|Status|Count|Note", rows))

@@ -1,4 +1,4 @@
-"""`job restart`: restart the tasks of a job in place or replace its allocations, batch after batch."""
+"""The `job restart` command, which restarts or reschedules a job's allocations in batches."""
 
 from __future__ import annotations
 
@@ -24,29 +24,41 @@ _WAIT = "10s"
 
 @command(
     "job restart [options] <job>",
-    "Restart the running tasks of a job where they are, one allocation after the other. Each must run again before the next "
-    "one is restarted.\nExit code 0: all were restarted; 1: an error.",
+    "Restart a job's running tasks in place, one allocation at a time by default. "
+    "Each batch must be running again before the next one starts.\n\n"
+    "The exit code is 0 if all allocations were restarted, and 1 on error.",
     flags=(
-        Flag("all-tasks", "Also tasks that have ended, in the order of their lifecycle."),
-        text("batch-size", "How many allocations at once, or which part of them (50%); 1.", "n|n%"),
+        Flag("all-tasks", "Also restart tasks that have exited, in lifecycle order."),
+        text(
+            "batch-size",
+            "The number of allocations per batch, or a percentage such as 50%. Defaults to 1.",
+            "n|n%",
+        ),
         text(
             "batch-wait",
-            "How long to wait between batches; `ask` asks before each. 0 without it.",
+            "The time to wait between batches, or `ask` to prompt before each one. Defaults to 0.",
             "duration|ask",
         ),
-        many("group", "Only allocations of this group; may be given several times.", "group"),
-        Flag("no-shutdown-delay", "With -reschedule: do not wait for shutdown delays."),
-        text("on-error", "After an error in a batch: `ask` (the default) or `fail`.", "ask|fail"),
-        Flag("reschedule", "Stop the allocations instead, so that new ones are placed."),
-        many("task", "Only this task; may be given several times.", "task"),
+        many("group", "Restart only allocations in this group. Can be repeated.", "group"),
+        Flag("no-shutdown-delay", "With -reschedule, skip the shutdown delays."),
+        text(
+            "on-error",
+            "What to do when a batch has an error: `ask` (the default) or `fail`.",
+            "ask|fail",
+        ),
+        Flag("reschedule", "Stop and replace the allocations instead of restarting them in place."),
+        many("task", "Restart only this task. Can be repeated.", "task"),
         VERBOSE,
-        Flag("yes", "Do not ask. An error ends nothing unless -on-error=fail is given."),
+        Flag(
+            "yes",
+            "Skip all prompts. The restart continues after errors unless you set -on-error=fail.",
+        ),
     ),
     operands=(1, 1),
     examples=("nomadpy job restart -batch-size 2 -batch-wait 30s web",),
 )
 def restart(call: Call) -> int:
-    """Restart in batches."""
+    """Restart a job's allocations."""
     _check(call)
     wait_s = _seconds(call.options.text("batch-wait") or "0")
     stub = find_job(call.client, call.operand())
@@ -55,7 +67,9 @@ def restart(call: Call) -> int:
         say("Cancelling job restart")
         return 0
     if stub["Type"] == "sysbatch" and call.options.on("reschedule"):
-        raise CliError("Allocations of sysbatch jobs are not replaced; restart them in place.")
+        raise CliError(
+            "Allocations of sysbatch jobs cannot be rescheduled. Omit -reschedule to restart them in place."
+        )
     rows = _chosen(call, stub)
     if not rows:
         say("No allocations to restart")
@@ -72,15 +86,17 @@ def restart(call: Call) -> int:
             _batch(call, stub, rows[begin : begin + size])
         except KeyboardInterrupt as cause:
             raise CliError(
-                f"The restart has ended: {begin} of {len(rows)} allocations were restarted, the next {size} may have "
-                "been, and the others run on.",
+                f"Restart interrupted: {begin} of {len(rows)} allocations were restarted, and the next "
+                f"{size} may have been. The rest are still running.",
                 status=130,
             ) from cause
         except CliError as error:
             failed += 1
             warn(str(error))
             if not _goes_on(call, last=begin + size >= len(rows)):
-                raise CliError("The restart has ended; the other allocations run on.") from error
+                raise CliError(
+                    "Restart stopped. The remaining allocations are still running."
+                ) from error
     _headline("Finished job restart")
     return 1 if failed else 0
 
@@ -88,43 +104,45 @@ def restart(call: Call) -> int:
 def _check(call: Call) -> None:
     options = call.options
     if options.many("task") and (options.on("all-tasks") or options.on("reschedule")):
-        raise UsageError("-task excludes -all-tasks and -reschedule")
+        raise UsageError("-task cannot be used with -all-tasks or -reschedule")
     if options.text("on-error") not in ("", "ask", "fail"):
-        raise UsageError(f'-on-error is ask or fail, not "{options.text("on-error")}"')
+        raise UsageError(f'-on-error must be ask or fail, not "{options.text("on-error")}"')
     _batch_size(options.text("batch-size") or "1", 1)
 
 
 def _batch_size(given: str, count: int) -> int:
-    """A number, or a part of `count` rounded up. Raises UsageError."""
+    """Parse a number, or a percentage of `count` rounded up. Raises UsageError."""
     number = re.fullmatch(r"(\d{1,9})(%?)", given)
     if number is None or not int(number[1]):
-        raise UsageError(f'-batch-size is a number above 0 or a percentage, not "{given}"')
+        raise UsageError(f'-batch-size must be a positive number or a percentage, not "{given}"')
     return -(-count * int(number[1]) // 100) if number[2] else int(number[1])
 
 
 def _seconds(given: str) -> float | None:
-    """A duration in seconds; None for `ask`. Raises UsageError."""
+    """Parse a duration into seconds, or None for `ask`. Raises UsageError."""
     if given == "ask":
         return None
     wait_ns = parse_duration(given)
     if wait_ns is None or wait_ns < 0:
-        raise UsageError(f'-batch-wait is a duration such as 10s, or ask, not "{given}"')
+        raise UsageError(f'-batch-wait must be ask or a duration such as 10s, not "{given}"')
     return wait_ns / 1e9
 
 
 def _chosen(call: Call, stub: Row) -> list[Row]:
-    """The running allocations that are meant. Raises CliError for a group or task that the job does not have."""
+    """Return the selected running allocations. Raises CliError for an unknown group or task."""
     path, place = f"/v1/job/{escaped(stub['ID'])}", in_namespace(stub)
     job = call.client.get(path, place, doing="querying job")
     groups, tasks = call.options.many("group"), call.options.many("task")
     there = {one["Name"]: [task["Name"] for task in one["Tasks"]] for one in job["TaskGroups"]}
     for name in groups:
         if name not in there:
-            raise CliError(f'Job "{job["ID"]}" has no group "{name}"; it has: {", ".join(there)}')
+            raise CliError(
+                f'Job "{job["ID"]}" has no group "{name}". Available groups: {", ".join(there)}'
+            )
     of_groups = [task for name in groups or there for task in there[name]]
     for name in tasks:
         if name not in of_groups:
-            raise CliError(f'There is no task "{name}"; there are: {", ".join(of_groups)}')
+            raise CliError(f'Task "{name}" not found. Available tasks: {", ".join(of_groups)}')
     rows: list[Row] = call.client.get(
         f"{path}/allocations", place, doing="querying job allocations"
     )
@@ -142,22 +160,22 @@ def _chosen(call: Call, stub: Row) -> list[Row]:
 
 
 def _batch(call: Call, stub: Row, rows: list[Row]) -> None:
-    """Restart some allocations, and wait until they run again. Raises CliError."""
+    """Restart a batch of allocations and wait until they are running. Raises CliError."""
     waits: list[Callable[[], None]] = []
     for row in rows:
-        name = f'allocation "{short(row["ID"], call.id_length)}" of group "{row["TaskGroup"]}"'
+        name = f'allocation "{short(row["ID"], call.id_length)}" in group "{row["TaskGroup"]}"'
         if call.options.on("reschedule"):
             _event(f"Replacing {name}")
             waits.append(_replace(call, stub, row))
         else:
-            _event(f"Restarting the tasks of {name}")
+            _event(f"Restarting tasks in {name}")
             waits.append(_restart(call, row))
     for wait in waits:
         wait()
 
 
 def _restart(call: Call, row: Row) -> Callable[[], None]:
-    """Restart tasks in place; what is returned waits until they run again."""
+    """Restart tasks in place, and return a function that waits until they are running."""
     client, everything = call.client, call.options.on("all-tasks")
     path = f"/v1/allocation/{row['ID']}"
     before = client.get(path, doing="querying allocation")["TaskStates"] or {}
@@ -182,7 +200,7 @@ def _restart(call: Call, row: Row) -> Callable[[], None]:
                 return
             if now["ClientStatus"] in CLIENT_TERMINAL:
                 raise CliError(
-                    f"Allocation {row['ID']} does not run again: it is {now['ClientStatus']}. See why with: "
+                    f"Allocation {row['ID']} is {now['ClientStatus']} after the restart. For details, run: "
                     + proposed(
                         client.settings, "alloc status", [row["ID"]], namespace=now["Namespace"]
                     )
@@ -192,13 +210,13 @@ def _restart(call: Call, row: Row) -> Callable[[], None]:
 
 
 def _runs_again(before: Row, now: Row) -> bool:
-    """Whether a task was started anew. One that is short may have ended well since."""
+    """Return whether a task has restarted. A short-lived task may have already exited successfully."""
     ended_well = now["State"] == "dead" and not now["Failed"]
     return now["StartedAt"] != before["StartedAt"] and (now["State"] == "running" or ended_well)
 
 
 def _replace(call: Call, stub: Row, row: Row) -> Callable[[], None]:
-    """Stop an allocation; what is returned waits until another one runs in its place."""
+    """Stop an allocation, and return a function that waits until its replacement is running."""
     client, place = call.client, in_namespace(stub)
     path = f"/v1/job/{escaped(stub['ID'])}/allocations"
     delay = {"no_shutdown_delay": call.options.on("no-shutdown-delay") or None}
@@ -215,10 +233,10 @@ def _replace(call: Call, stub: Row, row: Row) -> Callable[[], None]:
             if new is not None and new["ClientStatus"] == "running":
                 return
             if new is not None and new["ClientStatus"] in CLIENT_TERMINAL:
-                raise _not_replaced(client, stub, row, f"its successor is {new['ClientStatus']}")
+                raise _not_replaced(client, stub, row, f"its replacement is {new['ClientStatus']}")
             old = next((one for one in rows if one["ID"] == row["ID"]), None)
             if not evaluated and (old is None or old["ClientStatus"] in CLIENT_TERMINAL):
-                # A system job is placed on a node again only when it is evaluated after its allocation has ended.
+                # A system job is placed on the node again only by an evaluation that runs after its allocation stops.
                 body = {"JobID": stub["ID"]}
                 client.put(
                     f"/v1/job/{escaped(stub['ID'])}/evaluate", body, place, doing="evaluating job"
@@ -230,7 +248,7 @@ def _replace(call: Call, stub: Row, row: Row) -> Callable[[], None]:
 
 
 def _successor(rows: list[Row], old: Row, *, by_node: bool) -> Row | None:
-    """The allocation in place of another one. by_node: a system job's are not linked, and each node has its own."""
+    """Find an allocation's replacement. Use `by_node` for system jobs, whose allocations are not linked."""
     linked = {row["NextAllocation"] for row in rows if row["ID"] == old["ID"]}
     for row in rows:
         if by_node:
@@ -248,18 +266,16 @@ def _successor(rows: list[Row], old: Row, *, by_node: bool) -> Row | None:
 def _check_placed(client: Client, stub: Row, row: Row, evaluation: str) -> None:
     found = client.get(f"/v1/evaluation/{evaluation}", doing="reading evaluation")
     if found.get("FailedTGAllocs"):
-        raise _not_replaced(client, stub, row, "no node can take its successor now")
+        raise _not_replaced(client, stub, row, "no node can run the replacement right now")
 
 
 def _not_replaced(client: Client, stub: Row, row: Row, why: str) -> CliError:
     explain = proposed(client.settings, "job explain", [stub["ID"]], namespace=stub["Namespace"])
-    return CliError(
-        f"Allocation {row['ID']} is not replaced: {why}. See what to do with: {explain}"
-    )
+    return CliError(f"Allocation {row['ID']} was not replaced: {why}. For details, run: {explain}")
 
 
 def _pause(wait_s: float | None) -> float | None:
-    """Wait before the next batch, or ask; an answer may be a duration, which then holds for all."""
+    """Wait or prompt before the next batch. A duration entered at the prompt applies to all remaining batches."""
     if wait_s is None:
         try:
             reply = input("Proceed with the next batch? [Y/n/<duration>] ").strip()
@@ -269,7 +285,7 @@ def _pause(wait_s: float | None) -> float | None:
             return None
         given = parse_duration(reply)
         if given is None or given < 0:
-            raise CliError("The restart has ended; the other allocations run on.")
+            raise CliError("Restart stopped. The remaining allocations are still running.")
         wait_s = given / 1e9
     if wait_s:
         _headline(f"Waiting {duration(int(wait_s * 1e9))} before the next batch")
@@ -278,7 +294,7 @@ def _pause(wait_s: float | None) -> float | None:
 
 
 def _goes_on(call: Call, *, last: bool) -> bool:
-    """Whether an error in a batch leaves the others to be restarted."""
+    """Return whether to continue after an error in a batch."""
     if call.options.text("on-error") == "fail":
         return False
     return last or call.options.on("yes") or agreed("Proceed with the next batch?")

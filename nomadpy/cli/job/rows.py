@@ -1,4 +1,4 @@
-"""Format lists of jobs, and say in one word how a job stands."""
+"""Formats job lists and one-word job statuses."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ Row = dict[str, Any]
 
 
 def jobs_table(rows: list[Row], *, namespaces: bool) -> str:
-    """The list of jobs."""
+    """Format the job list."""
     header = (
         "ID|Namespace|Type|Priority|Status|Submit Date"
         if namespaces
@@ -33,10 +33,10 @@ def jobs_table(rows: list[Row], *, namespaces: bool) -> str:
 
 
 def status_of(stub: Row) -> str:
-    """The status of a job in a list of jobs.
+    """Return the status to show in a job list.
 
-    The API calls a service running as soon as its deployment begins, also when no node can take it. It is shown as pending then,
-    as a batch job is.
+    The API reports a service job as running as soon as its deployment starts, even if no node can run it. Show it as
+    pending in that case, like a batch job.
     """
     groups = ((stub.get("JobSummary") or {}).get("Summary") or {}).values()
     waiting = any(group.get("Queued") for group in groups)

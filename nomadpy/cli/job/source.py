@@ -1,4 +1,4 @@
-"""`job init` and `fmt`: write job files."""
+"""The `job init` and `fmt` commands, which create and format job files."""
 
 from __future__ import annotations
 
@@ -18,20 +18,25 @@ _SUFFIXES = (".hcl", ".nomad")
 
 @command(
     "job init [options] [<filename>]",
-    "Write an example of a job file, example.nomad.hcl without a name. It runs without a registry of images.",
+    "Create an example job file. The file name defaults to example.nomad.hcl. "
+    "The example does not need an image registry.",
     flags=(
         Flag(
             "list-templates",
-            "List the templates of the cluster: variables below nomad/job-templates.",
+            "List the cluster's job templates, which are the variables under nomad/job-templates.",
         ),
-        Flag("short", "Without comments and optional parts."),
-        text("template", "Write this template of the cluster instead.", "name"),
+        Flag("short", "Omit comments and optional settings."),
+        text(
+            "template",
+            "Use this job template from the cluster instead of the built-in example.",
+            "name",
+        ),
     ),
     operands=(0, 1),
     examples=("nomadpy job init web.nomad.hcl",),
 )
 def init(call: Call) -> int:
-    """Write a file that does not exist yet."""
+    """Create an example job file."""
     from nomadpy.cli.job.example import LONG, SHORT
 
     if call.options.on("list-templates"):
@@ -41,7 +46,7 @@ def init(call: Call) -> int:
         content = _template(call, name)
     path = call.operand() or "example.nomad.hcl"
     write_new(path, content)
-    say(f"Example job file written to {path}\nRun it with: nomadpy job run {path}")
+    say(f"Example job file written to {path}\nTo run it: nomadpy job run {path}")
     return 0
 
 
@@ -49,7 +54,7 @@ def _list_templates(call: Call) -> int:
     rows = call.client.get("/v1/vars", {"prefix": _TEMPLATES}, doing="listing job templates")
     if not rows:
         say(
-            "There are no job templates. Make one with: "
+            "No job templates found. To create one, run: "
             f"nomadpy var put {_TEMPLATES}NAME template=@job.nomad.hcl"
         )
     for row in rows:
@@ -58,36 +63,45 @@ def _list_templates(call: Call) -> int:
 
 
 def _template(call: Call, name: str) -> str:
-    """The job file that a variable has as its item `template`."""
+    """Return the job file stored in a variable's `template` item."""
     answer = call.client.raw("GET", f"/v1/var/{quote(_TEMPLATES + name, safe='/')}")
     if answer.status == 404:
         raise CliError(
-            f'There is no job template "{name}". List them with: nomadpy job init -list-templates'
+            f'Job template "{name}" not found. To list templates, run: nomadpy job init -list-templates'
         )
     if answer.status != 200:
         raise call.client.failed(answer, "reading the job template")
     items = json.loads(answer.body).get("Items") or {}
     if "template" not in items:
-        raise CliError(f'The variable {_TEMPLATES}{name} has no item "template" with a job file')
+        raise CliError(
+            f'Variable {_TEMPLATES}{name} has no item "template". Store the job file in that item.'
+        )
     return str(items["template"])
 
 
 @command(
     "fmt [options] [<path>...]",
-    "Format HCL files, or those of a folder (the current one without a path); - formats standard input.\n"
-    "Exit code 0: done; 1: with -check, a file is not formatted, or an error.",
+    "Format HCL files. A path can be a file, a directory, or - for stdin, and defaults to the current "
+    "directory.\n\n"
+    "The exit code is 1 on error or if -check finds an unformatted file, and 0 otherwise.",
     flags=(
-        Flag("check", "Change nothing; exit with 1 when a file is not formatted."),
-        Flag("list", "Name the files that change (the default; -list=false is silent)."),
-        Flag("recursive", "Also the folders below."),
-        Flag("write", "Change the files (the default; -write=false prints the result)."),
+        Flag(
+            "check",
+            "Check formatting without changing files. Exit with code 1 if any file is unformatted.",
+        ),
+        Flag("list", "List the files whose formatting changes. Defaults to true."),
+        Flag("recursive", "Also format files in subdirectories."),
+        Flag(
+            "write",
+            "Overwrite the files. Set to false to print the result instead. Defaults to true.",
+        ),
     ),
     operands=(0, None),
     general=False,
     examples=("nomadpy fmt -check -recursive jobs",),
 )
 def format_files(call: Call) -> int:
-    """Format."""
+    """Format HCL files."""
     given = call.options.given
     check = call.options.on("check")
     writes = bool(given.get("write", True)) and not check
@@ -97,7 +111,7 @@ def format_files(call: Call) -> int:
             text = read_file(path)
             formatted = _formatted(text, path)
         except CliError as error:
-            # The other files are formatted all the same.
+            # Keep formatting the remaining files.
             warn(str(error))
             status = 1
             continue
@@ -138,7 +152,7 @@ def _formatted(text: str, path: str) -> str:
 
 
 def _write(path: str, text: str) -> None:
-    """Write a temporary file, then rename it, so that a full disk leaves the old one."""
+    """Write to a temporary file and rename it, so that a full disk cannot corrupt the original."""
     import shutil
 
     target = Path(path).resolve()
@@ -149,4 +163,4 @@ def _write(path: str, text: str) -> None:
         temporary.replace(target)
     except OSError as cause:
         temporary.unlink(missing_ok=True)
-        raise CliError(f"{path} cannot be written: {cause.strerror}") from cause
+        raise CliError(f"Cannot write {path}: {cause.strerror}") from cause

@@ -1,4 +1,4 @@
-"""`job status`, `allocs`, `inspect`: show jobs."""
+"""The `job status`, `job allocs`, and `job inspect` commands."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ _SUMMARY = ("Queued", "Starting", "Running", "Failed", "Complete", "Lost", "Unkn
 
 @command(
     "job status [options] [<job>]",
-    "List the jobs, or show one: its groups, its latest deployment, its allocations.",
+    "List jobs, or show one job's task groups, latest deployment, and allocations.",
     flags=(
-        Flag("all-allocs", "Also allocations of earlier jobs with the same id."),
-        Flag("evals", "Also the evaluations."),
+        Flag("all-allocs", "Include allocations from earlier jobs with the same ID."),
+        Flag("evals", "Include the job's evaluations."),
         JSON,
-        Flag("short", "Only the job itself."),
+        Flag("short", "Show only basic job information."),
         UI,
         VERBOSE,
     ),
@@ -55,7 +55,7 @@ _SUMMARY = ("Queued", "Starting", "Running", "Failed", "Complete", "Lost", "Unkn
     examples=("nomadpy job status", "nomadpy job status web"),
 )
 def status(call: Call) -> int:
-    """Show."""
+    """List jobs or show a job's status."""
     if not call.operands:
         rows = call.client.get("/v1/jobs", doing="querying jobs")
         open_page(call, "jobs")
@@ -73,7 +73,7 @@ def status(call: Call) -> int:
 
 
 def show_job(call: Call, stub: Row) -> None:
-    """Everything about one job."""
+    """Print a job's full status."""
     client, query = call.client, in_namespace(stub)
     path = f"/v1/job/{escaped(stub['ID'])}"
     job = client.get(path, query, doing="querying job")
@@ -107,7 +107,7 @@ def show_job(call: Call, stub: Row) -> None:
             lines = waits(newest["WaitsFor"])
             if any(one.get("Condition") == "place" for one in newest["WaitsFor"]):
                 place = queue_places(client, job).get(job["ID"])
-                lines = [f"{line}: place {place}" if place else line for line in lines]
+                lines = [f"{line}: position {place}" if place else line for line in lines]
             section("Waiting For", each_line(lines))
         if newest.get("FailedTGAllocs") or not newest.get("WaitsFor"):
             section("Placement Failure", each_line(failures(client, newest.get("FailedTGAllocs"))))
@@ -130,7 +130,7 @@ def show_job(call: Call, stub: Row) -> None:
 
 
 def _with_parts(call: Call, job: Row) -> Row:
-    """A job as Nomad's -json has it: its summary, allocations, latest deployment and evaluations, beside its own fields."""
+    """Add a job's summary, allocations, latest deployment, and evaluations, as in Nomad's -json output."""
     path, query = f"/v1/job/{escaped(job['ID'])}", in_namespace(job)
     everything = {**query, "all": call.options.on("all-allocs") or None}
     ask = call.client.get
@@ -144,7 +144,7 @@ def _with_parts(call: Call, job: Row) -> Row:
 
 
 def _all_with_parts(call: Call, rows: list[Row]) -> list[Row]:
-    """The same of every job, with one request for each kind of part."""
+    """Like `_with_parts` for every job, using one request per object type."""
     parts: dict[str, dict[tuple[str, str], list[Row]]] = {}
     for kind in ("allocations", "deployments", "evaluations") if rows else ():
         found = call.client.get(f"/v1/{kind}", doing=f"querying {kind}")
@@ -172,12 +172,12 @@ def _all_with_parts(call: Call, rows: list[Row]) -> list[Row]:
 @command(
     "job allocs [options] <job>",
     "List a job's allocations.",
-    flags=(Flag("all", "Also those of earlier jobs with the same id."), JSON, VERBOSE),
+    flags=(Flag("all", "Include allocations from earlier jobs with the same ID."), JSON, VERBOSE),
     operands=(1, 1),
     examples=("nomadpy job allocs web",),
 )
 def allocs(call: Call) -> int:
-    """List."""
+    """List a job's allocations."""
     stub = find_job(call.client, call.operand())
     rows = call.client.get(
         f"/v1/job/{escaped(stub['ID'])}/allocations",
@@ -191,19 +191,19 @@ def allocs(call: Call) -> int:
 
 @command(
     "job inspect [options] <job>",
-    "Print a job as the API has it, in JSON, or the file that it was run from.",
+    "Print a job as API JSON, or print the job file it was submitted from.",
     flags=(
-        Flag("hcl", "The job file as it was submitted, in HCL or any other format."),
-        Flag("with-vars", "With -hcl: also the variables that it was run with, as comments."),
-        text("version", "This version instead of the newest.", "version"),
-        Flag("json", "The default."),
+        Flag("hcl", "Print the job file as it was submitted, in HCL or any other format."),
+        Flag("with-vars", "With -hcl, include the submitted variable values as comments."),
+        text("version", "The job version to use. Defaults to the latest.", "version"),
+        Flag("json", "Print the job as JSON. This is the default."),
         TEMPLATE,
     ),
     operands=(1, 1),
     examples=("nomadpy job inspect web",),
 )
 def inspect(call: Call) -> int:
-    """Print JSON."""
+    """Print a job as JSON."""
     stub = find_job(call.client, call.operand())
     path = f"/v1/job/{escaped(stub['ID'])}"
     wanted = call.options.text("version")
@@ -223,11 +223,13 @@ def inspect(call: Call) -> int:
     history_of = proposed(
         call.client.settings, "job history", [stub["ID"]], namespace=stub["Namespace"]
     )
-    raise CliError(f'Job "{stub["ID"]}" has no version {wanted}; see: {history_of}')
+    raise CliError(
+        f'Job "{stub["ID"]}" has no version {wanted}. To list its versions, run: {history_of}'
+    )
 
 
 def _source(call: Call, stub: Row, version: str) -> str:
-    """The job file of a version, of the newest without one."""
+    """Return the job file for a version, or for the latest version by default."""
     path = f"/v1/job/{escaped(stub['ID'])}"
     if not version:
         job = call.client.get(path, in_namespace(stub), doing="inspecting job")
@@ -239,21 +241,21 @@ def _source(call: Call, stub: Row, version: str) -> str:
         if error.code != 404:
             raise
         raise CliError(
-            f'No source is stored for version {version} of job "{stub["ID"]}"; '
-            "only jobs that `job run` registered have one"
+            f'No source is stored for version {version} of job "{stub["ID"]}". '
+            "Source is stored only for jobs submitted with `nomadpy job run`."
         ) from error
     source = str(found["Source"]).removesuffix("\n")
     from nomadpy.cli.files.hcl_job import run_with
 
     given = run_with(found)
     if given and not call.options.on("with-vars"):
-        warn("This version was run with variables: -with-vars shows them.")
+        warn("This version was submitted with variables. Use -with-vars to show them.")
         return source
     return "\n".join([source, *given])
 
 
 def _say_job(call: Call, job: Row) -> None:
-    """A job as the body that registers it again; a template gets the job itself."""
+    """Print a job as a registration request body. A template receives the bare job."""
     if "t" in call.options.given:
         call.formatted(job)
     else:
@@ -261,7 +263,7 @@ def _say_job(call: Call, job: Row) -> None:
 
 
 def allocs_table(rows: list[Row], length: int) -> str:
-    """The list of allocations, newest first."""
+    """Format the allocation list, newest first."""
     ordered = sorted(rows, key=lambda r: (-int(r["CreateIndex"]), r["Name"]))
     return table(
         "ID|Node ID|Task Group|Version|Desired|Status|Created|Modified",
@@ -282,7 +284,7 @@ def allocs_table(rows: list[Row], length: int) -> str:
 
 
 def evaluations_table(rows: list[Row], length: int) -> str:
-    """The list of evaluations, newest first."""
+    """Format the evaluation list, newest first."""
     ordered = sorted(rows, key=lambda r: -int(r.get("CreateIndex", 0)))
     return table(
         "ID|Priority|Triggered By|Job ID|Status|Placement Failures",

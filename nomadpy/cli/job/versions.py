@@ -1,4 +1,4 @@
-"""`job start` and `job tag ...`: run a stopped job again, and name versions of a job."""
+"""The `job start` and `job tag` commands, which start stopped jobs and tag job versions."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ Row = dict[str, Any]
 
 @command(
     "job start [options] <job>...",
-    "Run stopped jobs again, as they were when they were stopped.",
-    flags=(DETACH, Flag("policy-override", "Override soft policies."), VERBOSE),
+    "Start one or more stopped jobs, using the definitions they had when they were stopped.",
+    flags=(DETACH, Flag("policy-override", "Override soft-mandatory policies."), VERBOSE),
     operands=(1, None),
     examples=("nomadpy job start web",),
 )
 def start(call: Call) -> int:
-    """Register and follow."""
+    """Start a stopped job."""
     return max(_start_one(call, name) for name in call.operands)
 
 
@@ -51,8 +51,8 @@ def _start_one(call: Call, name: str) -> int:
 
 
 def _submission(client: Client, path: str, place: Row, job: Row) -> Row | None:
-    """The file that the job was run from; None when it is not kept."""
-    # To stop a job makes a version of its own, without a file.
+    """Return the file that the job was submitted from, or None if it is not stored."""
+    # Stopping a job creates a new version that has no source file.
     for version in (job["Version"], max(job["Version"] - 1, 0)):
         try:
             found: Row = client.get(
@@ -68,17 +68,18 @@ def _submission(client: Client, path: str, place: Row, job: Row) -> Row | None:
 
 @command(
     "job tag apply [options] <job>",
-    "Give a version of a job a name. It is kept as long as it has one, and `job revert` takes it.",
+    "Tag a job version. Tagged versions are not garbage collected, and you can pass the tag to `nomadpy "
+    "job revert`.",
     flags=(
-        text("name", "The name.", "name"),
-        text("description", "What is special about this version.", "text"),
-        number("version", "This version instead of the newest.", "version"),
+        text("name", "The tag name.", "name"),
+        text("description", "A description of the tagged version.", "text"),
+        number("version", "The job version to use. Defaults to the latest.", "version"),
     ),
     operands=(1, 1),
     examples=("nomadpy job tag apply -name stable -version 3 web",),
 )
 def tag(call: Call) -> int:
-    """Write the tag."""
+    """Tag a job version."""
     name = _tag_name(call)
     stub = find_job(call.client, call.operand())
     place, path = in_namespace(stub), f"/v1/job/{escaped(stub['ID'])}"
@@ -95,12 +96,12 @@ def tag(call: Call) -> int:
 
 @command(
     "job tag unset [options] <job>",
-    "Take the name off a version of a job.",
-    flags=(text("name", "The name.", "name"),),
+    "Remove a tag from a job version.",
+    flags=(text("name", "The tag name.", "name"),),
     operands=(1, 1),
 )
 def untag(call: Call) -> int:
-    """Delete the tag."""
+    """Remove a tag from a job version."""
     name = _tag_name(call)
     stub = find_job(call.client, call.operand())
     path = f"/v1/job/{escaped(stub['ID'])}/versions/{escaped(name)}/tag"
@@ -112,5 +113,5 @@ def untag(call: Call) -> int:
 def _tag_name(call: Call) -> str:
     name = call.options.text("name")
     if not name:
-        raise UsageError("A name is needed: -name NAME")
+        raise UsageError("Specify the tag name with -name")
     return name

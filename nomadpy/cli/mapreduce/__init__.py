@@ -1,1 +1,1 @@
-"""`mapreduce`: the command, the coordinator that runs in it, and its sessions with the workers."""
+"""The `mapreduce` command, its in-process coordinator, and its worker sessions."""

@@ -1,4 +1,4 @@
-"""`mapreduce`: register the workers, coordinate them, and publish the result as a whole."""
+"""The `mapreduce` command, which starts the workers, coordinates them, and publishes the output atomically."""
 
 from __future__ import annotations
 
@@ -23,19 +23,22 @@ from nomadpy.mapreduce.schedule import Schedule
 
 @command(
     "mapreduce [options]",
-    "Run a mapper and a reducer over files of this machine, on the cluster, as Hadoop streaming does.\n"
-    "Both read lines on standard input and write lines on standard output; the key ends at the first tab.\n"
-    "The command coordinates the run, and stops it when it is interrupted.",
+    "Run a MapReduce job on the cluster over local files, in the style of Hadoop Streaming.\n\n"
+    "The mapper and reducer read lines from stdin and write lines to stdout. "
+    "The key is the text before the first tab. This command coordinates the run, so interrupting it "
+    "stops the run.",
     flags=(*FLAGS, JSON),
 )
 def mapreduce(call: Call) -> int:
-    """Check everything, run, and show the counters."""
+    """Run a MapReduce job over a set of files."""
     options = call.options
     if not (options.many("input") and options.text("output")):
-        raise UsageError("This command needs -input and -output")
+        raise UsageError("Both -input and -output are required")
     output = Path(options.text("output"))
     if os.path.lexists(output):
-        raise CliError(f"The output {output} exists already. Remove it, or name another folder.")
+        raise CliError(
+            f"Output directory {output} already exists. Remove it or choose a different one."
+        )
     try:
         run = run_of(options)
     except DefiniteError as error:
@@ -81,12 +84,12 @@ def _running(client: Client, workers: Workers) -> Iterator[None]:
         yield
     finally:
         signal.signal(signal.SIGTERM, before)
-        # An interrupt may have left the first connection in the middle of a request.
+        # An interrupt may have left the original connection in the middle of a request.
         fresh = Client(client.settings, answer_s=SILENCE_S)
         try:
             fresh.delete(f"/v1/job/{escaped(workers.job_id)}", doing="stopping the workers")
         except CliError as error:
-            warn(f"{error}\nThe workers end by themselves after {LEASE_S} s.")
+            warn(f"{error}\nThe workers will exit on their own after {LEASE_S}s.")
 
 
 def _show(call: Call, job_id: str, counters: dict[str, int], output: Path) -> None:
@@ -95,6 +98,6 @@ def _show(call: Call, job_id: str, counters: dict[str, int], output: Path) -> No
         group, _, name = key.partition(",")
         groups.setdefault(group, {})[name] = value
     if not call.formatted({"JobID": job_id, "Output": str(output), "Counters": groups}):
-        say(f"The result is in {output}.")
+        say(f"Output written to {output}.")
         rows = [(group, *counter) for group, its in groups.items() for counter in its.items()]
         section("Counters", table("Group|Counter|Value", rows))

@@ -1,7 +1,8 @@
-"""Carry out the schedule of a run: find its workers, send them attempts, collect the parts of the result.
+"""Executes a run's schedule: discovers workers, assigns attempts, and collects the output.
 
-The coordinator runs in the command, where the input is. So no node holds anything that cannot be made again. Each session
-has a thread, which hands its outcome to the main thread as a function to call; only that changes the schedule.
+The coordinator runs in the CLI process, next to the input, so nodes hold only data that can be recomputed. Each session
+runs in its own thread and passes its outcome to the main thread as a callback. Only the main thread changes the
+schedule.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ Outcome = Callable[[], object]
 
 
 class Run(NamedTuple):
-    """What the user asked for. wait_s: how long the run may be without any worker."""
+    """A run's settings. `wait_s` is how long to wait when no workers are available."""
 
     recipe: Recipe
     workers: Workers
@@ -43,7 +44,7 @@ class Run(NamedTuple):
 
 
 class Coordinator:
-    """Writes the output of each attempt to `folder`, under the attempt's name."""
+    """Coordinates a run, writing each attempt's output to `folder` under the attempt's name."""
 
     def __init__(self, client: Client, run: Run, schedule: Schedule, folder: Path) -> None:
         self._client = client
@@ -55,7 +56,9 @@ class Coordinator:
         self._connected: set[str] = set()
         self._over = False
         self._had_worker_s = self._clock.monotonic()
-        self._trouble = f"none has started. See: nomadpy job explain {run.workers.job_id}"
+        self._trouble = (
+            f"none have started. For details, run: nomadpy job explain {run.workers.job_id}"
+        )
         self._told: set[str] = set()
         self._progress = ""
 
@@ -106,7 +109,9 @@ class Coordinator:
             self._had_worker_s = self._clock.monotonic()
         waited_s = self._clock.monotonic() - self._had_worker_s
         if waited_s > self._run.wait_s:
-            raise DefiniteError(f"no worker for {self._run.wait_s:g} s (-wait): {self._trouble}")
+            raise DefiniteError(
+                f"no workers available for {self._run.wait_s:g}s (-wait): {self._trouble}"
+            )
         if waited_s > HINT_AFTER_S and not self._told:
             self._told.add(self._trouble)
             warn(f"Waiting for workers: {self._trouble}")
@@ -143,7 +148,7 @@ class Coordinator:
         warn("Attempt " + reason.partition("\n")[0])
 
     def _interrupted(self, attempt: Attempt, reason: str) -> None:
-        # The worker must join again, or a dead one would take and lose one attempt after the other.
+        # Make the worker rejoin. Otherwise, a dead worker would keep receiving attempts and losing them.
         self._schedule.workers.pop(attempt.worker.alloc_id, None)
         self._schedule.interrupted(attempt, reason)
         self._note(f"Attempt {attempt.name} on {attempt.worker.node} was interrupted: {reason}")
@@ -160,7 +165,7 @@ class Coordinator:
     # -- the threads of sessions ----------------------------------------------------------------------------
 
     def _hold(self, alloc_id: str, node: str) -> Outcome:
-        """Send a worker the files, and stay connected: that renews its lease, and shows when it has gone."""
+        """Send the files to a worker and stay connected, which renews its lease and detects its failure."""
         workers, files = self._schedule.workers, self._run.files
         joined = threading.Event()
 
@@ -180,7 +185,7 @@ class Coordinator:
         except CancelledSessionError:
             return partial(self._connected.discard, alloc_id)
         except BrokenSessionError as error:
-            return partial(self._left, alloc_id, f"No connection to a worker on {node}: {error}")
+            return partial(self._left, alloc_id, f"Cannot connect to a worker on {node}: {error}")
 
     def _attempt(self, attempt: Attempt) -> Outcome:
         task, alloc_id = attempt.task, attempt.worker.alloc_id
@@ -207,7 +212,7 @@ class Coordinator:
 
 
 def _order(run: Run, attempt: Attempt) -> dict[str, Any]:
-    """What a worker needs for an attempt. The variables have Hadoop's names."""
+    """Build the instructions for an attempt. Environment variables use Hadoop's names."""
     task, job_id = attempt.task, run.workers.job_id
     variables = {
         "mapreduce_job_id": job_id,

@@ -1,4 +1,4 @@
-"""The flags of `mapreduce`, checked and turned into a run. Those that Hadoop streaming has keep their names."""
+"""Validates the `mapreduce` flags and converts them to a run. Flags shared with Hadoop Streaming keep their names."""
 
 from __future__ import annotations
 
@@ -18,46 +18,86 @@ from nomadpy.mapreduce.worker.protocol import Recipe
 from nomadpy.mapreduce.worker.records import SORT_FIELD
 
 MAX_WORKERS = 40
-"""Each takes two connections, and an agent allows 100 from one address."""
+"""Each uses two connections, and an agent allows 100 per address."""
 MAX_REDUCERS = 1_000
 _MEBIBYTE = 1024 * 1024
 
 FLAGS = (
-    many("input", "A file, folder or pattern of this machine. Repeatable.", "path"),
-    text("output", "The folder for the result; it must not exist.", "path"),
-    text("mapper", "A command for /bin/sh; without it, lines pass as they are.", "command"),
-    text("combiner", "A command that shortens the sorted output of each map.", "command"),
-    text("reducer", "A command that gets lines sorted by key; NONE for maps only.", "command"),
-    number("numReduceTasks", "How many reducers and parts; 1. With 0, maps write the parts."),
-    many("file", "A file for the commands' working directory. Repeatable.", "path"),
-    text("files", "Several such files, with commas between them.", "paths"),
-    many("cmdenv", "A variable of the commands. Repeatable.", "name=value"),
-    text("separator", "The character between the fields of a line; a tab.", "character"),
-    number("key-fields", "How many fields are the key; 1."),
-    number("partition-fields", "How many fields of the key choose the reducer; all."),
-    text("sort-by", "Fields of the key to sort by, n as numbers, r reversed: 1,2nr.", "fields"),
-    text("split-size", "The input of one map; 16MiB.", "size"),
-    text("sort-memory", "What a sort holds before it spills; a quarter of -memory.", "size"),
-    number("attempts", "The run fails when one task has failed so often; 4."),
-    number("allow-exit", "An exit code that means success besides 0, such as 1 of grep.", "code"),
-    text("timeout", "How long a command may make no progress; 10m, 0s for ever.", "duration"),
-    Flag("speculative", "Start a second attempt of a slow task (the default)."),
-    text("name", "The start of the job's id; mapreduce.", "name"),
-    number("workers", "How many allocations work at once; 3."),
-    text("driver", "The workers' task driver; exec, or docker with -image.", "driver"),
-    text("image", "An image with Python and /bin/sh for the workers.", "image"),
-    text("python", "The workers' Python, 3.9 or newer; python3.", "path"),
-    number("cpu", "MHz of each worker; 500."),
-    number("memory", "MiB of memory of each worker; 512."),
-    number("disk", "MiB of disk of each worker; 2048."),
-    text("node-pool", "The node pool of the workers.", "pool"),
-    many("datacenter", "A datacenter for the workers; all. Repeatable.", "name"),
-    text("wait", "How long the run may be without any worker; 5m.", "duration"),
+    many("input", "A local input file, directory, or glob pattern. Can be repeated.", "path"),
+    text("output", "The output directory, which must not already exist.", "path"),
+    text(
+        "mapper",
+        "The mapper command, run with /bin/sh. By default, lines pass through unchanged.",
+        "command",
+    ),
+    text("combiner", "A command that aggregates each map task's sorted output.", "command"),
+    text(
+        "reducer",
+        "The reducer command, which receives lines sorted by key. Use NONE for a map-only job.",
+        "command",
+    ),
+    number(
+        "numReduceTasks",
+        "The number of reducers and output files. With 0, the map tasks write the output. Defaults to 1.",
+    ),
+    many("file", "A file to copy to the commands' working directory. Can be repeated.", "path"),
+    text(
+        "files",
+        "A comma-separated list of files to copy to the commands' working directory.",
+        "paths",
+    ),
+    many("cmdenv", "An environment variable for the commands. Can be repeated.", "name=value"),
+    text("separator", "The field separator character. Defaults to a tab.", "character"),
+    number("key-fields", "The number of fields in the key. Defaults to 1."),
+    number(
+        "partition-fields",
+        "The number of key fields used to choose a reducer. Defaults to all of them.",
+    ),
+    text(
+        "sort-by",
+        "The key fields to sort by, such as 1,2nr. Add n for numeric order and r for reverse order.",
+        "fields",
+    ),
+    text("split-size", "The input size for each map task. Defaults to 16MiB.", "size"),
+    text(
+        "sort-memory",
+        "The memory a sort can use before spilling to disk. Defaults to a quarter of -memory.",
+        "size",
+    ),
+    number("attempts", "The number of times a task can fail before the run fails. Defaults to 4."),
+    number("allow-exit", "A nonzero exit code to treat as success, such as 1 for grep.", "code"),
+    text(
+        "timeout",
+        "How long a command can run without making progress. Use 0s for no limit. Defaults to 10m.",
+        "duration",
+    ),
+    Flag("speculative", "Start a backup attempt for slow tasks. Defaults to true."),
+    text("name", "The job ID prefix. Defaults to mapreduce.", "name"),
+    number("workers", "The number of worker allocations. Defaults to 3."),
+    text(
+        "driver",
+        "The task driver for workers. Defaults to exec, or to docker if -image is set.",
+        "driver",
+    ),
+    text("image", "The container image for workers. It must include Python and /bin/sh.", "image"),
+    text(
+        "python", "The Python interpreter for workers (3.9 or later). Defaults to python3.", "path"
+    ),
+    number("cpu", "CPU per worker, in MHz. Defaults to 500."),
+    number("memory", "Memory per worker, in MiB. Defaults to 512."),
+    number("disk", "Disk per worker, in MiB. Defaults to 2048."),
+    text("node-pool", "The node pool to run workers in.", "pool"),
+    many(
+        "datacenter",
+        "A datacenter to run workers in. Can be repeated. Defaults to all datacenters.",
+        "name",
+    ),
+    text("wait", "How long to wait when no workers are available. Defaults to 5m.", "duration"),
 )
 
 
 def run_of(options: Options) -> Run:
-    """Raises CliError, InvalidRequestError for the input, OSError."""
+    """Build a run from the flags. Raises CliError, OSError, or InvalidRequestError for invalid input."""
     workers = _workers(options)
     recipe = _recipe(options, workers.memory_mb)
     files = splits.input_files(options.many("input"))
@@ -74,10 +114,10 @@ def run_of(options: Options) -> Run:
 
 
 def bounded(options: Options, name: str, default: int, least: int, most: int) -> int:
-    """A number flag. Raises UsageError outside its bounds."""
+    """Return an integer flag's value. Raises UsageError if it is out of range."""
     value = options.number(name)
     if value is not None and not least <= value <= most:
-        raise _invalid(options, name, f"use {least} to {most}")
+        raise _invalid(options, name, f"use a value from {least} to {most}")
     return default if value is None else value
 
 
@@ -86,11 +126,13 @@ def _recipe(options: Options, memory_mb: int) -> Recipe:
     key_fields = bounded(options, "key-fields", 1, 1, 100)
     separator = options.text("separator", "\t").replace("\\t", "\t")
     if len(separator) != 1 or separator in "\r\n":
-        raise _invalid(options, "separator", "use one character that ends no line")
+        raise _invalid(options, "separator", "use a single character other than a line ending")
     for field in filter(None, options.text("sort-by").split(",")):
         found = SORT_FIELD.fullmatch(field)
         if found is None or int(found[1]) > key_fields:
-            raise _invalid(options, "sort-by", "name fields within -key-fields, such as 1,2nr")
+            raise _invalid(
+                options, "sort-by", "use field numbers within -key-fields, such as 1,2nr"
+            )
     return Recipe(
         mapper=options.text("mapper"),
         combiner=options.text("combiner"),
@@ -110,7 +152,7 @@ def _workers(options: Options) -> Workers:
     image = options.text("image")
     driver = options.text("driver", "docker" if image else "exec")
     if bool(image) != (driver == "docker"):
-        raise UsageError("The driver docker needs -image, and no other driver takes one")
+        raise UsageError("The docker driver requires -image, and other drivers do not accept it")
     return Workers(
         job_id=f"{options.text('name', 'mapreduce')}-{SystemEntropy().uuid()[:8]}",
         number=bounded(options, "workers", 3, 1, MAX_WORKERS),
@@ -129,15 +171,17 @@ def _files(options: Options) -> list[Path]:
     found: dict[str, Path] = {}
     for path in map(Path, filter(None, [*options.many("file"), *options.text("files").split(",")])):
         if not path.is_file():
-            raise CliError(f"-file {path}: there is no regular file of this name.")
+            raise CliError(f"-file {path}: not found or not a regular file.")
         if not found.setdefault(path.name, path).samefile(path):
-            raise CliError(f"-file {path}: {found[path.name]} has the same name. Rename one.")
+            raise CliError(
+                f"-file {path}: {found[path.name]} has the same name. Rename one of them."
+            )
         with path.open("rb") as file:
             line = file.readline(256)
         if line.startswith(codecs.BOM_UTF8 + b"#!") or (line[:2] == b"#!" and b"\r" in line):
             raise CliError(
-                f"-file {path}: Linux cannot start a script with CRLF line ends or a byte order mark. "
-                "Convert it with dos2unix."
+                f"-file {path}: Linux cannot run a script that has CRLF line endings or a byte order "
+                "mark. Convert it with dos2unix."
             )
     return list(found.values())
 
@@ -145,7 +189,7 @@ def _files(options: Options) -> list[Path]:
 def _environment(options: Options) -> dict[str, str]:
     pairs = [given.partition("=") for given in options.many("cmdenv")]
     if not all(name and equals for name, equals, _ in pairs):
-        raise UsageError("invalid value for flag -cmdenv: write NAME=VALUE")
+        raise UsageError("invalid value for flag -cmdenv: use NAME=VALUE")
     return {name: value for name, _, value in pairs}
 
 

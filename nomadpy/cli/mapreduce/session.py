@@ -1,4 +1,4 @@
-"""One process in a worker, reached by `alloc exec`; nomadpy/mapreduce/worker/protocol.py says what travels."""
+"""A session with one worker process over `alloc exec`. See nomadpy/mapreduce/worker/protocol.py for the protocol."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ _MAX_REPORT_BYTES = 1024 * 1024
 
 
 class BrokenSessionError(Exception):
-    """The worker, or an agent on the way to it, has gone or is silent."""
+    """The worker, or an agent that relays to it, disconnected or stopped responding."""
 
 
 class CancelledSessionError(Exception):
-    """The coordinator no longer wants the result."""
+    """The coordinator no longer needs the result."""
 
 
 class Session:
-    """Blocking, for one thread. Its methods raise the two errors above, and ApiError if the token may not exec."""
+    """A blocking, single-threaded session. Methods raise the errors above, or ApiError if the token cannot exec."""
 
     def __init__(
         self, settings: Settings, alloc_id: str, command: list[str], cancelled: Callable[[], bool]
     ) -> None:
-        """cancelled: asked before each message, so at least with each heartbeat."""
+        """`cancelled` is checked before each message, and therefore at least once per heartbeat."""
         self._client = client = Client(settings)
         self._cancelled = cancelled
         query = {"task": TASK, "command": json.dumps(command), "tty": False}
@@ -44,12 +44,12 @@ class Session:
             connection.settimeout(SILENCE_S)
 
     def close(self) -> None:
-        """End the process."""
+        """Stop the process."""
         self._socket.close()
 
     def send(self, order: dict[str, Any], files: Iterable[Iterable[bytes]]) -> None:
-        """Send the order and its files."""
-        # If the other side has closed the session, `report` reads why.
+        """Send the instructions and their files."""
+        # If the worker closed the session, `report` reads the reason.
         with contextlib.suppress(BrokenSessionError):
             self._write(json.dumps(order).encode() + b"\n")
             for file in files:
@@ -57,7 +57,7 @@ class Session:
                     self._write(frame)
 
     def report(self, output: IO[bytes] | None = None) -> dict[str, Any]:
-        """Wait for the report, and for all the output that it announces."""
+        """Wait for the report and all the output it declares."""
         report: dict[str, Any] = {}
         received, unread, last_line = 0, b"", b""
         while not report or received < report.get("output_bytes", 0):
@@ -72,7 +72,7 @@ class Session:
                     last_line = line
             if message.get("exited"):
                 why = last_line.decode("utf-8", "replace") or "stopped, or out of memory (-memory)"
-                raise BrokenSessionError(f"the worker's process ended: {why}")
+                raise BrokenSessionError(f"the worker process exited: {why}")
         return report
 
     def _write(self, data: bytes) -> None:
@@ -87,7 +87,9 @@ class Session:
         if isinstance(message, Closed):
             denied, _, reason = message.reason.partition(": ")
             if denied == DENIED:
-                raise ApiError(403, DENIED, "reaching a worker", explained(self._client, reason))
+                raise ApiError(
+                    403, DENIED, "connecting to a worker", explained(self._client, reason)
+                )
             raise BrokenSessionError(message.reason or "the session was closed")
         return dict(json.loads(message))
 

@@ -1,1 +1,1 @@
-"""`migrate-from`: copy what a running Nomad has into this cluster."""
+"""The `migrate-from` command, which copies objects from a running Nomad cluster to this one."""

@@ -1,4 +1,4 @@
-"""`migrate-from`: its flags, the connection to the source, and the report."""
+"""The flags, source connection, and report for `migrate-from`."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ _ADDRESS = re.compile(
 )
 _KIND_NAMES = [kind.name for kind in KINDS]
 _ADVICE_FOR_SOURCE = {
-    "Start one with: nomadpy agent -dev, or set NOMAD_ADDR to where one runs": "Check NOMAD_ADDR",
-    "NOMAD_ADDR": "the source's address",
+    "Set NOMAD_ADDR to the address of a running agent, or start one with: nomadpy agent -dev": "Check NOMAD_ADDR",
+    "NOMAD_ADDR": "the source address",
     "NOMAD_CACERT": "-source-ca-cert",
     "NOMAD_CLIENT_CERT": "-source-client-cert",
     "NOMAD_CLIENT_KEY": "-source-client-key",
@@ -32,31 +32,57 @@ _ADVICE_FOR_SOURCE = {
 
 @command(
     "migrate-from [options] <address>",
-    "Copy node pools, quotas, namespaces, policies, roles, variables, host volumes and jobs from a running Nomad.\n"
-    "The source is only read. Services and periodic jobs then run in both clusters, unless you say -stopped.\n"
-    "The general options are for this cluster. Exit code 2: something was not taken, and the report says why.",
+    "Copy node pools, quotas, namespaces, policies, roles, variables, host volumes, and jobs from a "
+    "running Nomad cluster.\n\n"
+    "The source cluster is not modified. Service and periodic jobs will run in both clusters unless you "
+    "use -stopped. The general options apply to the destination cluster.\n\n"
+    "The exit code is 2 if any object could not be copied. The report gives the reason.",
     flags=(
-        Flag("dry-run", "Report what would happen, and write nothing."),
-        Flag("stopped", "Start no job. A later run without this flag starts them."),
-        Flag("overwrite", "Replace what exists here and differs."),
-        Flag("consul-services", "Take jobs with services of Consul, and register those here."),
-        many("only", f"Only this kind: {', '.join(_KIND_NAMES)}. Repeatable.", "kind"),
-        many("node", "The node here for the volumes of a node there. Repeatable.", "old=new"),
-        text("source-namespace", "Only this namespace; all without it.", "namespace"),
-        text("source-region", "The region of the source to read.", "region"),
-        text("source-token", "The source's token. Overrides NOMAD_SOURCE_TOKEN.", "token"),
-        text("source-ca-cert", "File with the CA of the source.", "path"),
-        text("source-client-cert", "File with the client certificate for the source.", "path"),
-        text("source-client-key", "File with its key.", "path"),
-        text("source-tls-server-name", "The name in the source's certificate.", "name"),
-        Flag("source-tls-skip-verify", "Do not check the source's certificate."),
+        Flag("dry-run", "Report what would be copied without making changes."),
+        Flag(
+            "stopped",
+            "Copy jobs without starting them. To start them later, rerun the command without this flag.",
+        ),
+        Flag("overwrite", "Replace existing objects that differ from the source."),
+        Flag(
+            "consul-services",
+            "Copy jobs that use Consul services, and switch them to built-in service discovery.",
+        ),
+        many(
+            "only",
+            f"Copy only this object type: {', '.join(_KIND_NAMES)}. Can be repeated.",
+            "kind",
+        ),
+        many(
+            "node",
+            "Map a source node to the destination node that gets its volumes. Can be repeated.",
+            "old=new",
+        ),
+        text(
+            "source-namespace", "Copy only this namespace. Defaults to all namespaces.", "namespace"
+        ),
+        text("source-region", "The source region to read from.", "region"),
+        text(
+            "source-token", "The ACL token for the source. Overrides NOMAD_SOURCE_TOKEN.", "token"
+        ),
+        text("source-ca-cert", "The CA certificate file used to verify the source.", "path"),
+        text("source-client-cert", "The client certificate file for the source.", "path"),
+        text(
+            "source-client-key", "The private key file for the source client certificate.", "path"
+        ),
+        text(
+            "source-tls-server-name",
+            "The server name to expect in the source's certificate.",
+            "name",
+        ),
+        Flag("source-tls-skip-verify", "Skip verification of the source's certificate."),
         JSON,
     ),
     operands=(1, 1),
     examples=("nomadpy migrate-from -dry-run https://nomad.example.com:4646",),
 )
 def migrate_from(call: Call) -> int:
-    """Copy, and report also when a cluster stops answering."""
+    """Copy the objects and print the report, even if a cluster stops responding."""
     options = call.options
     only = [name for given in options.many("only") for name in given.split(",")]
     if unknown := [name for name in only if name not in _KIND_NAMES]:
@@ -65,7 +91,7 @@ def migrate_from(call: Call) -> int:
         )
     nodes = dict(given.partition("=")[::2] for given in options.many("node"))
     if not all(nodes.values()):
-        raise UsageError("invalid value for flag -node: write OLD=NEW with the names of two nodes")
+        raise UsageError("invalid value for flag -node: use OLD=NEW, where both are node names")
     namespace = options.text("source-namespace").strip("*")
     source, namespaces, outcomes = _open_source(call, namespace)
     target = Client(call.client.settings._replace(namespace=""))
@@ -85,7 +111,7 @@ def migrate_from(call: Call) -> int:
     except CliError as error:
         cause = str(error).partition("\n")[0]
         raise CliError(
-            f"{cause}\nThe copy is incomplete. Run the command again to go on."
+            f"{cause}\nThe copy is incomplete. Run the command again to resume."
         ) from error
     finally:
         _report(call, outcomes)
@@ -93,7 +119,7 @@ def migrate_from(call: Call) -> int:
 
 
 def _open_source(call: Call, namespace: str) -> tuple[Client, list[str], list[Outcome]]:
-    """The source, the namespaces to copy, and what the report must say about its token."""
+    """Return the source client, the namespaces to copy, and any report entries about its token."""
     settings = _source_settings(call)
     try:
         source = Client(settings, answer_s=ANSWER_S)
@@ -102,28 +128,34 @@ def _open_source(call: Call, namespace: str) -> tuple[Client, list[str], list[Ou
     except CliError as error:
         message = str(error)
         if isinstance(error, ApiError) and error.code == 403:
-            message = "The source refuses the request. Set NOMAD_SOURCE_TOKEN to a management token of it."
+            message = (
+                "The source denied the request. Set NOMAD_SOURCE_TOKEN to a management token for the source "
+                "cluster."
+            )
         for general, own in _ADVICE_FOR_SOURCE.items():
             message = message.replace(general, own)
         raise CliError(message) from error
     if namespace and namespace not in names:
-        raise CliError(f'The source shows no namespace "{namespace}". It has: {", ".join(names)}')
+        raise CliError(
+            f'Namespace "{namespace}" not found in the source. Available namespaces: {", ".join(names)}'
+        )
     if not names:
         raise CliError(
-            "The source shows no namespace. Set NOMAD_SOURCE_TOKEN to a management token of it."
+            "No namespaces are visible in the source. Set NOMAD_SOURCE_TOKEN to a management token for "
+            "the source cluster."
         )
     return source, [namespace] if namespace else names, outcomes
 
 
 def _source_settings(call: Call) -> Settings:
-    """Nothing is taken over from this cluster's settings: its token must not go to another one."""
+    """Build the source settings from scratch, so that the destination's token is never sent to the source."""
     options = call.options
     token = (options.text("source-token") or os.environ.get("NOMAD_SOURCE_TOKEN", "")).strip()
     if not (token.isascii() and token.isprintable()):
-        raise CliError("The source's token has characters that no token has.")
+        raise CliError("The source token contains invalid characters.")
     if not _ADDRESS.fullmatch(call.operand()):
         raise UsageError(
-            "Write the source as http://HOST:PORT or https://HOST:PORT, without a user or a path"
+            "The source address must be http://HOST:PORT or https://HOST:PORT, with no username or path"
         )
     return Settings(
         address=call.operand().rstrip("/"),
@@ -138,10 +170,10 @@ def _source_settings(call: Call) -> Settings:
 
 
 def _check_token(source: Client) -> list[Outcome]:
-    """Nomad shortens lists for other tokens than management ones without a word. Only those may list tokens."""
+    """Check for a management token by listing tokens. Nomad silently filters lists for any other token."""
     if source.raw("GET", "/v1/acl/tokens", query={"per_page": 1}).status != 403:
         return []
-    note = "whatever the source hides from this token: set NOMAD_SOURCE_TOKEN to a management token"
+    note = "objects hidden from this token: set NOMAD_SOURCE_TOKEN to a management token"
     return [Outcome("*", "*", "*", NOT_TAKEN, [note])]
 
 
@@ -169,4 +201,8 @@ def _report(call: Call, outcomes: list[Outcome]) -> None:
     summary = (
         ", ".join(f"{count} {result}" for result, count in sorted(counts.items())) or "0 objects"
     )
-    say(f"\nDry run, nothing was written. It would be: {summary}." if dry_run else f"\n{summary}.")
+    say(
+        f"\nThis was a dry run, and no changes were made. Expected result: {summary}."
+        if dry_run
+        else f"\n{summary}."
+    )

@@ -1,6 +1,6 @@
-"""Copy object after object, each after those that it may refer to, and say what became of it.
+"""Copies objects in dependency order and records each outcome.
 
-Nothing is recorded between runs: each compares both clusters anew, so an interrupted run is completed by the next.
+No state is kept between runs. Each run compares both clusters, so rerunning completes an interrupted copy.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ NOT_TAKEN = "not taken"
 
 
 class Outcome(NamedTuple):
-    """A row of the report. result: created, updated, unchanged, skipped or NOT_TAKEN."""
+    """A report row. `result` is created, updated, unchanged, skipped, or NOT_TAKEN."""
 
     kind: str
     namespace: str
@@ -40,9 +40,9 @@ class Outcome(NamedTuple):
 
 
 def copy_all(setting: Setting, namespaces: list[str], only: Collection[str]) -> Iterator[Outcome]:
-    """only: names of kinds, none for all. Raises CliError when a cluster does not answer."""
+    """Copy the kinds listed in `only`, or all kinds if it is empty. Raises CliError if a cluster does not respond."""
     for kind in (make(setting) for make in KINDS if not only or make.name in only):
-        # A list of all namespaces at once would silently leave out those that the token may not read.
+        # Listing all namespaces in one request would silently omit those that the token cannot read.
         for namespace in namespaces if kind.namespaced else [""]:
             try:
                 rows = kind.rows(namespace)
@@ -70,9 +70,9 @@ def _copy(kind: Kind, item: Item) -> str:
         differences = ", ".join(kind.differences(item, item.present))
         if differences and not kind.setting.overwrite:
             raise NotTakenError(
-                f"it exists here and differs in {differences}: -overwrite replaces it"
+                f"already exists with different {differences}: use -overwrite to replace it"
             )
-        item.notes = [f"differed in {differences}"] if differences else []
+        item.notes = [f"updated {differences}"] if differences else []
         item.notes += ["started"] if kind.is_due(item) else []
         if not item.notes:
             return "unchanged"

@@ -1,4 +1,4 @@
-"""Copy jobs: take out what Nomad has added to them, and decide which may start."""
+"""Copies jobs, removing what Nomad added to them and deciding which ones to start."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _FOREIGN_FUNCTION = re.compile(
 
 
 class Jobs(Kind):
-    """The newest version of each job, with the counts that it has now."""
+    """Copies the latest version of each job, with its current counts."""
 
     name, list_path, path = "job", "/v1/jobs", "/v1/job"
     key, namespaced = "ID", True
@@ -25,7 +25,7 @@ class Jobs(Kind):
     )
 
     def rows(self, namespace: str) -> list[Json]:
-        """The children of a job, which may be thousands, are one row."""
+        """Collapse a job's children, which can number in the thousands, into one row."""
         rows = super().rows(namespace)
         children = Counter(row["ParentID"] for row in rows if row["ParentID"])
         return [
@@ -36,7 +36,7 @@ class Jobs(Kind):
     def read(self, item: Item) -> Json:
         if "Runs" in item.row:
             raise SkippedError(
-                f"dispatched or periodic runs ({item.row['Runs']}) end where they are"
+                f"dispatched or periodic runs ({item.row['Runs']}) will finish in the source cluster"
             )
         job = {**super().read(item), "Region": self.setting.region}
         for group in job["TaskGroups"]:
@@ -44,7 +44,7 @@ class Jobs(Kind):
             _forget_policy_ids(group)
             item.notes += self._without_consul(group)
             item.notes += [
-                f'task "{task["Name"]}" waits until a package brings the driver {task["Driver"]}'
+                f'task "{task["Name"]}" will not run until a plugin provides the {task["Driver"]} driver'
                 for task in group["Tasks"]
                 if task["Driver"] in _MISSING_DRIVERS
             ]
@@ -55,7 +55,7 @@ class Jobs(Kind):
         return job
 
     def differences(self, item: Item, present: Json) -> list[str]:
-        """The server compares, because it knows the defaults. Whether the job is stopped does not count."""
+        """Have the server compare the jobs, because it knows the defaults. Ignore whether the job is stopped."""
         body = {"Job": {**item.wanted, "Stop": present["Stop"]}, "Diff": True}
         diff = self.setting.target.put(f"{self.place(item)}/plan", body, item.query)["Diff"]
         return [
@@ -66,7 +66,7 @@ class Jobs(Kind):
         ]
 
     def is_due(self, item: Item) -> bool:
-        """A job that an earlier run with -stopped has copied starts now. One that has run here stays as it is."""
+        """Start a job that an earlier run copied with -stopped, unless it has already run in this cluster."""
         if item.wanted["Stop"] or not (item.present and item.present["Stop"]):
             return False
         versions = self.setting.target.get(f"{self.place(item)}/versions", item.query)["Versions"]
@@ -85,15 +85,15 @@ class Jobs(Kind):
         if job["Type"] in ("batch", "sysbatch") and not (
             job["Periodic"] or job["ParameterizedJob"]
         ):
-            return "a batch job would do its work a second time"
+            return "starting a batch job would repeat its work"
         if any(_keeps_data(group) for group in job["TaskGroups"]):
-            return "it has volumes or a sticky disk. Move the data, then use `nomadpy job start`"
+            return "it has volumes or a sticky disk. Move the data, then run `nomadpy job start`"
         return "-stopped" if self.setting.stopped else ""
 
     def _validate(self, item: Item, job: Json) -> None:
         found = self.setting.target.put("/v1/validate/job", {"Job": job}, item.query)
         faults = found["ValidationErrors"] or list(filter(None, [found["Error"]]))
-        # A dry run has not made the namespaces and pools that it reports as created.
+        # A dry run does not actually create the namespaces and pools that it reports as created.
         expected = tuple(
             f'in nonexistent {kind.replace("-", " ")} "{name}"'
             for kind in ("namespace", "node-pool")
@@ -111,7 +111,7 @@ class Jobs(Kind):
         item.notes += [note for note in notes if not any(text in note for text in coming)]
 
     def _without_consul(self, group: Json) -> list[str]:
-        """Hand the group's services of Consul to this cluster, and return notes of that."""
+        """Switch a group's Consul services to built-in service discovery, and return notes for the report."""
         services = [
             service
             for owner in (group, *group["Tasks"])
@@ -122,32 +122,37 @@ class Jobs(Kind):
             return []
         if not self.setting.consul_services:
             raise NotTakenError(
-                f'service "{services[0]["Name"]}" is in Consul: -consul-services registers it here instead'
+                f'service "{services[0]["Name"]}" uses Consul: '
+                "pass -consul-services to use built-in service discovery instead"
             )
         for service in services:
             service.update(Provider="" if service.get("Connect") else "nomad", Identity=None)
-        # Nomad has added Envoy, and constraints that only nodes with Consul meet.
+        # Nomad added Envoy and constraints that only nodes running Consul satisfy.
         group["Tasks"] = [t for t in group["Tasks"] if not t["Kind"].startswith("connect-proxy:")]
         for owner in (group, *group["Tasks"]):
             owner["Constraints"] = [
                 one for one in owner["Constraints"] or [] if "${attr.consul." not in one["LTarget"]
             ]
-        return [f'service "{one["Name"]}" is registered here, not in Consul' for one in services]
+        return [
+            f'service "{one["Name"]}" now uses built-in service discovery instead of Consul'
+            for one in services
+        ]
 
 
 def _refuse_unsupported(group: Json) -> None:
-    """Refuse what the servers would accept although it can never run."""
+    """Reject jobs that the servers would accept but could never run."""
     if any(volume["Type"] == "csi" for volume in (group.get("Volumes") or {}).values()):
-        raise NotTakenError(f'group "{group["Name"]}" has a CSI volume: use a host volume')
+        raise NotTakenError(f'group "{group["Name"]}" has a CSI volume: use a host volume instead')
     for task in group["Tasks"]:
         if task.get("Vault"):
-            raise NotTakenError(f'task "{task["Name"]}" uses Vault: put its secrets in variables')
+            raise NotTakenError(f'task "{task["Name"]}" uses Vault: move its secrets to variables')
         if task.get("CSIPluginConfig"):
-            raise NotTakenError(f'task "{task["Name"]}" is a CSI plugin, and there is no CSI here')
+            raise NotTakenError(f'task "{task["Name"]}" is a CSI plugin, which is not supported')
         for template in task.get("Templates") or []:
             if found := _FOREIGN_FUNCTION.search(template.get("EmbeddedTmpl") or ""):
                 raise NotTakenError(
-                    f'a template of task "{task["Name"]}" reads Consul or Vault by `{found[1]}`: use nomadVar'
+                    f'a template in task "{task["Name"]}" reads Consul or Vault with `{found[1]}`: '
+                    "use nomadVar instead"
                 )
 
 

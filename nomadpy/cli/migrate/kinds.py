@@ -1,4 +1,4 @@
-"""The kinds of objects that are copied, but for jobs: where each is read, what of it counts, and how it is written."""
+"""How each kind of object other than jobs is read, compared, and written."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from nomadpy.cli.migrate.reading import Json, one_of, optional_rows, rows_of
 
 
 class SkippedError(Exception):
-    """An object is of a sort that is never copied, which is no failure."""
+    """The object is of a type that is never copied. This is not a failure."""
 
 
 class NotTakenError(Exception):
-    """An object cannot be copied. The message says why, and what to do."""
+    """The object cannot be copied. The message gives the reason and the next step."""
 
 
 @dataclass(frozen=True)
 class Setting:
-    """Both clusters and the user's choices. namespace: "" for all. nodes: new names by old ones.
+    """Both clusters and the user's options. `namespace` is "" for all, and `nodes` maps old node names to new ones.
 
-    planned: the names of what a dry run would have written so far, by kind.
+    `planned` holds the names of the objects that a dry run would have written so far, by kind.
     """
 
     source: Client
@@ -42,7 +42,7 @@ class Setting:
 
 @dataclass
 class Item:
-    """One object. row: as the source lists it. wanted: as it shall be here. present: as it is here."""
+    """One object: its source list entry (`row`), desired state (`wanted`), and destination state (`present`)."""
 
     namespace: str
     name: str
@@ -53,12 +53,12 @@ class Item:
 
     @property
     def query(self) -> Query:
-        """What places a request in the object's namespace."""
+        """The query parameters that select the object's namespace."""
         return {"namespace": self.namespace or None}
 
 
 class Kind:
-    """Objects that are read and written at `path`/NAME. Methods raise the two errors above, ApiError and CliError."""
+    """A kind of object stored at `path`/NAME. Methods raise the two errors above, ApiError, and CliError."""
 
     name: ClassVar[str]
     list_path: ClassVar[str]
@@ -71,31 +71,31 @@ class Kind:
         self.setting = setting
 
     def rows(self, namespace: str) -> list[Json]:
-        """The source's list."""
+        """List the objects in the source."""
         return optional_rows(self.setting.source, self.list_path, {"namespace": namespace or None})
 
     def place(self, item: Item) -> str:
-        """The object's path in the API."""
+        """Return the object's API path."""
         return f"{self.path}/{escaped(item.name)}"
 
     def read(self, item: Item) -> Json:
-        """The source's object, as it shall be here."""
+        """Read the source object and convert it to its desired state."""
         found = one_of(self.setting.source, self.place(item), item.query)
         if found is None:
-            raise SkippedError("it was deleted meanwhile")
+            raise SkippedError("it was deleted during the copy")
         return self.content(found)
 
     def content(self, found: Json) -> Json:
-        """An object without what each cluster sets by itself."""
+        """Return an object without its cluster-generated fields."""
         own = ("CreateIndex", "ModifyIndex", "CreateTime", "ModifyTime", "Hash", *self.not_copied)
         return {name: value for name, value in found.items() if name not in own}
 
     def find(self, item: Item) -> Json | None:
-        """The object of the same name here."""
+        """Return the destination object with the same name."""
         return one_of(self.setting.target, self.place(item), item.query)
 
     def differences(self, item: Item, present: Json) -> list[str]:
-        """The names of the fields that differ. Never their values, which may be secrets."""
+        """Return the names of the fields that differ. Values are omitted because they may be secrets."""
         here = self.content(present)
         return [
             name
@@ -104,7 +104,7 @@ class Kind:
         ]
 
     def is_due(self, item: Item) -> bool:  # noqa: ARG002
-        """Whether to write an object although it is here and does not differ."""
+        """Return whether to write an object even though an identical one exists."""
         return False
 
     def write(self, item: Item) -> None:
@@ -127,7 +127,9 @@ class Quotas(Kind):
             {**one, "Hash": None, "Region": self.setting.region} for one in found["Limits"] or []
         ]
         if len(limits) > 1:
-            raise NotTakenError("it limits several regions: write one with `nomadpy quota apply`")
+            raise NotTakenError(
+                "it has limits for multiple regions: recreate it with `nomadpy quota apply`"
+            )
         return {**super().content(found), "Limits": limits}
 
 
@@ -146,7 +148,7 @@ class Policies(Kind):
 
     def read(self, item: Item) -> Json:
         if item.name == "anonymous":
-            item.notes.append("it applies to every request without a token")
+            item.notes.append("it applies to all unauthenticated requests")
         return super().read(item)
 
 
@@ -175,9 +177,9 @@ class Variables(Kind):
     def read(self, item: Item) -> Json:
         variable = super().read(item)
         if not variable.get("Items"):
-            raise SkippedError("it is only a lock, which its holder takes again")
+            raise SkippedError("it contains only a lock, which its holder will reacquire")
         if item.row.get("Lock"):
-            item.notes.append("without its lock")
+            item.notes.append("copied without its lock")
         return variable
 
     def write(self, item: Item) -> None:
@@ -186,13 +188,15 @@ class Variables(Kind):
             self.setting.target.put(self.place(item), item.wanted, {**item.query, "cas": index})
         except ApiError as error:
             if error.code == 409:
-                # The body of this answer is the variable, with its items.
-                raise NotTakenError("it is locked here, or was changed meanwhile") from None
+                # The response body contains the variable's items.
+                raise NotTakenError(
+                    "it is locked in the destination or was modified during the copy"
+                ) from None
             raise
 
 
 class HostVolumes(Kind):
-    """A volume is known by its name and the name of its node, because ids differ between clusters."""
+    """Host volumes, matched by volume name and node name because IDs differ between clusters."""
 
     name, list_path, path = "volume", "/v1/volumes?type=host", "/v1/volume/host"
     namespaced = True
@@ -209,9 +213,9 @@ class HostVolumes(Kind):
         ids = [node["ID"] for node in self._ready_nodes if node["Name"] == new]
         if len(ids) != 1:
             raise NotTakenError(
-                f'{len(ids)} ready nodes here are named "{new}": choose one with -node {old}=NAME'
+                f'{len(ids)} ready destination nodes are named "{new}": choose one with -node {old}=NAME'
             )
-        item.notes.append(f"its files are not copied: they are in {volume['HostPath']} on {old}")
+        item.notes.append(f"its data is not copied and remains in {volume['HostPath']} on {old}")
         if volume["PluginID"]:
             del volume["HostPath"], volume["CapacityBytes"]
         return {**volume, "NodeID": ids[0]}
@@ -240,7 +244,7 @@ class HostVolumes(Kind):
 
 
 class Reported(Kind):
-    """Objects that are never copied, and are listed so that none is overlooked."""
+    """Objects that are never copied but are listed in the report so that they are not overlooked."""
 
     reason: ClassVar[str]
 
@@ -250,12 +254,12 @@ class Reported(Kind):
 
 class CsiVolumes(Reported):
     name, list_path, key, namespaced = "csi-volume", "/v1/volumes?type=csi", "ID", True
-    reason = "there is no CSI here: mount it on a node, and use `nomadpy volume register`"
+    reason = "CSI is not supported: mount the volume on a node and run `nomadpy volume register`"
 
 
 class Tokens(Reported):
     name, list_path = "token", "/v1/acl/tokens"
-    reason = "make a new one with `nomadpy acl token create`"
+    reason = "create a new one with `nomadpy acl token create`"
 
     def rows(self, namespace: str) -> list[Json]:
         return [{"Name": row["Name"] or row["AccessorID"]} for row in super().rows(namespace)]
@@ -263,4 +267,4 @@ class Tokens(Reported):
 
 class AuthMethods(Reported):
     name, list_path = "auth-method", "/v1/acl/auth-methods"
-    reason = "make it and its binding rules anew, with this cluster's addresses"
+    reason = "recreate it and its binding rules with this cluster's addresses"

@@ -1,4 +1,4 @@
-"""Read lists page by page, and single objects, from either cluster."""
+"""Reads paginated lists and single objects from either cluster."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NO_ACCESS_CONTROL = "ACL support disabled"
 
 
 def rows_of(client: Client, path: str, query: Query | None = None) -> list[Json]:
-    """All rows of a list. Raises ApiError, CliError."""
+    """Return all rows of a list. Raises ApiError or CliError."""
     rows: list[Json] = []
     tokens: set[str] = set()
     page = {**(query or {}), "per_page": PAGE_ROWS}
@@ -33,18 +33,19 @@ def rows_of(client: Client, path: str, query: Query | None = None) -> list[Json]
             return rows
         if token in tokens or max(len(rows), len(tokens) * PAGE_ROWS) >= MAX_ROWS:
             raise CliError(
-                f"The list {where} does not end. Check that no proxy drops the parameter next_token."
+                f"Pagination of {where} is stuck in a loop. "
+                "Check whether a proxy is dropping the next_token parameter."
             )
         tokens.add(token)
         page["next_token"] = token
 
 
 def optional_rows(client: Client, path: str, query: Query | None = None) -> list[Json]:
-    """The same; none where the cluster's version, edition or configuration has no such objects."""
+    """Like `rows_of`, but return no rows if the cluster's version, edition, or configuration lacks the object type."""
     try:
         return rows_of(client, path, query)
     except ApiError as error:
-        # Before Nomad 1.6, "pools" is taken for the id of a node.
+        # Before Nomad 1.6, "pools" is interpreted as a node ID.
         too_old = path == "/v1/node/pools" and "UUID must be" in error.body
         if error.code in (404, 501) or NO_ACCESS_CONTROL in error.body or too_old:
             return []
@@ -52,7 +53,7 @@ def optional_rows(client: Client, path: str, query: Query | None = None) -> list
 
 
 def one_of(client: Client, path: str, query: Query | None = None) -> Json | None:
-    """An object, or None when it does not exist. Raises ApiError, CliError."""
+    """Return an object, or None if it does not exist. Raises ApiError or CliError."""
     try:
         found: Json | None = client.get(path, query, doing=f"reading {client.settings.address}")
     except ApiError as error:
@@ -64,10 +65,10 @@ def one_of(client: Client, path: str, query: Query | None = None) -> Json | None
 
 def _decoded(body: bytes, where: str) -> list[Json]:
     try:
-        # A Nomad without dynamic host volumes answers for their list with an empty body.
+        # Nomad versions without dynamic host volumes return an empty body for that list.
         rows = json.loads(body or b"[]") or []
     except (ValueError, RecursionError):
         rows = None
     if not (isinstance(rows, list) and all(isinstance(row, dict) for row in rows)):
-        raise CliError(f"{where} does not answer as Nomad's API does. Check the address.")
+        raise CliError(f"{where} did not return a Nomad API response. Check the address.")
     return rows

@@ -1,1 +1,1 @@
-"""Commands of nodes and node pools."""
+"""The node and node pool commands."""

@@ -1,4 +1,4 @@
-"""`node cleanup`: remove what a stopped client has left on this host."""
+"""The `node cleanup` command, which removes a stopped client's resources from this host."""
 
 from __future__ import annotations
 
@@ -13,20 +13,23 @@ from nomadpy.errors import NomadError
 
 @command(
     "node cleanup [options]",
-    """Remove what a stopped client has left on this host, before you uninstall nomadpy.
-
-Run it as the agent's user after stopping the agent. It removes containers, the service proxy, allocation networks, the bridge
-and its firewall rules, mounts and cgroups. It keeps the configuration, the data directory and host volumes.""",
+    "Remove the resources that a stopped client left on this host. "
+    "Run this before you uninstall nomadpy.\n\n"
+    "Stop the agent first, and run the command as the agent's user. "
+    "It removes containers, the service proxy, allocation networks, the bridge and its firewall rules, "
+    "mounts, and cgroups. It keeps the configuration, the data directory, and host volumes.",
     flags=(
         many(
-            "config", "The agent's configuration file or directory; default /etc/nomadpy.", "path"
+            "config",
+            "The agent's configuration file or directory. Defaults to /etc/nomadpy.",
+            "path",
         ),
         Flag("force", "Stop tasks that are still running."),
     ),
     general=False,
 )
 def cleanup(call: Call) -> int:
-    """Clean up, and print each step."""
+    """Clean up after a stopped client on this host."""
     from nomadpy.config.load import load
     from nomadpy.daemon.host_cleanup import clean_up
 

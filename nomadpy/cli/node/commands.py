@@ -1,4 +1,4 @@
-"""`node drain` and `node eligibility`: commands that change a node."""
+"""The `node drain` and `node eligibility` commands."""
 
 from __future__ import annotations
 
@@ -15,18 +15,22 @@ from nomadpy.cli.node.status import self_node
 from nomadpy.cli.output import parse_duration, say, short
 
 _HOUR_NS = 3_600_000_000_000
-_SELF = Flag("self", "The node of the agent that is asked.")
+_SELF = Flag("self", "Use the node of the agent at -address.")
 
 
 @command(
     "node eligibility [options] <node>",
-    "Allow a node new work, or forbid it. What runs there stays.",
-    flags=(Flag("enable", "Allow."), Flag("disable", "Forbid."), _SELF),
+    "Enable or disable scheduling on a node. Running allocations are not affected.",
+    flags=(
+        Flag("enable", "Mark the node as eligible for new allocations."),
+        Flag("disable", "Mark the node as ineligible for new allocations."),
+        _SELF,
+    ),
     operands=(0, 1),
     examples=("nomadpy node eligibility -disable 9d1f6a20",),
 )
 def eligibility(call: Call) -> int:
-    """Change it."""
+    """Enable or disable scheduling on a node."""
     enable = _one_of(call, "enable", "disable")
     node = _node(call)
     word = "eligible" if enable else "ineligible"
@@ -40,25 +44,26 @@ def eligibility(call: Call) -> int:
 
 @command(
     "node drain [options] <node>",
-    "Move all work off a node (-enable), or end that (-disable). Follows until the node is empty.",
+    "Start (-enable) or cancel (-disable) a node drain. A drain migrates all allocations off the node. "
+    "By default, the command monitors the drain until it finishes.",
     flags=(
-        Flag("enable", "Drain."),
-        Flag("disable", "End the drain and make the node eligible."),
+        Flag("enable", "Start draining the node."),
+        Flag("disable", "Cancel the drain and mark the node as eligible."),
         text(
             "deadline",
-            "After this time what is left is stopped by force; 1h without the flag.",
+            "How long to wait before force-stopping the remaining allocations. Defaults to 1h.",
             "duration",
         ),
-        Flag("detach", "Do not follow."),
-        Flag("force", "Stop everything at once."),
-        Flag("ignore-system", "Leave allocations of system jobs."),
-        Flag("keep-ineligible", "With -disable: the node stays ineligible."),
-        text("m", "A note kept with the drain.", "message"),
-        many("meta", "key=value kept with the drain.", "key=value"),
-        Flag("monitor", "Follow a drain that goes on."),
-        Flag("no-deadline", "Wait without an end."),
+        Flag("detach", "Exit immediately instead of monitoring the drain."),
+        Flag("force", "Stop all allocations immediately."),
+        Flag("ignore-system", "Leave system job allocations running."),
+        Flag("keep-ineligible", "With -disable, keep the node ineligible."),
+        text("m", "A message to store with the drain.", "message"),
+        many("meta", "Metadata to store with the drain, as key=value.", "key=value"),
+        Flag("monitor", "Monitor a drain that is already in progress."),
+        Flag("no-deadline", "Wait indefinitely for allocations to migrate."),
         _SELF,
-        Flag("yes", "Do not ask."),
+        Flag("yes", "Skip the confirmation prompt."),
         VERBOSE,
     ),
     operands=(0, 1),
@@ -68,7 +73,7 @@ def eligibility(call: Call) -> int:
     ),
 )
 def drain(call: Call) -> int:
-    """Drain and follow."""
+    """Migrate all allocations off a node."""
     if call.options.on("monitor") and not call.options.on("enable"):
         return follow_drain(call, _node(call)["ID"])
     enable = _one_of(call, "enable", "disable")
@@ -77,7 +82,7 @@ def drain(call: Call) -> int:
     if note := call.options.text("m"):
         meta["message"] = note
     node = _node(call)
-    # Whoever shortened the id may mean another node. A script has nobody to ask.
+    # An ID prefix may match a different node than the user intended. Scripts cannot be prompted.
     unsure = bool(call.operands) and call.operand() != node["ID"] and sys.stdin.isatty()
     if unsure and not call.options.on("yes"):
         verb = "enable" if enable else "disable"
@@ -103,7 +108,7 @@ def _spec(call: Call) -> dict[str, Any]:
     options = call.options
     chosen = [n for n in ("deadline", "force", "no-deadline") if options.given.get(n)]
     if len(chosen) > 1:
-        raise UsageError(f"-{chosen[0]} and -{chosen[1]} exclude each other")
+        raise UsageError(f"-{chosen[0]} and -{chosen[1]} are mutually exclusive")
     deadline = _HOUR_NS
     if options.on("force"):
         deadline = -1
@@ -112,7 +117,7 @@ def _spec(call: Call) -> dict[str, Any]:
     elif given := options.text("deadline"):
         parsed = parse_duration(given)
         if parsed is None or parsed <= 0:
-            raise UsageError(f'The deadline "{given}" is not a duration such as 30m or 1h')
+            raise UsageError(f'-deadline must be a duration such as 30m or 1h, not "{given}"')
         deadline = parsed
     return {"Deadline": deadline, "IgnoreSystemJobs": options.on("ignore-system")}
 
@@ -120,22 +125,22 @@ def _spec(call: Call) -> dict[str, Any]:
 def _node(call: Call) -> dict[str, Any]:
     if call.options.on("self"):
         if call.operands:
-            raise UsageError("-self and a node exclude each other")
+            raise UsageError("Specify a node or -self, not both")
         return {"ID": self_node(call)}
     if not call.operands:
-        raise UsageError("A node is needed, or -self")
+        raise UsageError("Specify a node or -self")
     return find_node(call.client, call.operand())
 
 
 def _one_of(call: Call, yes: str, no: str) -> bool:
     on, off = call.options.on(yes), call.options.on(no)
     if on == off:
-        raise UsageError(f"Either -{yes} or -{no} is needed")
+        raise UsageError(f"Specify either -{yes} or -{no}")
     return on
 
 
 def _pair(word: str) -> tuple[str, str]:
     key, equals, value = word.partition("=")
     if not equals or not key:
-        raise CliError(f'-meta "{word}" is not key=value')
+        raise CliError(f'-meta must be key=value, not "{word}"')
     return key, value

@@ -1,4 +1,4 @@
-"""`node config` and `node meta`: what one client agent goes by, changed while it runs."""
+"""The `node config` and `node meta` commands, which change a running client's settings."""
 
 from __future__ import annotations
 
@@ -14,42 +14,45 @@ from nomadpy.cli.output import each_line, pairs, say, section
 _META = "/v1/client/metadata"
 _NODE = text(
     "node-id",
-    "The node: its id, or a prefix of it; the agent that is asked without it.",
+    "The node's ID or ID prefix. Defaults to the node of the agent at -address.",
     "node-id",
 )
 
 
 @command(
     "node config [options] [<server>...]",
-    "Show the servers that the agent talks to (-servers), or replace them (-update-servers).",
+    "Show (-servers) or replace (-update-servers) the list of servers that a client connects to.",
     flags=(
-        Flag("servers", "List them."),
+        Flag("servers", "List the client's servers."),
         JSON,
-        Flag("update-servers", "Talk to these instead: host or host:port of their rpc."),
+        Flag(
+            "update-servers",
+            "Replace the server list with the given RPC addresses, as host or host:port.",
+        ),
     ),
     operands=(0, None),
 )
 def config(call: Call) -> int:
-    """Show or replace."""
+    """Show or update a client's server list."""
     options = call.options
     if options.on("servers") == options.on("update-servers"):
-        raise UsageError("Give either -servers or -update-servers")
+        raise UsageError("Specify either -servers or -update-servers")
     if options.on("servers"):
         servers = call.client.get("/v1/agent/servers", doing="querying the server list")
         if not call.formatted(servers):
             say(each_line(servers))
         return 0
     if not call.operands:
-        raise UsageError("Name the servers")
+        raise UsageError("Specify at least one server address")
     query = "&".join(f"address={escaped(server)}" for server in call.operands)
     call.client.put(f"/v1/agent/servers?{query}", doing="updating the server list")
     say("Updated the server list")
     return 0
 
 
-@command("node meta read [options]", "Show the metadata of a node.", flags=(_NODE, JSON))
+@command("node meta read [options]", "Show a node's metadata.", flags=(_NODE, JSON))
 def read(call: Call) -> int:
-    """Read."""
+    """Show a node's metadata."""
     found = call.client.get(_META, _query(call.client, call), doing="querying metadata")
     if call.formatted(found):
         return 0
@@ -61,23 +64,23 @@ def read(call: Call) -> int:
 
 @command(
     "node meta apply [options] [<key>=<value>...]",
-    "Change the metadata of a node while it runs. Changes outlive its restarts; jobs are placed by them at once.",
-    flags=(_NODE, many("unset", "Keys to remove, with commas between them.", "keys")),
+    "Update a running node's metadata. Changes affect scheduling immediately and persist across restarts.",
+    flags=(_NODE, many("unset", "A comma-separated list of keys to remove.", "keys")),
     operands=(0, None),
     examples=("nomadpy node meta apply -node-id 9d1f6a20 rack=r12",),
 )
 def apply(call: Call) -> int:
-    """Apply."""
+    """Update a node's metadata."""
     changes: dict[str, str | None] = {}
     for word in call.operands:
         key, equals, value = word.partition("=")
         if not (key and equals):
-            raise UsageError(f'"{word}" is not key=value')
+            raise UsageError(f'Expected key=value, got "{word}"')
         changes[key] = value
     for names in call.options.many("unset"):
         changes.update(dict.fromkeys(filter(None, names.split(","))))
     if not changes:
-        raise UsageError("Name what is to change: key=value, or -unset key")
+        raise UsageError("Specify at least one key=value pair or -unset key")
     query = _query(call.client, call)
     body = {"NodeID": query.get("node_id", ""), "Meta": changes}
     call.client.ask("POST", _META, body=body, query=query, doing="applying metadata")

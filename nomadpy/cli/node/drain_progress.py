@@ -1,4 +1,4 @@
-"""Follow a drain until the node is empty: a live block on a terminal, one line an event elsewhere."""
+"""Monitors a drain, with a live display on a terminal and one line per event otherwise."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from nomadpy.printable import one_line
 
 Row = dict[str, Any]
 _LISTED = 8
-"""Allocations that a live block lists with the reason why they stay."""
+"""The number of remaining allocations that the live display lists."""
 
 
 def follow_drain(call: Call, identity: str) -> int:
-    """Follow until the drain is over. Raises CliError when the user ends it; the drain goes on."""
+    """Monitor a drain until it finishes. Raises CliError if the user interrupts, which does not cancel the drain."""
     live = is_terminal(sys.stdout) and not call.options.on("verbose")
     view = _Live(identity, colour=wants_colour(call.options, sys.stdout)) if live else _Lines()
     view.begin(identity)
@@ -36,7 +36,9 @@ def follow_drain(call: Call, identity: str) -> int:
         again = proposed(call.client.settings, "node drain", ["-monitor", short(identity)])
         end = proposed(call.client.settings, "node drain", ["-disable", short(identity)])
         raise CliError(
-            f"Monitoring ended; the drain goes on. Follow it again with: {again}\nEnd it with: {end}",
+            "Stopped monitoring. The drain is still in progress.\n"
+            f"To resume monitoring, run: {again}\n"
+            f"To cancel the drain, run: {end}",
             status=INTERRUPTED,
         ) from cause
     finally:
@@ -45,7 +47,9 @@ def follow_drain(call: Call, identity: str) -> int:
     view.over(f'Drain of node "{short(identity)}" is {last}')
     event = (node.get("Events") or [{}])[-1]
     if groups := (event.get("Details") or {}).get("below_availability"):
-        say(f"    Its deadline took groups below their availability: {one_line(groups)}")
+        say(
+            f"    The deadline forced these groups below their minimum availability: {one_line(groups)}"
+        )
     return 0
 
 
@@ -75,7 +79,7 @@ def _named(alloc: Row) -> str:
 
 
 class _Lines:
-    """One line for each change."""
+    """Prints one line per change."""
 
     def __init__(self) -> None:
         self._before = ""
@@ -84,7 +88,7 @@ class _Lines:
 
     def begin(self, identity: str) -> None:
         say(
-            f'==> {stamp()}: Monitoring node "{short(identity)}": Ctrl-C to detach, the drain goes on'
+            f'==> {stamp()}: Monitoring node "{short(identity)}": Ctrl-C to detach without canceling the drain'
         )
 
     def show(self, allocs: list[Row], progress: Row) -> None:
@@ -108,14 +112,14 @@ class _Lines:
         say(f"    {stamp()}: {text}")
 
     def close(self) -> None:
-        """Nothing stays open."""
+        """Do nothing, because there is nothing to close."""
 
     def over(self, text: str) -> None:
         say(f"==> {stamp()}: {text}")
 
 
 class _Live:
-    """What is left and why, painted anew in place."""
+    """A live display of the remaining allocations and why each is still on the node."""
 
     def __init__(self, identity: str, *, colour: bool) -> None:
         self._now = SystemClock().monotonic
@@ -127,7 +131,7 @@ class _Live:
         self._block = LiveBlock(self._lines, colour=colour)
 
     def begin(self, identity: str) -> None:
-        """The block has begun already."""
+        """Do nothing, because the display has already started."""
 
     def show(self, allocs: list[Row], progress: Row) -> None:
         left = _left(allocs, progress)

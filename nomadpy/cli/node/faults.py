@@ -1,4 +1,4 @@
-"""Faults of nodes as users write them, and the requests for them."""
+"""Parses node fault specifications and calls the fault API."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from nomadpy.cli.client import Client, Query, Settings, escaped
 from nomadpy.cli.errors import ApiError, CliError
 
 ANSWER_S = 20.0
-"""Longer than a server waits for a node to begin or stop a fault."""
+"""Longer than a server waits for a node to start or stop a fault."""
 FORMS = (
     "kill-leader, kill-agent=NODE, pause-agent=NODE, restart-agent=NODE, kill-task=JOB, packet-slow=200ms:NODE, "
     "packet-loss=30%:NODE, partition=NODE, disk-full=NODE, clock-skew=-30s:NODE, memory-pressure=512MiB:NODE or "
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class Wanted(NamedTuple):
-    """target: a job for kill-task, else a node; "" is the leader."""
+    """A requested fault. `target` is a job for kill-task and otherwise a node, with "" meaning the leader."""
 
     kind: str
     amount: str = ""
@@ -29,7 +29,7 @@ class Wanted(NamedTuple):
 
 
 def parse_fault(words: str) -> Wanted | None:
-    """Read one of FORMS; None for anything else. The node checks the amount."""
+    """Parse one of FORMS, or return None. The node validates the amount."""
     from nomadpy.models.faults import KINDS
 
     if words == "kill-leader":
@@ -40,12 +40,12 @@ def parse_fault(words: str) -> Wanted | None:
     if not KINDS[kind].example:
         return Wanted(kind, target=rest)
     amount, colon, target = rest.partition(":")
-    # An empty variable of the shell after the colon must not strike the leader.
+    # An empty shell variable after the colon must not target the leader.
     return None if colon and not target else Wanted(kind, amount, target)
 
 
 class FaultApi:
-    """The routes of faults, at the first of several agents that answers: a fault may have struck some of them."""
+    """A fault API client that uses the first agent to respond, because a fault may have taken some agents down."""
 
     def __init__(
         self, settings: Settings, fallbacks: Sequence[str] = (), answer_s: float = ANSWER_S
@@ -55,23 +55,23 @@ class FaultApi:
 
     @property
     def address(self) -> str:
-        """Of the agent that answered last."""
+        """The address of the last agent that responded."""
         return self._clients[0].settings.address
 
     def begin(self, wanted: Wanted, duration_ns: int) -> Any:
-        """Ask for a fault. The request is sent once, because a second one could strike another leader."""
+        """Request a fault. Never retry, because a second request could hit a new leader."""
         return self._put("/v1/agent/fault", wanted, duration_ns)
 
     def check(self, wanted: Wanted, duration_ns: int) -> None:
-        """Raise ApiError when the fault would be refused."""
+        """Raise ApiError if the fault would be rejected."""
         self._put("/v1/agent/fault/check", wanted, duration_ns)
 
     def listed(self) -> Any:
-        """The running faults, and the servers."""
+        """Return the active faults and the servers."""
         return self._anywhere(lambda c: c.get("/v1/agent/faults", doing="listing faults"))
 
     def stop(self, fault_id: str) -> Any:
-        """Return when the fault is undone."""
+        """Stop a fault and wait until it is reverted."""
         path = f"/v1/agent/faults/{escaped(fault_id)}"
         return self._anywhere(lambda c: c.delete(path, doing="stopping the fault"))
 
@@ -80,7 +80,7 @@ class FaultApi:
         if wanted.kind == "kill-task":
             body["Job"] = wanted.target
         where = self._anywhere(lambda client: _place(client, wanted))
-        return self._clients[0].put(path, body, where, doing="asking for a fault")
+        return self._clients[0].put(path, body, where, doing="injecting the fault")
 
     def _anywhere(self, ask: Callable[[Client], T]) -> T:
         for _ in self._clients[1:]:
@@ -101,7 +101,7 @@ def _place(client: Client, wanted: Wanted) -> Query:
         return {"server_id": LEADER}
     nodes = client.get("/v1/nodes", doing="listing nodes") or []
     found = [node for node in nodes if wanted.target in (node["Name"], node["ID"])]
-    # A machine that was set up anew leaves a node of the same name that is down.
+    # A reinstalled machine leaves behind a down node with the same name.
     found.sort(key=lambda node: node["Status"] == "down")
     return {"node_id": found[0]["ID"]} if found else {"server_id": wanted.target}
 
@@ -110,5 +110,5 @@ def _node_of_job(client: Client, job: str) -> str:
     allocs = client.get(f"/v1/job/{escaped(job)}/allocations", doing="listing allocations")
     running = [(a["Name"], a["NodeID"]) for a in allocs or [] if a["ClientStatus"] == "running"]
     if not running:
-        raise CliError(f"No allocation of {job} runs")
+        raise CliError(f"Job {job} has no running allocations")
     return str(min(running)[1])

@@ -1,4 +1,4 @@
-"""`node identity` and `node intro`: signed tokens of nodes, and of those that are to join."""
+"""The `node identity` and `node intro` commands, which manage node identities and introduction tokens."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from nomadpy.cli.output import pairs, say, stamp
 
 @command(
     "node identity get [options] <node>",
-    "Show what the signed identity of a node says.",
+    "Show the claims in a node's signed identity.",
     flags=(JSON,),
     operands=(1, 1),
 )
 def get(call: Call) -> int:
-    """Print the claims."""
+    """Show a node's identity claims."""
     node = find_node(call.client, call.operand())
     found = call.client.get(
         "/v1/client/identity", {"node_id": node["ID"]}, doing="reading the node's identity"
@@ -30,31 +30,31 @@ def get(call: Call) -> int:
 
 @command(
     "node identity renew <node>",
-    "Have a node ask for another signed identity.",
+    "Tell a node to renew its signed identity.",
     operands=(1, 1),
 )
 def renew(call: Call) -> int:
-    """Ask the node."""
+    """Renew a node's identity."""
     node = find_node(call.client, call.operand())
     body = {"NodeID": node["ID"]}
     call.client.put("/v1/client/identity/renew", body, doing="renewing the node's identity")
-    say(f"Node {node['ID'][: call.id_length]} renews its identity")
+    say(f"Node {node['ID'][: call.id_length]} is renewing its identity")
     return 0
 
 
 @command(
     "node intro create [options]",
-    "Make a token with which one new node may join the cluster.",
+    "Create an introduction token that allows one new node to join the cluster.",
     flags=(
-        text("node-name", "The name that the node must have; without it any.", "name"),
-        text("node-pool", "The node pool that the node must be in; without it `default`.", "pool"),
-        text("ttl", "How long the token is good, such as 15m.", "duration"),
+        text("node-name", "The name the node must have. By default, any name is allowed.", "name"),
+        text("node-pool", "The node pool the node must join. Defaults to `default`.", "pool"),
+        text("ttl", "The token's lifetime, such as 15m.", "duration"),
         JSON,
     ),
     operands=(0, 0),
 )
 def introduce(call: Call) -> int:
-    """Print the token."""
+    """Create an introduction token for a new node."""
     options = call.options
     body = {
         "NodeName": options.text("node-name"),
@@ -62,7 +62,9 @@ def introduce(call: Call) -> int:
         "TTL": options.text("ttl") or 0,
     }
     path = "/v1/acl/identity/client-introduction-token"
-    answer = call.client.put(path, body, doing="making an introduction token")
+    answer = call.client.put(path, body, doing="creating an introduction token")
     if not call.formatted(answer):
-        say(f"Start the new node with: nomadpy agent -client-intro-token=TOKEN\n\n{answer['JWT']}")
+        say(
+            f"Set client.intro_token to this token in the new node's configuration:\n\n{answer['JWT']}"
+        )
     return 0

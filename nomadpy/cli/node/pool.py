@@ -1,4 +1,4 @@
-"""`node pool ...`: create, change, show and delete node pools, and list what is in them."""
+"""The `node pool` commands."""
 
 from __future__ import annotations
 
@@ -40,21 +40,21 @@ SCHEMA: Schema = {
     )
 }
 _PAGES = (
-    text("filter", "Only what matches this expression.", "filter"),
+    text("filter", "Filter the results with an expression.", "filter"),
     JSON,
-    text("page-token", "Begin at this token.", "token"),
-    number("per-page", "How many."),
+    text("page-token", "The pagination token to start from.", "token"),
+    number("per-page", "The number of results per page."),
 )
-EXAMPLE = """# Nodes join the pool by `client { node_pool = "example" }` in their configuration.
+EXAMPLE = """# To add a node to this pool, set `client { node_pool = "example" }` in its configuration.
 node_pool "example" {
-  description = "Nodes for examples"
+  description = "Example node pool"
 
-  # Shown with the pool, and free for your own use.
+  # Optional metadata for your own use.
   meta {
     environment = "test"
   }
 
-  # Without it the pool has the cluster's settings.
+  # Override the cluster's scheduler configuration for this pool.
   # scheduler_config {
   #   scheduler_algorithm             = "spread"
   #   memory_oversubscription_enabled = false
@@ -63,24 +63,28 @@ node_pool "example" {
 """
 EXAMPLE_JSON: Row = {
     "Name": "example",
-    "Description": "Nodes for examples",
+    "Description": "Example node pool",
     "Meta": {"environment": "test"},
 }
 
 
 @command(
     "node pool apply [options] <input>",
-    "Create a node pool, or change one. The specification is HCL or JSON; - reads it from standard input.",
-    flags=(Flag("json", "The file is JSON (also found out without the flag)."),),
+    "Create or update a node pool from an HCL or JSON specification. Use - to read from stdin.",
+    flags=(
+        Flag("json", "Parse the file as JSON. The format is detected automatically by default."),
+    ),
     operands=(1, 1),
     examples=("nomadpy node pool apply gpu.hcl",),
 )
 def apply(call: Call) -> int:
-    """Write it."""
+    """Create or update a node pool."""
     spec = read_spec(call.operand(), SCHEMA)
     pool = spec.get("NodePool", spec)
     if not pool.get("Name"):
-        raise CliError(f'{call.operand()} has no node pool: write node_pool "name" {{ ... }}')
+        raise CliError(
+            f'{call.operand()} does not define a node pool. Add a node_pool "name" {{ ... }} block.'
+        )
     call.client.put("/v1/node/pools", pool, doing="applying node pool")
     say(f'Successfully applied node pool "{pool["Name"]}"!')
     return 0
@@ -88,11 +92,11 @@ def apply(call: Call) -> int:
 
 @command(
     "node pool delete [options] <node-pool>",
-    "Delete a node pool that has no nodes and no jobs.",
+    "Delete a node pool. It must have no nodes or jobs.",
     operands=(1, 1),
 )
 def delete(call: Call) -> int:
-    """Delete it."""
+    """Delete a node pool."""
     name = call.operand()
     call.client.delete(f"/v1/node/pool/{escaped(name)}", doing="deleting node pool")
     say(f'Successfully deleted node pool "{name}"!')
@@ -103,7 +107,7 @@ def delete(call: Call) -> int:
     "node pool info [options] <node-pool>", "Show a node pool.", flags=(JSON,), operands=(1, 1)
 )
 def info(call: Call) -> int:
-    """Show it."""
+    """Show a node pool."""
     pool = _find(call.client, call.operand())
     if call.formatted(pool):
         return 0
@@ -122,27 +126,27 @@ def info(call: Call) -> int:
     if own:
         memory = own["MemoryOversubscriptionEnabled"]
         rows = [
-            ("Scheduler Algorithm", own["SchedulerAlgorithm"] or "the cluster's"),
-            ("Memory Oversubscription", "the cluster's" if memory is None else memory),
+            ("Scheduler Algorithm", own["SchedulerAlgorithm"] or "cluster default"),
+            ("Memory Oversubscription", "cluster default" if memory is None else memory),
         ]
         section("Scheduler Configuration", pairs(rows))
     else:
-        section("Scheduler Configuration", "The cluster's")
+        section("Scheduler Configuration", "Cluster default")
     return 0
 
 
 @command(
     "node pool init [options] [<filename>]",
-    "Write an example specification of a node pool, pool.nomad.hcl or pool.nomad.json without a name.",
+    "Create an example node pool specification. The file name defaults to pool.nomad.hcl or pool.nomad.json.",
     flags=(
-        text("out", "The form of the file: hcl (the default) or json.", "form"),
-        Flag("quiet", "Without comments."),
+        text("out", "The file format: hcl (the default) or json.", "form"),
+        Flag("quiet", "Omit comments."),
     ),
     operands=(0, 1),
     general=False,
 )
 def init(call: Call) -> int:
-    """Write a file that does not exist yet."""
+    """Create an example node pool specification."""
     form = call.options.text("out") or "hcl"
     if form not in ("hcl", "json"):
         raise UsageError(f'-out must be hcl or json, not "{form}"')
@@ -158,15 +162,15 @@ def init(call: Call) -> int:
 
 @command(
     "node pool jobs [options] <node-pool>",
-    "List the jobs of a node pool.",
+    "List the jobs in a node pool.",
     flags=_PAGES,
     operands=(1, 1),
 )
 def jobs(call: Call) -> int:
-    """List."""
+    """List the jobs in a node pool."""
     pool = _find(call.client, call.operand())
     path = f"/v1/node/pool/{escaped(pool['Name'])}/jobs"
-    rows = call.client.get(path, _page(call), doing="querying jobs of the node pool")
+    rows = call.client.get(path, _page(call), doing="querying node pool jobs")
     if not call.formatted(rows):
         everywhere = call.client.settings.namespace == "*"
         say(jobs_table(rows, namespaces=everywhere) if rows else "No jobs")
@@ -175,12 +179,12 @@ def jobs(call: Call) -> int:
 
 @command(
     "node pool scaling [options] <node-pool>",
-    "Show which nodes the servers add to a pool and remove from it, and why.",
+    "Show a node pool's autoscaling activity: which nodes are being added or removed, and why.",
     flags=(JSON,),
     operands=(1, 1),
 )
 def scaling(call: Call) -> int:
-    """Show the requests under way and the last events."""
+    """Show pending requests and recent events."""
     found = call.client.get(
         f"/v1/node/pool/{escaped(call.operand())}/scaling", doing="querying node pool scaling"
     )
@@ -198,7 +202,7 @@ def scaling(call: Call) -> int:
 
 @command("node pool list [options]", "List node pools.", flags=_PAGES)
 def list_(call: Call) -> int:
-    """List."""
+    """List node pools."""
     rows = call.client.get("/v1/node/pools", _page(call), doing="querying node pools")
     if not call.formatted(rows):
         say(_table(rows))
@@ -207,15 +211,15 @@ def list_(call: Call) -> int:
 
 @command(
     "node pool nodes [options] <node-pool>",
-    "List the nodes of a node pool.",
+    "List the nodes in a node pool.",
     flags=(*_PAGES, VERBOSE),
     operands=(1, 1),
 )
 def nodes(call: Call) -> int:
-    """List."""
+    """List the nodes in a node pool."""
     pool = _find(call.client, call.operand())
     path = f"/v1/node/pool/{escaped(pool['Name'])}/nodes"
-    rows = call.client.get(path, _page(call), doing="querying nodes of the node pool")
+    rows = call.client.get(path, _page(call), doing="querying node pool nodes")
     if not call.formatted(rows):
         say(nodes_table(call, rows) if rows else "No nodes")
     return 0
@@ -235,13 +239,15 @@ def _table(rows: list[Row]) -> str:
 
 
 def _find(client: Client, wanted: str) -> Row:
-    """The one node pool of this name, or whose name begins so. Raises CliError."""
+    """Return the node pool with this name or unique prefix. Raises CliError."""
     rows: list[Row] = client.get(
         "/v1/node/pools", {"prefix": wanted}, doing="retrieving node pools"
     )
     found = [row for row in rows if row["Name"] == wanted] or rows
     if not found:
-        raise CliError(f'No node pool "{wanted}". See them with: nomadpy node pool list')
+        raise CliError(
+            f'Node pool "{wanted}" not found. To list node pools, run: nomadpy node pool list'
+        )
     if len(found) > 1:
         raise CliError(f"Prefix matched multiple node pools\n\n{_table(found)}")
     return found[0]

@@ -1,4 +1,4 @@
-"""`node status`: show nodes."""
+"""The `node status` command."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ Row = dict[str, Any]
 
 @command(
     "node status [options] [<node>]",
-    "List the nodes, or show one: its resources, drivers and allocations.",
+    "List nodes, or show one node's resources, drivers, and allocations.",
     flags=(
-        Flag("allocs", "In the list: count the running allocations of each node."),
-        text("filter", "In the list: only nodes that match this expression.", "filter"),
+        Flag("allocs", "When listing nodes, include the number of running allocations."),
+        text("filter", "When listing nodes, filter the results with an expression.", "filter"),
         JSON,
-        Flag("os", "In the list: name the operating systems."),
-        text("page-token", "In the list: begin at this token.", "token"),
-        number("per-page", "In the list: how many."),
-        Flag("quiet", "In the list: only the ids."),
-        Flag("self", "The node of the agent that is asked."),
-        Flag("short", "Without resources and allocations."),
-        Flag("stats", "With what the host uses."),
+        Flag("os", "When listing nodes, include the operating system."),
+        text("page-token", "The pagination token to start from.", "token"),
+        number("per-page", "The number of results per page."),
+        Flag("quiet", "When listing nodes, print only their IDs."),
+        Flag("self", "Use the node of the agent at -address."),
+        Flag("short", "Omit resources and allocations."),
+        Flag("stats", "Include host resource usage."),
         UI,
         VERBOSE,
     ),
@@ -42,7 +42,7 @@ Row = dict[str, Any]
     examples=("nomadpy node status", "nomadpy node status -verbose 9d1f6a20"),
 )
 def status(call: Call) -> int:
-    """Show."""
+    """List nodes or show a node's status."""
     if call.options.on("self"):
         return _show(call, self_node(call))
     if call.operands:
@@ -66,18 +66,16 @@ def status(call: Call) -> int:
 
 
 def self_node(call: Call) -> str:
-    """The id of the node the asked agent runs. Raises CliError when it runs none."""
+    """Return the agent's own node ID. Raises CliError if the agent is not a client."""
     found = call.client.get("/v1/agent/self", doing="querying agent")
     identity = (found.get("stats") or {}).get("client", {}).get("node_id", "")
     if not identity:
-        raise CliError(
-            "The agent that was asked runs no client; name a node instead of using -self."
-        )
+        raise CliError("This agent is not a client. Specify a node instead of -self.")
     return str(identity)
 
 
 def nodes_table(call: Call, rows: list[Row]) -> str:
-    """The list of nodes."""
+    """Format the node list."""
     allocs: dict[str, int] = {}
     if call.options.on("allocs"):
         for row in rows:
@@ -162,7 +160,7 @@ def _show(call: Call, identity: str) -> int:
         if found.get("DeviceStats"):
             section("Device Resource Utilization", pairs(devices.utilization(found["DeviceStats"])))
             for device, figures in devices.figures(found["DeviceStats"]):
-                section(f"Device Stats of {device}", pairs(figures))
+                section(f"Device Stats for {device}", pairs(figures))
     stubs = [{**a, "JobVersion": (a.get("Job") or {}).get("Version", 0)} for a in allocs]
     section(
         "Allocations", allocs_table(stubs, call.id_length) if stubs else "No allocations placed"
@@ -179,12 +177,12 @@ def _devices(node: Row) -> None:
     for group in groups:
         known = devices.attributes(group)
         if known:
-            section(f"Device Group Attributes of {devices.name_of(group)}", pairs(known))
+            section(f"Device Group Attributes for {devices.name_of(group)}", pairs(known))
 
 
 def _pressure(node: Row) -> list[tuple[str, object]]:
     text = (node.get("Attributes") or {}).get(PRESSURE_ATTRIBUTE)
-    return [("Pressure", f"takes no new work: {text}")] if text else []
+    return [("Pressure", f"not accepting new allocations: {text}")] if text else []
 
 
 def _drain(node: Row) -> str:
@@ -196,7 +194,7 @@ def _drain(node: Row) -> str:
 
 
 def drain_progress(client: Client, node: Row) -> Row:
-    """What the drain of a node waits for; nothing without a drain, and from servers that do not tell it."""
+    """Return what a node's drain is waiting for. Empty if there is no drain or the servers do not report it."""
     if not node.get("DrainStrategy"):
         return {}
     try:
@@ -209,12 +207,12 @@ def drain_progress(client: Client, node: Row) -> Row:
 
 
 def why_it_stays(alloc: Row) -> str:
-    """A sentence on an allocation of a drain: the reason, and how long at most."""
+    """Describe why a draining allocation is still on the node and how long it can remain."""
     text, most = one_line(alloc["Description"]), format_duration(alloc["StopsWithin"])
     if alloc["Reason"] == "stopping":
         return text
     by = stamp_text(alloc["ToldBy"])
-    return text if by == "N/A" else f"{text}; until {by} at most, and {most} to stop"
+    return text if by == "N/A" else f"{text}; deadline {by}, plus up to {most} to stop"
 
 
 def _draining(client: Client, node: Row, id_length: int) -> None:
@@ -224,9 +222,9 @@ def _draining(client: Client, node: Row, id_length: int) -> None:
         for a in found.get("Allocations") or []
     ]
     if rows:
-        section("The Drain Waits For", table("ID|Job ID|Task Group|Why", rows))
+        section("Drain Waiting For", table("ID|Job ID|Task Group|Reason", rows))
     if hidden := found.get("Hidden"):
-        say(f"{hidden} more in namespaces that the token may not read")
+        say(f"{hidden} more in namespaces that your token cannot read")
 
 
 def _allocated(node: Row, allocs: list[Row]) -> str:

@@ -1,4 +1,4 @@
-"""`operator ...`: raft, autopilot, scheduler, keyring, metrics, and any request."""
+"""The `operator` commands for Raft, autopilot, the scheduler, metrics, and raw API requests."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ _PREEMPTION = {
 
 @command(
     "operator raft list-peers [options]",
-    "List the raft servers.",
-    flags=(Flag("stale", "Ask any server, also without a leader."), JSON),
+    "List the servers in the Raft configuration.",
+    flags=(Flag("stale", "Allow any server to respond, even if there is no leader."), JSON),
     examples=("nomadpy operator raft list-peers -stale",),
 )
 def raft_peers(call: Call) -> int:
-    """List."""
+    """List Raft peers."""
     query = {"stale": "true" if call.options.on("stale") else None}
     found = call.client.get("/v1/operator/raft/configuration", query, doing="listing peers")
     if call.formatted(found):
@@ -49,9 +49,11 @@ def raft_peers(call: Call) -> int:
     return 0
 
 
-@command("operator autopilot get-config [options]", "Show autopilot's settings.", flags=(JSON,))
+@command(
+    "operator autopilot get-config [options]", "Show the autopilot configuration.", flags=(JSON,)
+)
 def autopilot(call: Call) -> int:
-    """Show."""
+    """Show the autopilot configuration."""
     found = call.client.get(
         "/v1/operator/autopilot/configuration", doing="querying autopilot configuration"
     )
@@ -60,9 +62,9 @@ def autopilot(call: Call) -> int:
     return 0
 
 
-@command("operator autopilot health [options]", "Show the health of the servers.", flags=(JSON,))
+@command("operator autopilot health [options]", "Show the health of each server.", flags=(JSON,))
 def health(call: Call) -> int:
-    """Show; the answer of an unhealthy cluster has its own status and the same body."""
+    """Show server health. An unhealthy cluster returns a different status code with the same body."""
     import json
 
     answer = call.client.raw("GET", "/v1/operator/autopilot/health")
@@ -90,12 +92,12 @@ def health(call: Call) -> int:
 
 @command(
     "operator loops [options]",
-    "Show what each duty of the leader did last, how long that took, and its last error.",
+    "Show each of the leader's control loops, with its last run, duration, and last error.",
     flags=(JSON,),
 )
 def loops(call: Call) -> int:
-    """Show."""
-    found = call.client.get("/v1/operator/loops", doing="querying the leader's duties")
+    """Show the status of the leader's control loops."""
+    found = call.client.get("/v1/operator/loops", doing="querying the leader's control loops")
     if call.formatted(found):
         return 0
     rows = [
@@ -119,11 +121,11 @@ def loops(call: Call) -> int:
 
 @command(
     "operator capacity [options]",
-    "Show what the nodes that are ready have for allocations, and what is taken of it.",
+    "Show the total and allocated capacity of the cluster's ready nodes.",
     flags=(JSON,),
 )
 def capacity(call: Call) -> int:
-    """Show."""
+    """Show cluster capacity and utilization."""
     found = call.client.get("/v1/operator/capacity", doing="querying the cluster's capacity")
     if call.formatted(found):
         return 0
@@ -141,9 +143,11 @@ def capacity(call: Call) -> int:
     return 0
 
 
-@command("operator scheduler get-config [options]", "Show the scheduler's settings.", flags=(JSON,))
+@command(
+    "operator scheduler get-config [options]", "Show the scheduler configuration.", flags=(JSON,)
+)
 def scheduler(call: Call) -> int:
-    """Show."""
+    """Show the scheduler configuration."""
     found = call.client.get(
         "/v1/operator/scheduler/configuration", doing="querying scheduler configuration"
     )
@@ -167,17 +171,46 @@ def scheduler(call: Call) -> int:
 
 @command(
     "operator scheduler set-config [options]",
-    "Change the scheduler's settings; what is not named stays.",
+    "Update the scheduler configuration. Settings you omit are unchanged.",
     flags=(
-        number("check-index", "Only if the modify index is still this.", "index"),
-        number("node-limit-for-feasibility-checks", "How many nodes are looked at; 0 is all."),
-        text("scheduler-algorithm", "binpack, spread, balanced or gpu-aware.", "algorithm"),
-        *(text(name, "true or false.", "true|false") for name in (*_SWITCHES, *_PREEMPTION)),
+        number(
+            "check-index", "Apply the update only if the modify index matches this value.", "index"
+        ),
+        number(
+            "node-limit-for-feasibility-checks",
+            "The maximum number of nodes to consider for a placement. Use 0 for all nodes.",
+        ),
+        text(
+            "scheduler-algorithm",
+            "The scheduling algorithm: binpack, spread, balanced, or gpu-aware.",
+            "algorithm",
+        ),
+        text(
+            "memory-oversubscription",
+            "Allow tasks to use memory up to their memory_max.",
+            "true|false",
+        ),
+        text(
+            "reject-job-registration",
+            "Reject new and updated jobs.",
+            "true|false",
+        ),
+        text(
+            "pause-eval-broker", "Pause the eval broker, which stops all scheduling.", "true|false"
+        ),
+        *(
+            text(
+                name,
+                f"Allow {name.split('-')[1]} jobs to preempt lower-priority allocations.",
+                "true|false",
+            )
+            for name in _PREEMPTION
+        ),
     ),
     examples=("nomadpy operator scheduler set-config -scheduler-algorithm spread",),
 )
 def set_scheduler(call: Call) -> int:
-    """Read, change, write back if nobody else did meanwhile."""
+    """Update the configuration with a check-and-set write."""
     path = "/v1/operator/scheduler/configuration"
     config = call.client.get(path, doing="querying scheduler configuration")["SchedulerConfig"]
     options = call.options
@@ -196,7 +229,7 @@ def set_scheduler(call: Call) -> int:
     answer = call.client.put(path, config, query, doing="updating scheduler configuration")
     if not answer["Updated"]:
         raise CliError(
-            "The configuration was changed by someone else meanwhile; nothing was done. Try again."
+            "The configuration was modified concurrently, so your changes were not applied. Try again."
         )
     say("Scheduler configuration updated!")
     return 0
@@ -206,13 +239,13 @@ def set_scheduler(call: Call) -> int:
     "operator metrics [options]",
     "Print the agent's metrics.",
     flags=(
-        text("format", "json (the default) or prometheus.", "format"),
+        text("format", "The output format: json (the default) or prometheus.", "format"),
         JSON,
-        Flag("pretty", "Indent."),
+        Flag("pretty", "Pretty-print the JSON output."),
     ),
 )
 def metrics(call: Call) -> int:
-    """Print."""
+    """Print the agent's metrics."""
     kind = call.options.text("format")
     query = {"format": kind or None, "pretty": "1" if call.options.on("pretty") else None}
     answer = call.client.raw("GET", "/v1/metrics", query=query)
@@ -224,26 +257,27 @@ def metrics(call: Call) -> int:
 
 @command(
     "operator api [options] <path>",
-    "Send any request and print the answer's body. A body is read from standard input if it is not a terminal.",
+    "Send an HTTP API request and print the response body. "
+    "If stdin is not a terminal, it is sent as the request body.",
     flags=(
-        Flag("dryrun", "Print the curl command instead."),
-        text("filter", "The filter query parameter.", "filter"),
-        many("H", "A header.", "Name: value"),
-        Flag("verbose", "Also the status and headers, on standard error."),
-        text("X", "The method: GET, or PUT when there is a body.", "method"),
+        Flag("dryrun", "Print the equivalent curl command instead of sending the request."),
+        text("filter", "Set the filter query parameter.", "filter"),
+        many("H", "Add a request header. Can be repeated.", "Name: value"),
+        Flag("verbose", "Also print the response status and headers to stderr."),
+        text("X", "The HTTP method. Defaults to GET, or to PUT if there is a body.", "method"),
     ),
     operands=(1, 1),
     examples=("nomadpy operator api /v1/jobs",),
 )
 def api(call: Call) -> int:
-    """Ask."""
+    """Send a raw HTTP API request."""
     options = call.options
     path = call.operand()
     path = path if path.startswith("/") else f"/v1/{path.removeprefix('v1/')}"
     query = {"filter": options.text("filter") or None}
     method = options.text("X")
     if method and not (method.isascii() and method.isalpha()):
-        raise UsageError(f'-X is a method such as PUT, not "{method}"')
+        raise UsageError(f'-X must be an HTTP method such as PUT, not "{method}"')
     data: bytes | None = None
     if method not in ("GET", "DELETE") and not sys.stdin.isatty():
         data = sys.stdin.buffer.read() or None
@@ -255,7 +289,7 @@ def api(call: Call) -> int:
         url = call.client.settings.address + call.client.target(path, query)
         words = ["curl", "-X", method]
         words += [word for n, v in headers.items() for word in ("-H", f"{n}: {v}")]
-        # The shell fills in the token, so that it stands nowhere in clear.
+        # Let the shell expand the token so that it is never printed.
         token = ' -H "X-Nomad-Token: $NOMAD_TOKEN"' if call.client.settings.token else ""
         say(shlex.join([*words, url]) + token)
         return 0
@@ -264,7 +298,9 @@ def api(call: Call) -> int:
         head = [f"< HTTP {answer.status}", *(f"< {n}: {v}" for n, v in answer.headers.items())]
         warn("\n".join(head))
     if answer.status >= 400 and not answer.body:
-        warn(f"The answer has status {answer.status} and no text. There may be no such path.")
+        warn(
+            f"The agent returned HTTP {answer.status} with an empty body. Check that the path exists."
+        )
     if sys.stdout.isatty():
         say(answer.body.decode("utf-8", "replace"))
         return 0 if answer.status < 400 else 1
@@ -275,12 +311,12 @@ def api(call: Call) -> int:
 
 def _truth(flag: str, word: str) -> bool:
     if word.lower() not in ("true", "false"):
-        raise UsageError(f'-{flag} "{word}" is neither true nor false')
+        raise UsageError(f'-{flag} must be true or false, not "{word}"')
     return word.lower() == "true"
 
 
 def _header(line: str) -> tuple[str, str]:
     name, colon, value = line.partition(":")
     if not colon:
-        raise UsageError(f'The header "{line}" is not "Name: value"')
+        raise UsageError(f'A header must have the form "Name: value", not "{line}"')
     return name.strip(), value.strip()

@@ -1,6 +1,7 @@
-"""`operator debug`: gather what a report about a cluster needs, in one archive.
+"""The `operator debug` command, which collects cluster diagnostics into an archive.
 
-It holds lists, figures, logs, stacks and facts about machines. It holds no jobs, variables or tokens.
+The archive contains object lists, metrics, logs, stack traces, and host information. It contains no job definitions,
+variables, or tokens.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ OF_AGENTS = {
 
 
 class Target(NamedTuple):
-    """One agent process. query: what names it to the API; folder: its place in the archive."""
+    """One agent. `query` selects it in the API, and `folder` is its directory in the archive."""
 
     query: dict[str, str]
     folder: Path
@@ -61,35 +62,49 @@ class Target(NamedTuple):
 
 @command(
     "operator debug [options]",
-    """\
-Gather lists, figures, logs and stacks of servers and nodes in an archive, for a report about the cluster. There are no
-jobs, variables or tokens in it. What cannot be had is listed in its file errors.txt.""",
+    "Collect object lists, metrics, logs, and stack traces from servers and clients into an archive for "
+    "troubleshooting. The archive contains no job definitions, variables, or tokens. "
+    "Anything that could not be collected is listed in errors.txt.",
     flags=(
-        text("duration", "How long logs are followed; 2m without the flag, 0s not at all.", "time"),
-        text("interval", "How often lists and figures are taken meanwhile; 30s.", "time"),
-        text("log-level", "The level of the logs; debug.", "level"),
-        Flag("log-include-location", "Show the file and line that each message comes from."),
-        number("event-index", "With -event-topic: also events since this index.", "index"),
-        many(
-            "event-topic", "Also take events of this topic, as Job or Job:web; * is all.", "topic"
+        text(
+            "duration",
+            "How long to capture logs. Use 0s to skip log capture. Defaults to 2m.",
+            "time",
         ),
-        Flag("log-file-export", "Also take the log files that agents write."),
-        number("max-nodes", f"How many nodes are looked into; {MOST_NODES}."),
-        text("node-class", "Only nodes of this class.", "class"),
-        text("node-id", "Only these nodes: ids, or their begins, with commas between them.", "ids"),
-        text("server-id", "Only these servers: names with commas between them.", "names"),
-        Flag("stale", "Let any server answer, also where there is no leader."),
-        text("output", "Write into this directory, and make no archive.", "path"),
+        text("interval", "How often to collect object lists and metrics. Defaults to 30s.", "time"),
+        text("log-level", "The log level to capture. Defaults to debug.", "level"),
+        Flag("log-include-location", "Include the source file and line in each log message."),
+        number(
+            "event-index",
+            "With -event-topic, also capture past events starting at this index.",
+            "index",
+        ),
+        many(
+            "event-topic",
+            "Capture events for this topic, such as Job or Job:web. Use * for all topics.",
+            "topic",
+        ),
+        Flag("log-file-export", "Include the agents' log files."),
+        number(
+            "max-nodes", f"The maximum number of nodes to collect from. Defaults to {MOST_NODES}."
+        ),
+        text("node-class", "Collect only from nodes in this class.", "class"),
+        text(
+            "node-id", "A comma-separated list of node IDs or ID prefixes to collect from.", "ids"
+        ),
+        text("server-id", "A comma-separated list of server names to collect from.", "names"),
+        Flag("stale", "Allow any server to respond, even if there is no leader."),
+        text("output", "Write the files to this directory instead of an archive.", "path"),
         VERBOSE,
     ),
     examples=("nomadpy operator debug -duration 5m",),
 )
 def debug(call: Call) -> int:
-    """Gather."""
+    """Collect a debug archive."""
     duration_s = _seconds(call, "duration", 120.0)
     interval_s = _seconds(call, "interval", 30.0)
     if interval_s <= 0:
-        raise UsageError("-interval must be longer than nothing")
+        raise UsageError("-interval must be greater than zero")
     name = f"nomad-debug-{stamp(now_ns()).replace('T', '-').replace(':', '')}"
     place = call.options.text("output")
     with tempfile.TemporaryDirectory(prefix="nomadpy-debug-") as temporary:
@@ -106,12 +121,12 @@ def debug(call: Call) -> int:
             archive.chmod(0o600)
             say(f"Created debug archive: {archive}")
     if bundle.errors:
-        say(f"{len(bundle.errors)} requests failed; errors.txt in it says why")
+        say(f"{len(bundle.errors)} requests failed. See errors.txt for details.")
     return 0
 
 
 class Bundle:
-    """The files of one run."""
+    """The files collected by one run."""
 
     def __init__(self, call: Call, root: Path) -> None:
         self._call = call
@@ -121,12 +136,12 @@ class Bundle:
         self.errors: list[str] = []
 
     def gather(self, duration_s: float, interval_s: float) -> None:
-        """Take everything once, then lists and figures at each interval while logs are followed."""
-        # Raised when there is no agent at all: an archive without anything helps nobody.
+        """Collect everything once, then collect lists and metrics at each interval while capturing logs."""
+        # Fail if no agent is reachable, because an empty archive is useless.
         members = self._client.get("/v1/agent/members", doing="querying the servers")["Members"]
         nodes = self._client.get("/v1/nodes", doing="querying the nodes")
         targets = self._targets(members or [], nodes)
-        say(f"Gathering from {len(targets)} agent{'s' * (len(targets) != 1)} for {duration_s:g} s")
+        say(f"Collecting from {len(targets)} agent{'s' * (len(targets) != 1)} for {duration_s:g}s")
         end_s = self._clock.monotonic() + duration_s
         readers = [
             threading.Thread(target=self._follow, args=(target, end_s), daemon=True)
@@ -183,7 +198,7 @@ class Bundle:
     def _take(
         self, folder: Path, paths: dict[str, str], query: dict[str, str] | None = None
     ) -> None:
-        """Write each answer into its file."""
+        """Write each response to its file."""
         folder.mkdir(parents=True, exist_ok=True)
         if self._call.options.on("stale"):
             query = {**(query or {}), "stale": "true"}
@@ -195,14 +210,14 @@ class Bundle:
             except CliError as error:
                 self.errors.append(f"{path} {query or ''}: {error}")
                 continue
-            if answer.status in (200, 429):  # autopilot's health has 429 when it is bad
+            if answer.status in (200, 429):  # autopilot health returns 429 when unhealthy
                 (folder / name).write_bytes(answer.body)
             else:
                 reason = answer.body.decode("utf-8", "replace")
                 self.errors.append(f"{path} {query or ''}: {answer.status} {reason}")
 
     def _follow(self, target: Target, end_s: float) -> None:
-        """Write a log into its file until the time is over; on a thread and a connection of its own."""
+        """Capture a log to its file for the duration, using a dedicated thread and connection."""
         options = self._call.options
         query = {
             **target.query,
@@ -212,7 +227,7 @@ class Bundle:
         self._record(target.folder / "monitor.log", "/v1/agent/monitor", query, frames, end_s)
 
     def _events(self, end_s: float) -> None:
-        """Write events into their file until the time is over: one JSON object a line."""
+        """Capture events to their file for the duration, one JSON object per line."""
         options = self._call.options
         topics = urlencode([("topic", topic) for topic in options.many("event-topic")])
         query = {"index": options.number("event-index"), "namespace": "*"}
@@ -227,13 +242,13 @@ class Bundle:
         decoded: Callable[[Iterator[bytes]], Iterator[bytes]],
         end_s: float,
     ) -> None:
-        """Write a stream into a file; on a thread and a connection of its own."""
+        """Write a stream to a file, using a dedicated thread and connection."""
         target.parent.mkdir(parents=True, exist_ok=True)
         client, written = Client(self._client.settings), 0
         try:
             with (
                 target.open("wb") as file,
-                client.stream(path, query, doing="following it") as chunks,
+                client.stream(path, query, doing="reading the stream") as chunks,
             ):
                 for data in decoded(chunks):
                     written += file.write(data)
@@ -249,7 +264,7 @@ def _seconds(call: Call, flag: str, default: float) -> float:
         return default
     found = parse_duration(said)
     if found is None or found < 0:
-        raise UsageError(f'-{flag} "{said}" is not a duration such as 30s')
+        raise UsageError(f'-{flag} must be a duration such as 30s, not "{said}"')
     return found / 1e9
 
 
@@ -258,5 +273,5 @@ def _list(said: str) -> list[str]:
 
 
 def _file_name(name: str) -> str:
-    """A member's name as a file's, which no name leads out of the archive."""
+    """Convert a member name to a file name that cannot escape the archive."""
     return re.sub(r"[^A-Za-z0-9_.-]|^\.+", "_", name)

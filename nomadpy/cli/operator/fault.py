@@ -1,4 +1,4 @@
-"""`operator fault`: have a node of the cluster break itself for a time; list and stop such faults."""
+"""The `operator fault` commands, which inject, list, and stop temporary faults on nodes."""
 
 from __future__ import annotations
 
@@ -17,36 +17,38 @@ from nomadpy.clock import SystemClock
 from nomadpy.printable import one_line
 
 LENGTH = "NOMADPY_FAULT_S"
-"""The variable with which `nomadpy chaos` tells a command how many seconds its fault lasts."""
+"""The environment variable that `nomadpy chaos` uses to pass the fault duration, in seconds."""
 LOOK_EVERY_S = 0.2
 LOOK_S = 2.0
 LEAD_S = 0.5
-"""Some faults strike this long after the node's answer."""
+"""Some faults take effect this long after the node responds."""
 OVERDUE_S = 70.0
-"""How long a fault may be listed after its time. An agent has a minute to end for a restart."""
+"""How long a fault can stay listed past its duration. A restarting agent has a minute to exit."""
 _STOPS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 @command(
     "operator fault [options] <fault>",
-    f"Have a node break itself for a time, and undo that by its own timer: {FORMS}. NODE may be `leader`. The node's "
-    "configuration must allow it in its block chaos, and the token needs the capability inject-faults.",
+    "Inject a temporary fault on a node. The node reverts the fault when its timer expires.\n\n"
+    f"The fault is one of {FORMS}. NODE can be `leader`.\n\n"
+    "The chaos block in the node's configuration must allow the fault, and your token needs the "
+    "inject-faults capability.",
     flags=(
-        text("for", "How long, from 1s to 5m; 5s without the flag.", "duration"),
-        Flag("wait", "Return when the fault has ended. Ctrl-C then stops the fault."),
-        many("fallback", "Another agent to ask when that of -address does not answer.", "addr"),
+        text("for", "The fault's duration, from 1s to 5m. Defaults to 5s.", "duration"),
+        Flag("wait", "Wait for the fault to end. Pressing Ctrl-C stops the fault."),
+        many("fallback", "Another agent to try if the one at -address does not respond.", "addr"),
     ),
     operands=(1, 1),
 )
 def fault(call: Call) -> int:
-    """Find the node, and ask it."""
+    """Inject a temporary fault on a node."""
     wanted = parse_fault(call.operand())
     if wanted is None:
-        raise UsageError(f'"{call.operand()}" is no fault: use {FORMS}')
+        raise UsageError(f'Unknown fault "{call.operand()}". Use {FORMS}')
     words = call.options.text("for") or f"{os.environ.get(LENGTH, '5')}s"
     duration_ns = parse_duration(words)
     if duration_ns is None or duration_ns <= 0:
-        raise UsageError(f'-for "{words}" is not a duration such as 5s')
+        raise UsageError(f'-for must be a duration such as 5s, not "{words}"')
     signals: list[int] = []
     if call.options.on("wait"):
         for number in _STOPS:
@@ -54,19 +56,20 @@ def fault(call: Call) -> int:
     settings, fallbacks = call.client.settings, call.options.many("fallback")
     asked_at = SystemClock().monotonic()
     begun = FaultApi(settings, fallbacks).begin(wanted, duration_ns)
-    # A fault may strike before the node answers, so `nomadpy chaos` counts from the request.
+    # A fault can take effect before the node responds, so `nomadpy chaos` measures from the request.
     say(_named(begun) + (f", asked at {asked_at:.6f}" if LENGTH in os.environ else ""))
     if call.options.on("wait"):
         _await_end(FaultApi(settings, fallbacks, LOOK_S), begun, duration_ns / 1e9, signals)
         if LENGTH in os.environ:
-            # Python drops its handlers while it exits. `nomadpy chaos` would take a death by signal for a fault that goes on.
+            # Python removes its signal handlers during exit. `nomadpy chaos` would treat death by signal as a fault
+            # that is still active.
             for number in _STOPS:
                 signal.signal(number, signal.SIG_IGN)
     return 0
 
 
 def _await_end(api: FaultApi, begun: Any, for_s: float, signals: list[int]) -> None:
-    """Until the fault leaves the list; where no server lists it, until its time is up. A signal stops it."""
+    """Wait until the fault is no longer listed, or for its duration if no server lists it. A signal stops the fault."""
     clock, pause = SystemClock(), threading.Event()
     due = clock.monotonic() + LEAD_S + for_s
     listed_by = ""
@@ -86,16 +89,18 @@ def _await_end(api: FaultApi, begun: Any, for_s: float, signals: list[int]) -> N
                 api.stop(begun["ID"])
                 return
         pause.wait(LOOK_EVERY_S)
-    raise CliError(f"{_named(begun)} still runs {OVERDUE_S:g} s after its time: see the node's log")
+    raise CliError(
+        f"{_named(begun)} is still active {OVERDUE_S:g}s after it should have ended. Check the node's log."
+    )
 
 
 @command(
     "operator fault list [options]",
-    "List the faults that nodes carry out now.",
+    "List active faults.",
     flags=(JSON, VERBOSE),
 )
 def list_faults(call: Call) -> int:
-    """One row for each."""
+    """List active faults."""
     found = FaultApi(call.client.settings).listed()["Faults"]
     if not call.formatted(found):
         rows = [
@@ -108,38 +113,38 @@ def list_faults(call: Call) -> int:
             ]
             for f in found
         ]
-        say(table("ID|Node|Fault|Amount|Ends in", rows) if rows else "No faults run")
+        say(table("ID|Node|Fault|Amount|Ends in", rows) if rows else "No active faults")
     return 0
 
 
 @command(
     "operator fault stop [options] [<fault-id>]",
-    "Undo a running fault before its time is up, by its id or the beginning of that. The token needs the capability "
-    "inject-faults.",
-    flags=(Flag("all", "Stop all running faults."),),
+    "Stop an active fault early, by ID or ID prefix. Your token needs the inject-faults capability.",
+    flags=(Flag("all", "Stop all active faults."),),
     operands=(0, 1),
 )
 def stop(call: Call) -> int:
-    """Stop each, also when one of them fails."""
+    """Stop the selected faults, continuing past any failures."""
     prefix = call.operand()
     if bool(prefix) == call.options.on("all"):
-        raise UsageError("Give either the id of a fault or -all")
+        raise UsageError("Specify either a fault ID or -all")
     api = FaultApi(call.client.settings)
     found = [one for one in api.listed()["Faults"] if one["ID"].startswith(prefix)]
     if prefix and len(found) != 1:
         raise CliError(
-            f'{len(found)} running faults have an id that begins with "{prefix}": see `nomadpy operator fault list`'
+            f'{len(found)} active faults match the ID prefix "{prefix}". To list faults, run: '
+            "nomadpy operator fault list"
         )
     failures = []
     for one in found:
         try:
-            say(f"{_named(api.stop(one['ID']))} is undone")
+            say(f"{_named(api.stop(one['ID']))} was stopped")
         except CliError as error:
             failures.append(str(error))
     if failures:
         raise CliError("\n".join(failures))
     if not found:
-        say("No faults run")
+        say("No active faults")
     return 0
 
 

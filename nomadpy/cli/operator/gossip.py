@@ -1,4 +1,4 @@
-"""`operator gossip keyring ...`: keys that encrypt the gossip of a Nomad's servers. Servers of this product have no gossip."""
+"""The `operator gossip keyring` commands, for compatibility with Nomad. nomadpy servers do not use gossip."""
 
 from __future__ import annotations
 
@@ -14,20 +14,22 @@ KEY_BYTES = 32
 
 @command(
     "operator gossip keyring generate",
-    "Print a new key for the setting `encrypt` of Nomad's servers.",
+    "Generate a key for the `encrypt` setting of Nomad servers.",
     general=False,
 )
 def generate(_call: Call) -> int:
-    """Generate."""
+    """Generate a gossip encryption key."""
     say(base64.b64encode(SystemEntropy().token_bytes(KEY_BYTES)).decode())
     return 0
 
 
 @command(
-    "operator gossip keyring list [options]", "List the keys that servers know.", flags=(JSON,)
+    "operator gossip keyring list [options]",
+    "List the gossip keys installed on the servers.",
+    flags=(JSON,),
 )
 def list_(call: Call) -> int:
-    """List."""
+    """List gossip keys."""
     answer = call.client.get(f"{_KEYS}/list", doing="listing gossip keys")
     if call.formatted(answer):
         return 0
@@ -38,31 +40,31 @@ def list_(call: Call) -> int:
 
 @command(
     "operator gossip keyring install [options] <key>",
-    "Make a key known to all servers; they do not encrypt with it yet.",
+    "Install a gossip key on all servers without using it for encryption yet.",
     operands=(1, 1),
 )
 def install(call: Call) -> int:
-    """Install."""
+    """Install a gossip key."""
     return _change(call, "install", "installed")
 
 
 @command(
     "operator gossip keyring use [options] <key>",
-    "Encrypt with a key that was installed.",
+    "Make an installed gossip key the primary encryption key.",
     operands=(1, 1),
 )
 def use(call: Call) -> int:
-    """Use."""
+    """Change the primary gossip key."""
     return _change(call, "use", "in use")
 
 
 @command(
     "operator gossip keyring remove [options] <key>",
-    "Remove a key that is not in use.",
+    "Remove a gossip key that is not in use.",
     operands=(1, 1),
 )
 def remove(call: Call) -> int:
-    """Remove."""
+    """Remove a gossip key."""
     return _change(call, "remove", "removed")
 
 

@@ -1,4 +1,4 @@
-"""`operator root keyring ...`: the keys that sign identities and encrypt variables."""
+"""The `operator root keyring` commands, which manage the keys that sign identities and encrypt variables."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from nomadpy.cli.output import now_ns, parse_duration, say, short, stamp, table
 _KEYS = "/v1/operator/keyring/keys"
 
 
-@command("operator root keyring list [options]", "List the root keys.", flags=(JSON, VERBOSE))
+@command("operator root keyring list [options]", "List root keys.", flags=(JSON, VERBOSE))
 def list_(call: Call) -> int:
-    """List."""
+    """List root keys."""
     rows = call.client.get(_KEYS, doing="listing keys")
     if call.formatted(rows):
         return 0
@@ -25,29 +25,30 @@ def list_(call: Call) -> int:
 
 @command(
     "operator root keyring rotate [options]",
-    "Make a new root key; what is signed and encrypted from now on uses it.",
+    "Generate a new root key and use it for all future signing and encryption.",
     flags=(
-        Flag("full", "Also encrypt every variable anew, in the background."),
-        Flag("now", "Use the key at once; this is the default."),
+        Flag("full", "Also re-encrypt all existing variables in the background."),
+        Flag("now", "Activate the new key immediately. This is the default."),
         text(
             "prepublish",
-            "Only make the key known, and use it after this time: who checks signatures has it by then.",
+            "Publish the new key now and activate it after this duration, so that signature verifiers "
+            "have time to fetch it.",
             "duration",
         ),
         VERBOSE,
     ),
 )
 def rotate(call: Call) -> int:
-    """Rotate."""
+    """Rotate the root key."""
     options = call.options
     after = options.text("prepublish")
     if after and (options.on("now") or options.on("full")):
-        raise UsageError("-prepublish excludes -now and -full")
+        raise UsageError("-prepublish cannot be used with -now or -full")
     query: dict[str, Any] = {"full": options.on("full") or None}
     if after:
         wait_ns = parse_duration(after)
         if wait_ns is None or wait_ns <= 0:
-            raise UsageError(f'-prepublish "{after}" is not a duration such as 48h')
+            raise UsageError(f'-prepublish must be a duration such as 48h, not "{after}"')
         query["publish_time"] = now_ns() + wait_ns
     key = call.client.put("/v1/operator/keyring/rotate", None, query, doing="rotating key")["Key"]
     say(_table([key], 36))
@@ -56,22 +57,25 @@ def rotate(call: Call) -> int:
 
 @command(
     "operator root keyring remove [options] <key>",
-    "Remove a root key that is not active. With -force, variables that it encrypted are lost.",
+    "Remove an inactive root key. With -force, any variables encrypted with it are lost.",
     flags=(
-        Flag("force", "Also when variables are encrypted with it: they can never be read again."),
+        Flag(
+            "force",
+            "Remove the key even if variables are encrypted with it. Those variables become permanently unreadable.",
+        ),
     ),
     operands=(1, 1),
 )
 def remove(call: Call) -> int:
-    """Remove the one key whose id begins so."""
+    """Remove a root key."""
     wanted = call.operand()
     rows = call.client.get(_KEYS, doing="listing keys")
     found = [row["KeyID"] for row in rows if row["KeyID"].startswith(wanted)]
     if len(found) != 1:
         raise CliError(
-            f'No root key has an id that begins with "{wanted}"'
+            f'No root key matches the ID prefix "{wanted}"'
             if not found
-            else f'Several root keys begin with "{wanted}": {", ".join(found)}'
+            else f'Multiple root keys match the ID prefix "{wanted}": {", ".join(found)}'
         )
     query = {"force": "true"} if call.options.on("force") else None
     call.client.delete(f"/v1/operator/keyring/key/{escaped(found[0])}", query, doing="removing key")

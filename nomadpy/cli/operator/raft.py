@@ -8,8 +8,8 @@ from nomadpy.cli.flags import number, text
 from nomadpy.cli.output import say
 
 _SERVER = (
-    text("peer-id", "The server's id, as `operator raft list-peers` shows it.", "id"),
-    text("peer-address", "Its address instead.", "IP:port"),
+    text("peer-id", "The server's ID, as shown by `nomadpy operator raft list-peers`.", "id"),
+    text("peer-address", "The server's address, as an alternative to -peer-id.", "IP:port"),
 )
 _SWITCHES = {
     "cleanup-dead-servers": "CleanupDeadServers",
@@ -24,12 +24,13 @@ _NUMBERS = {"max-trailing-logs": "MaxTrailingLogs", "min-quorum": "MinQuorum"}
 
 @command(
     "operator raft remove-peer [options]",
-    "Take a server out of the raft configuration, for good: it may join again only as a new one, with an empty raft "
-    "directory. What it runs is not stopped.",
+    "Permanently remove a server from the Raft configuration. "
+    "It can rejoin only as a new server with an empty Raft directory. "
+    "This command does not stop anything running on that server.",
     flags=_SERVER,
 )
 def remove_peer(call: Call) -> int:
-    """Remove."""
+    """Remove a server from the Raft configuration."""
     query, shown = _server(call)
     call.client.delete("/v1/operator/raft/peer", query, doing="removing peer")
     say(f"Removed peer with {shown}")
@@ -38,11 +39,11 @@ def remove_peer(call: Call) -> int:
 
 @command(
     "operator raft transfer-leadership [options]",
-    "Hand leadership to another voting server.",
+    "Transfer leadership to another voting server.",
     flags=_SERVER,
 )
 def transfer(call: Call) -> int:
-    """Transfer."""
+    """Transfer leadership to another server."""
     query, shown = _server(call)
     call.client.put(
         "/v1/operator/raft/transfer-leadership", None, query, doing="transferring leadership"
@@ -53,16 +54,38 @@ def transfer(call: Call) -> int:
 
 @command(
     "operator autopilot set-config [options]",
-    "Change autopilot's settings; what is not named stays.",
+    "Update the autopilot configuration. Settings you omit are unchanged.",
     flags=(
-        *(text(name, "true or false.", "true|false") for name in _SWITCHES),
-        *(text(name, "A duration, such as 10s.", "duration") for name in _DURATIONS),
-        number("max-trailing-logs", "A server further behind is not healthy.", "entries"),
-        number("min-quorum", "No dead server is cleaned up when fewer would be left.", "servers"),
+        text(
+            "cleanup-dead-servers",
+            "Automatically remove dead servers from the Raft configuration.",
+            "true|false",
+        ),
+        text("disable-upgrade-migration", "Disable autopilot's upgrade migration.", "true|false"),
+        text(
+            "last-contact-threshold",
+            "How long a server can go without leader contact before it is considered unhealthy.",
+            "duration",
+        ),
+        text(
+            "server-stabilization-time",
+            "How long a new server must be healthy before it becomes a voter.",
+            "duration",
+        ),
+        number(
+            "max-trailing-logs",
+            "The number of log entries a server can lag behind the leader before it is considered unhealthy.",
+            "entries",
+        ),
+        number(
+            "min-quorum",
+            "The minimum number of servers to keep when cleaning up dead servers.",
+            "servers",
+        ),
     ),
 )
 def set_autopilot(call: Call) -> int:
-    """Read, change, write back if nobody else did meanwhile."""
+    """Update the autopilot configuration."""
     path = "/v1/operator/autopilot/configuration"
     config = call.client.get(path, doing="querying autopilot configuration")
     options = call.options
@@ -70,7 +93,7 @@ def set_autopilot(call: Call) -> int:
         if flag in options.given:
             word = options.text(flag).lower()
             if word not in ("true", "false"):
-                raise UsageError(f'-{flag} "{word}" is neither true nor false')
+                raise UsageError(f'-{flag} must be true or false, not "{word}"')
             config[key] = word == "true"
     for flag, key in _DURATIONS.items():
         if flag in options.given:
@@ -81,7 +104,7 @@ def set_autopilot(call: Call) -> int:
     query = {"cas": config["ModifyIndex"]}
     if not call.client.put(path, config, query, doing="updating autopilot configuration"):
         raise CliError(
-            "The configuration was changed by someone else meanwhile; nothing was done. Try again."
+            "The configuration was modified concurrently, so your changes were not applied. Try again."
         )
     say("Configuration updated!")
     return 0
@@ -90,7 +113,7 @@ def set_autopilot(call: Call) -> int:
 def _server(call: Call) -> tuple[dict[str, object], str]:
     server_id, address = call.options.text("peer-id"), call.options.text("peer-address")
     if bool(server_id) == bool(address):
-        raise UsageError("Name one server, by -peer-id or by -peer-address")
+        raise UsageError("Specify either -peer-id or -peer-address")
     if server_id:
         return {"id": server_id}, f"id {server_id}"
     return {"address": address}, f"address {address}"

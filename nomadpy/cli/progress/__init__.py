@@ -1,1 +1,1 @@
-"""Follow an evaluation and its deployment, and show their progress."""
+"""Monitors an evaluation and its deployment and displays their progress."""

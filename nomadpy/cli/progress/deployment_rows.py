@@ -1,4 +1,4 @@
-"""Format the groups of a deployment and what they wait for. Apart from follow.py, whose import costs more than showing a job."""
+"""Formats a deployment's task groups. Separate from follow.py, which is too slow to import just to show a job."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from nomadpy.cli.output import table
 
 
 def deployed_table(deployment: dict[str, Any], indent: str = "") -> str:
-    """The groups of a deployment."""
+    """Format a deployment's task groups as a table."""
     groups = sorted((deployment.get("TaskGroups") or {}).items())
     canaries = any(g.get("DesiredCanaries") for _, g in groups)
     header = "Task Group|Desired|Placed|Healthy|Unhealthy|Progress Deadline"
@@ -35,6 +35,6 @@ def deployed_table(deployment: dict[str, Any], indent: str = "") -> str:
 
 
 def waiting_lines(deployment: dict[str, Any]) -> list[str]:
-    """What each group of a deployment waits for; nothing of one that has ended."""
+    """Return what each group in an active deployment is waiting for."""
     waits = deployment.get("WaitsFor") or {}
     return [f'group "{name}": {text}' for name, text in sorted(waits.items())]

@@ -1,4 +1,4 @@
-"""Follow an evaluation and its deployment until they are complete."""
+"""Monitors an evaluation and its deployment until they finish."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ from nomadpy.printable import one_line
 DEPLOYED = ("successful", "failed", "cancelled")
 NOT_PLACED = 2
 INTERRUPTED = 130
-_WAIT = "2s"  # what a deployment waits for changes without the deployment
+_WAIT = "2s"  # what a deployment is waiting for can change while its index does not
 _WAIT_LIVE = "1s"
 ROLLED_BACK = " - rolling back to job version "
-_ROLLBACK_TRIES = 10  # of _WAIT, until the scheduler has looked at the version that comes back
-_TRIES = 3  # an evaluation may be read from a server that has not heard of it yet
+_ROLLBACK_TRIES = 10  # rounds of _WAIT for the scheduler to process the rollback version
+_TRIES = 3  # the read may reach a server that does not have the evaluation yet
 
 
 class Follower:
-    """Tells what is new of an evaluation since it last looked.
+    """Reports an evaluation's progress as it changes.
 
-    On a terminal that is one block of phases, painted anew in place, and a summary. Elsewhere it is one line an event.
+    On a terminal, it shows a live display of phases followed by a summary. Otherwise, it prints one line per event.
     """
 
     def __init__(
@@ -53,7 +53,7 @@ class Follower:
 
     @classmethod
     def of(cls, call: Call) -> Follower:
-        """The follower of a command: live on a terminal, but for -verbose, which shows each event."""
+        """Create a command's follower. It uses the live display on a terminal, unless -verbose is set."""
         return cls(
             call.client,
             length=call.id_length,
@@ -62,15 +62,15 @@ class Follower:
         )
 
     def evaluation(self, identity: str) -> int:
-        """Follow it and what comes of it. Returns 0, 1 (it or its deployment failed) or 2 (not all was placed).
+        """Monitor an evaluation and its deployment. Returns 0 on success, 1 on failure, or 2 if placement was incomplete.
 
-        Raises CliError when the user ends it, which ends nothing else.
+        Raises CliError if the user interrupts, which stops only the monitoring.
         """
         with self._watched():
             return self._evaluation(identity)
 
     def deployment(self, identity: str) -> int:
-        """Follow a deployment. Returns 0 when it was successful, else 1. Raises CliError as `evaluation` does."""
+        """Monitor a deployment. Returns 0 on success and 1 otherwise. Raises CliError if the user interrupts."""
         self._deployment = identity
         with self._watched():
             return self._follow_deployment(identity)
@@ -90,9 +90,9 @@ class Follower:
             self._view.close()
 
     def _what_goes_on(self) -> str:
-        lines = ["Monitoring ended; the job goes on."]
+        lines = ["Stopped monitoring. The job is not affected."]
         if self._job:
-            lines[0] += f" See it with: {self._for_job('job status')}"
+            lines[0] += f" To check on it, run: {self._for_job('job status')}"
         if self._deployment:
             again = proposed(
                 self._client.settings,
@@ -100,7 +100,7 @@ class Follower:
                 ["-monitor", self._short(self._deployment)],
                 namespace=self._namespace,
             )
-            lines.append(f"Follow its deployment again with: {again}")
+            lines.append(f"To resume monitoring the deployment, run: {again}")
         return "\n".join(lines)
 
     def _evaluation(self, identity: str) -> int:
@@ -115,14 +115,14 @@ class Follower:
             self._close()
             say(each_line(failures(self._client, failed_groups, "    ")))
             for text in advice(self._client, last["JobID"], {"namespace": last["Namespace"]}):
-                self._event(f"What to do: {text}", keep=True)
+                self._event(f"Suggested fix: {text}", keep=True)
             if blocked := last.get("BlockedEval"):
                 self._event(
                     f'Evaluation "{self._short(blocked)}" waiting for additional capacity to place remainder',
                     keep=True,
                 )
             if self._job:
-                self._event(f"See more with: {self._for_job('job explain')}", keep=True)
+                self._event(f"For details, run: {self._for_job('job explain')}", keep=True)
             return NOT_PLACED
         if last["Status"] != "complete":
             self._close()
@@ -131,7 +131,7 @@ class Follower:
             return 1
         if last.get("WaitsFor"):
             self._close()
-            self._event("The job waits, and is placed as soon as it may, for:", keep=True)
+            self._event("Placement is waiting for:", keep=True)
             say(each_line(waits(last["WaitsFor"], "      ")))
         if self._deployment:
             return self._follow_deployment(self._deployment)
@@ -161,7 +161,7 @@ class Follower:
                 return self._deployed(found)
 
     def _deployed(self, found: dict[str, Any]) -> int:
-        """Say how a deployment ended."""
+        """Report a deployment's result."""
         identity = self._short(found["ID"])
         self._close()
         self._headline(f'Deployment "{identity}" finished with status "{found["Status"]}"')
@@ -175,13 +175,13 @@ class Follower:
                 self._client.settings, "deployment status", [identity], namespace=found["Namespace"]
             )
             self._event(f"Reason: {found['StatusDescription']}", keep=True)
-            self._event(f"See why with: {why}", keep=True)
+            self._event(f"For details, run: {why}", keep=True)
         if ROLLED_BACK in found["StatusDescription"]:
             self._rollback(found)
         return 0 if successful else 1
 
     def _rollback(self, failed: dict[str, Any]) -> None:
-        """Follow the deployment that brings a stable version back; how it ends changes nothing for who asked."""
+        """Monitor the rollback to the last stable version. Its result does not affect the exit code."""
         path = f"/v1/job/{escaped(failed['JobID'])}/deployment"
         query = {"namespace": failed["Namespace"]}
         index = 0
@@ -191,7 +191,7 @@ class Follower:
                 path, {**query, **more}, doing="querying deployment"
             )
             if found and found["JobVersion"] > failed["JobVersion"]:
-                self._event("The last stable version comes back:", keep=True)
+                self._event("Rolling back to the last stable version:", keep=True)
                 self._deployment = found["ID"]
                 self._follow_deployment(found["ID"])
                 return
@@ -224,8 +224,8 @@ class Follower:
                 return found  # type: ignore[no-any-return]
 
     def _look_at_allocations(self, identity: str, deployment: dict[str, Any]) -> None:
-        """Say once of each task why it fails; the deployment itself only counts."""
-        # The deployment is followed whether this can be told or not.
+        """Report each task's failure reason once. The deployment itself has only counts."""
+        # Keep monitoring the deployment even if this query fails.
         rows: list[dict[str, Any]] = []
         with contextlib.suppress(CliError):
             path = f"/v1/deployment/allocations/{identity}"
@@ -260,7 +260,7 @@ class Follower:
                 )
 
     def _for_job(self, command: str) -> str:
-        """A command for the job of the evaluation, to paste."""
+        """Return a suggested command for the evaluation's job."""
         return proposed(self._client.settings, command, [self._job], namespace=self._namespace)
 
     def _short(self, identity: str) -> str:
@@ -271,7 +271,7 @@ class Follower:
             say(one_line(f"==> {stamp()}: {text}"))
 
     def _event(self, text: str, *, keep: bool = False) -> None:
-        """keep: it is worth a line of its own above a live block as well."""
+        """Report an event. With `keep`, also print it above the live display."""
         if self._view is None:
             say(one_line(f"    {stamp()}: {text}"))
         elif keep:
@@ -279,7 +279,7 @@ class Follower:
 
 
 def _is_well(alloc: dict[str, Any]) -> bool:
-    """Whether an allocation has become healthy since its trouble at the start."""
+    """Return whether an allocation has become healthy after failing at startup."""
     states = (alloc.get("TaskStates") or {}).values()
     healthy = (alloc.get("DeploymentStatus") or {}).get("Healthy")
     return bool(healthy) and not any(state.get("Failed") for state in states)

@@ -1,4 +1,4 @@
-"""The live block of one evaluation and its deployment: gathers what the phases need, and sums up at the end."""
+"""The live display for an evaluation and its deployment. It collects data for each phase and prints a summary."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from nomadpy.printable import one_line
 
 Row = dict[str, Any]
 _ASKED = 4
-"""Allocations whose health checks are asked for, each by a request to its agent."""
+"""The number of allocations to query for health checks. Each takes one request to its client."""
 
 
 class LiveView:
-    """Begins a block when something is first shown, and again after `close`, for a deployment that follows."""
+    """Starts a live display on first use, and again after `close` if another deployment follows."""
 
     def __init__(self, client: Client, *, colour: bool) -> None:
         self._client = client
@@ -32,7 +32,7 @@ class LiveView:
         self._has_checks: bool | None = None
 
     def evaluation(self, found: Row, allocs: list[Row]) -> None:
-        """Show the state of an evaluation and the allocations that it has changed."""
+        """Show an evaluation's state and the allocations it changed."""
         now = self._now()
         self._rollout.title = f'Job "{found["JobID"]}"'
         self._rollout.evaluation(found, now)
@@ -51,35 +51,35 @@ class LiveView:
             self._look_at_checks(allocs)
 
     def say(self, text: str) -> None:
-        """Print a line that stays."""
+        """Print a permanent line above the display."""
         if self._block is None:
             print(text, flush=True)
         else:
             self._block.above(text)
 
     def close(self) -> None:
-        """Stop the clocks, and leave the block standing."""
+        """Stop the timers and leave the final display on screen."""
         if self._block is not None:
             self._rollout.end(self._now())
             self._block.close()
             self._block = None
 
     def evaluated(self, found: Row) -> str:
-        """The summary of an evaluation without a deployment. Ends what is known of it."""
+        """Return the summary of an evaluation that has no deployment, and reset the state."""
         name = f'Job "{found["JobID"]}"'
         if found["TriggeredBy"] == "job-deregister":
-            return one_line(f"{name} is stopped")
-        return one_line(f"{name} is evaluated{self._took()}")
+            return one_line(f"{name} stopped")
+        return one_line(f"{name} evaluated{self._took()}")
 
     def deployed(self, found: Row) -> str:
-        """The summary of a deployment that has ended. Another one may follow."""
+        """Return the summary of a finished deployment. Another deployment may follow."""
         healthy = sum(group["HealthyAllocs"] for group in (found["TaskGroups"] or {}).values())
         name = f'Job "{found["JobID"]}" version {found["JobVersion"]}'
         took, total = self._took(), wanted(found)
         self._rollout = Rollout(self._now())
         if found["Status"] == "successful":
-            return one_line(f"{name} is deployed: {healthy} of {total} healthy{took}")
-        return one_line(f"{name} is not deployed: {healthy} of {total} healthy{took}")
+            return one_line(f"{name} deployed: {healthy} of {total} healthy{took}")
+        return one_line(f"{name} did not deploy: {healthy} of {total} healthy{took}")
 
     def _took(self) -> str:
         return f" after {clock_text(self._now() - self._rollout.began_s)}"
@@ -92,10 +92,10 @@ class LiveView:
             )
 
     def _checked(self, deployment: Row) -> bool:
-        """Whether services of the job have health checks that agents make."""
+        """Return whether the job's services have health checks that clients run."""
         if self._has_checks is None:
             self._has_checks = False
-            # Without the right to read the job, one sees less of it.
+            # Without permission to read the job, show less detail.
             with contextlib.suppress(CliError):
                 path = f"/v1/job/{escaped(deployment['JobID'])}"
                 job = self._client.get(path, {"namespace": deployment["Namespace"]})
@@ -108,7 +108,7 @@ class LiveView:
         return self._has_checks
 
     def _look_at_checks(self, allocs: list[Row]) -> None:
-        """Ask some allocations that run and are not healthy yet for their checks."""
+        """Query health checks for a sample of the running allocations that are not yet healthy."""
         asked = [
             row
             for row in allocs
@@ -125,4 +125,4 @@ class LiveView:
         self._rollout.checks(passing, len(results), self._now())
         if not asked and "checks" in self._rollout.phases:
             self._rollout.checks(1, 1, self._now())
-            self._rollout.phases["checks"].text = "all pass"
+            self._rollout.phases["checks"].text = "all passing"

@@ -1,4 +1,4 @@
-"""Format the reasons of a failed placement."""
+"""Formats the reasons for placement failures."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from nomadpy.cli.hints import proposed
 
 
 def failure_lines(client: Client, metrics: dict[str, Any], indent: str = "  ") -> list[str]:
-    """One line for each reason of an allocation's metrics. client: says whether the caller may read quotas."""
+    """Return one line per failure reason in an allocation's metrics. `client` is used to check quota access."""
     lines: list[str] = []
     if not metrics.get("NodesEvaluated"):
         lines.append("* No nodes were eligible for evaluation")
@@ -41,19 +41,19 @@ def _about_quota(client: Client, quota: str) -> str:
         refused = False
     if refused:
         return (
-            "Stop what is not needed, or ask an operator for more. "
-            'To see the whole quota, a token needs quota { policy = "read" }'
+            "Stop unneeded jobs or ask an operator to raise the quota. "
+            'To view the quota, your token needs quota { policy = "read" }'
         )
     command = proposed(client.settings, "quota status", [quota], namespace="")
-    return f"See what is used of it with: {command}"
+    return f"To see quota usage, run: {command}"
 
 
 def advice(
     client: Client, job_id: str, query: dict[str, str], job: dict[str, Any] | None = None
 ) -> list[str]:
-    """What would let a job be placed, one line for each way; nothing where the agent cannot tell.
+    """Return one line per suggested placement fix, or nothing if the agent has no suggestions.
 
-    job: one that is not registered, such as that of a plan. query: with its namespace.
+    `job` is an unregistered job, such as one being planned. `query` includes its namespace.
     """
     path = f"/v1/job/{escaped(job_id)}/explain"
     try:
@@ -73,7 +73,7 @@ def advice(
 
 
 def waits(rows: list[dict[str, Any]] | None, indent: str = "") -> list[str]:
-    """What a job waits for before it is placed, one line for each."""
+    """Return one line for each condition that a job is waiting for before placement."""
     return [
         f"{indent}* {row['Text']}" + (f' (group "{row["Group"]}")' if row.get("Group") else "")
         for row in rows or []
@@ -81,7 +81,7 @@ def waits(rows: list[dict[str, Any]] | None, indent: str = "") -> list[str]:
 
 
 def failures(client: Client, groups: dict[str, Any] | None, indent: str = "") -> list[str]:
-    """What could not be placed of each group, with reasons."""
+    """Format each group's placement failures and their reasons."""
     lines: list[str] = []
     for name, metrics in sorted((groups or {}).items()):
         count = metrics.get("CoalescedFailures", 0) + 1

@@ -1,12 +1,11 @@
-"""How far an evaluation and its deployment are, as phases with clocks of their own. Pure: facts and times come in.
+"""Tracks the progress of an evaluation and its deployment as timed phases. Pure: state and times are inputs.
 
 Job "web", version 3
   ✓ placed    6 of 6                                 0.3s
   ✓ fetched   2 allocations                          8.1s
   • started   5 of 6                                 1.2s
-  • checks    3 of 4 pass                            1.1s
+  • checks    3 of 4 passing                         1.1s
   • healthy   4 of 6                                 3.0s
-    group "web": allocation 1f9a11c2 waits for health until 12:31:07 UTC, then the deployment fails
 """
 
 from __future__ import annotations
@@ -25,11 +24,11 @@ _IMAGE = "Downloading image"
 _ARTIFACTS = "Downloading Artifacts"
 _TEXT_COLUMNS = 44
 _GROUPS = 4
-"""Of a deployment with more groups, so many are shown with what they wait for."""
+"""The maximum number of groups shown with what they are waiting for."""
 
 
 class Phase:
-    """One line. Times are monotonic seconds; ended is None while it goes on."""
+    """One line of the display. Times are monotonic seconds, and `ended` is None while the phase is in progress."""
 
     def __init__(self, began_s: float) -> None:
         self.began_s = began_s
@@ -40,7 +39,7 @@ class Phase:
 
 
 class Rollout:
-    """What is known of one evaluation, its allocations and its deployment."""
+    """The known state of an evaluation, its allocations, and its deployment."""
 
     def __init__(self, now_s: float, title: str = "") -> None:
         self.title = title
@@ -49,23 +48,25 @@ class Rollout:
         self.waits: list[str] = []
 
     def evaluation(self, found: Row, now_s: float) -> None:
-        """Take the state of the evaluation."""
+        """Record the evaluation's state."""
         if found["Status"] == "pending":
-            self._set("placed", "waits for a scheduler", now_s)
+            self._set("placed", "waiting for a scheduler", now_s)
         if found.get("FailedTGAllocs"):
             missing = sum(
                 1 + m.get("CoalescedFailures", 0) for m in found["FailedTGAllocs"].values()
             )
-            self._set("placed", f"no node for {_allocations(missing)}", now_s, failed=True)
+            self._set(
+                "placed", f"no node available for {_allocations(missing)}", now_s, failed=True
+            )
 
     def allocations(self, rows: Iterable[Row], now_s: float, desired: int | None = None) -> None:
-        """Take the allocations. desired: how many the deployment wants; all of them without one."""
+        """Record the allocations. `desired` is the deployment's target count and defaults to all of them."""
         live = [r for r in rows if r["DesiredStatus"] not in DESIRED_TERMINAL]
         placed = self.phases.get("placed")
         unplaced = placed is not None and placed.failed
         if not live and not desired:
             if not unplaced:
-                self.phases.pop("placed", None)  # nothing is to be placed, such as when a job stops
+                self.phases.pop("placed", None)  # nothing to place, as when a job is stopped
             return
         total = len(live) if desired is None else desired
         if not unplaced:
@@ -83,12 +84,12 @@ class Rollout:
             self._count("started", running, total, now_s)
 
     def checks(self, passing: int, total: int, now_s: float) -> None:
-        """Take the newest results of health checks."""
+        """Record the latest health check results."""
         if total:
-            self._set("checks", f"{passing} of {total} pass", now_s, done=passing >= total)
+            self._set("checks", f"{passing} of {total} passing", now_s, done=passing >= total)
 
     def deployment(self, found: Row, now_s: float) -> None:
-        """Take the state of the deployment."""
+        """Record the deployment's state."""
         groups = (found.get("TaskGroups") or {}).values()
         healthy = sum(group["HealthyAllocs"] for group in groups)
         bad = sum(group["UnhealthyAllocs"] for group in groups)
@@ -98,7 +99,7 @@ class Rollout:
         failed = status in ("failed", "cancelled")
         self._set("healthy", text, now_s, done=status == "successful", failed=failed)
         waits = found.get("WaitsFor") or {}
-        # The count before the semicolon stands in the phases already.
+        # The phases already show the count before the semicolon.
         self.waits = [
             f'group "{name}": {text.partition("; ")[2]}'
             for name, text in sorted(waits.items())
@@ -106,14 +107,14 @@ class Rollout:
         ][:_GROUPS]
 
     def end(self, now_s: float) -> None:
-        """Stop all clocks."""
+        """Stop all timers."""
         self.waits = []
         for phase in self.phases.values():
             if phase.ended_s is None:
                 phase.ended_s = now_s
 
     def lines(self, now_s: float, columns: int, *, symbols: bool = True) -> list[Line]:
-        """The block. symbols: whether the terminal can show more than ASCII."""
+        """Render the display. `symbols` is whether the terminal supports non-ASCII characters."""
         good, bad, open_ = ("✓", "✗", "•") if symbols else ("+", "x", "*")
         if not self.phases:
             return []
@@ -154,7 +155,7 @@ class Rollout:
 
 
 def wanted(deployment: Row) -> int:
-    """How many allocations a deployment wants now: canaries first, where it has some."""
+    """Return a deployment's current target count, which is the canary count until promotion."""
     return sum(
         group["DesiredCanaries"]
         if group["DesiredCanaries"] and not group["Promoted"]
@@ -164,7 +165,7 @@ def wanted(deployment: Row) -> int:
 
 
 def fetch_text(alloc: Row) -> str:
-    """What a task of an allocation fetches now and how far it is, as its newest event says; "" when none does."""
+    """Describe an allocation's download in progress, from its latest task event. Returns "" if there is none."""
     for state in (alloc.get("TaskStates") or {}).values():
         events = state.get("Events") or []
         if state["State"] != "pending" or not events:
@@ -179,7 +180,7 @@ def fetch_text(alloc: Row) -> str:
 
 
 def clock_text(seconds: float) -> str:
-    """4.2s, 75s as 1m15s."""
+    """Format elapsed seconds, such as 4.2s or 1m15s."""
     if seconds < 60:
         return f"{max(seconds, 0):.1f}s"
     minutes, rest = divmod(int(seconds), 60)

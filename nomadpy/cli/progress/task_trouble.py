@@ -1,4 +1,4 @@
-"""Find out from its events why a task does not run: "executable file 'x' not found" rather than "deployment failed"."""
+"""Finds a task's root cause in its events, such as "executable file 'x' not found" instead of "deployment failed"."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from nomadpy.cli.output import short
 
 Row = dict[str, Any]
 
-# What follows from a failure, or comes before every start, does not say why.
+# Events that follow a failure or precede every start do not explain the cause.
 _NO_REASON = frozenset(
     (
         "Received",
@@ -31,11 +31,11 @@ _NO_REASON = frozenset(
 )
 _WELL = frozenset(("Started", "Running", "Reconnected"))
 _OF_OTHERS = frozenset(("Sibling Task Failed", "Leader Task Dead", "Main Tasks Dead"))
-"""The task was ended because of another one, which has the reason."""
+"""Events that mean the task was stopped because of another task, which has the root cause."""
 
 
 def reason(state: Row) -> str:
-    """Return why a task failed or does not start, or "" when it runs, ended well or has yet to begin."""
+    """Return why a task failed or cannot start, or "" if it is running, succeeded, or is still pending."""
     events = sorted(state.get("Events") or [], key=lambda one: -int(one["Time"]))
     if state.get("Failed"):
         for event in itertools.takewhile(lambda one: one["Type"] not in _WELL, events):
@@ -58,15 +58,15 @@ def reason(state: Row) -> str:
 
 
 def troubles(allocs: Iterable[Row]) -> list[str]:
-    """One line for each task of these allocations (or their stubs) that fails, with the reason."""
+    """Return one line for each failing task in these allocations or stubs, with the reason."""
     found: list[str] = []
     for alloc in allocs:
         if alloc.get("ClientStatus") == "complete":
-            continue  # stopped on purpose, or done
+            continue  # stopped intentionally or completed
         for task, state in sorted((alloc.get("TaskStates") or {}).items()):
             if why := reason(state):
                 name = short(alloc["ID"])
                 if why.startswith("Exit Code"):
-                    why += f" (what it wrote: nomadpy alloc logs -stderr {name} {task})"
+                    why += f" (to see its logs, run: nomadpy alloc logs -stderr {name} {task})"
                 found.append(f'Task "{task}" of allocation "{name}" failed: {why}')
     return found

@@ -1,1 +1,1 @@
-"""`top`: its figures, its table and its screen."""
+"""The `top` command: metrics collection, table formatting, and the live screen."""

@@ -1,4 +1,4 @@
-"""`top`: jobs, allocations and nodes by what they use, live on a terminal."""
+"""The `top` command, which shows live resource usage by job, allocation, or node."""
 
 from __future__ import annotations
 
@@ -31,30 +31,35 @@ _KEYS = "j jobs  a allocations  n nodes  |  c CPU  m memory  i name  |  / filter
 _VIEW_KEYS = {"j": "jobs", "a": "allocs", "n": "nodes"}
 _ORDER_KEYS = {"c": "cpu", "m": "memory", "i": "name"}
 _BETWEEN_S = 1.0
-"""Agents measure the processor between two requests, so a single table takes two."""
+"""Agents measure CPU usage between requests, so a single table needs two samples."""
 
 
 @command(
     "top [options] [jobs|allocs|nodes]",
-    "Show what jobs (the default), allocations or nodes use of the processor and of memory, the largest first.\n"
-    "On a terminal it goes on until q is pressed; elsewhere, or with -once, it is one table.",
+    "Show CPU and memory usage by job (the default), allocation, or node, highest first.\n\n"
+    "On a terminal, the display refreshes until you press q. "
+    "With -once, or when output is redirected, the command prints one table and exits.",
     flags=(
-        text("filter", "Only rows that contain this text.", "text"),
-        number("interval", f"Seconds between two measurements, at least 1; {INTERVAL_S}.", "s"),
+        text("filter", "Show only rows that contain this text.", "text"),
+        number(
+            "interval",
+            f"The refresh interval in seconds (at least 1). Defaults to {INTERVAL_S}.",
+            "s",
+        ),
         JSON,
-        Flag("once", "Print one table and end."),
-        text("sort", "cpu (the default), memory or name.", "order"),
+        Flag("once", "Print one table and exit."),
+        text("sort", "The sort order: cpu (the default), memory, or name.", "order"),
     ),
     operands=(0, 1),
     examples=("nomadpy top", "nomadpy top -once nodes"),
 )
 def top(call: Call) -> int:
-    """Show once or live."""
+    """Show live CPU and memory usage."""
     view, order = call.operand() or "jobs", call.options.text("sort") or "cpu"
     if view not in VIEWS:
-        raise UsageError(f'"{view}" is none of {", ".join(VIEWS)}')
+        raise UsageError(f'Unknown view "{view}". Use one of: {", ".join(VIEWS)}')
     if order not in ORDERS:
-        raise UsageError(f'-sort is one of {", ".join(ORDERS)}, not "{order}"')
+        raise UsageError(f'-sort must be one of {", ".join(ORDERS)}, not "{order}"')
     gatherer, wanted = Gatherer(call.client), call.options.text("filter")
     live = is_terminal(sys.stdout) and sys.stdin.isatty()
     if live and not call.options.on("once") and not call.wants_data:
@@ -71,7 +76,7 @@ def top(call: Call) -> int:
 
 
 class _Live:
-    """A screen that is painted at each measurement and at each key."""
+    """A screen that is redrawn after each sample and keypress."""
 
     def __init__(
         self, gatherer: Gatherer, view: str, order: str, wanted: str, *, colour: bool
@@ -87,7 +92,7 @@ class _Live:
         self._ended = threading.Event()
 
     def run(self, interval_s: float) -> None:
-        """Until q, Ctrl-C or the end of the terminal. Raises CliError when the first measurement fails."""
+        """Run until q, Ctrl-C, or EOF. Raises CliError if the first sample fails."""
         self._sample = self._gatherer.round()
         reader = threading.Thread(
             target=self._gather, args=(interval_s,), name="top-gather", daemon=True
@@ -148,7 +153,9 @@ class _Live:
         body = table(header_of(self._view), map(cells, found[: max(height - 4, 1)])).splitlines()
         last = Span(_KEYS, "dim")
         if self._typing or self._wanted:
-            last = Span(f"filter: {self._wanted}{'_' if self._typing else '  (Esc: none)'}", "cyan")
+            last = Span(
+                f"filter: {self._wanted}{'_' if self._typing else '  (Esc to clear)'}", "cyan"
+            )
         if self._trouble:
             last = Span(self._trouble, "red")
         return [
@@ -162,7 +169,7 @@ class _Live:
 
 @contextlib.contextmanager
 def _whole_screen() -> Iterator[None]:
-    """The terminal's other screen, without echo and a line editor; all is put back at the end."""
+    """Switch to the alternate screen with echo and line editing off, and restore the terminal afterward."""
     import termios
     import tty
 

@@ -1,4 +1,4 @@
-"""Gather what nodes and allocations use, at little cost for the cluster: one request an agent, and few at a time."""
+"""Collects node and allocation usage cheaply, with one request per client and limited concurrency."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from nomadpy.clock import Clock, SystemClock
 
 Row = dict[str, Any]
 MOST_ASKED = 50
-"""Agents asked in one round. Of a larger cluster those come first whose figures are the oldest."""
+"""The number of clients queried per round. In larger clusters, those with the oldest data go first."""
 ROUND_S = 1.0
-"""No further agent is asked in a round that has taken this long."""
+"""Stop querying more clients once a round has taken this long."""
 LIST_SHARE = 0.05
-"""Lists of nodes and allocations are read again when reading them takes at most this share of the time."""
+"""The maximum fraction of time to spend refreshing the node and allocation lists."""
 _MIB = 1 << 20
 
 
 class Use(NamedTuple):
-    """What one allocation or node uses, and what it was given or has. MHz and bytes; -1: not known."""
+    """The usage and capacity of an allocation or node, in MHz and bytes. -1 means unknown."""
 
     cpu_mhz: float = -1
     memory: float = -1
@@ -28,7 +28,7 @@ class Use(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """The newest figures. used: by the ids of nodes and allocations. silent: nodes whose agents did not answer."""
+    """The latest metrics. `used` is keyed by node or allocation ID, and `silent` lists unresponsive nodes."""
 
     nodes: list[Row]
     allocs: list[Row]
@@ -37,7 +37,7 @@ class Sample(NamedTuple):
 
 
 class Gatherer:
-    """Asks one agent for all that is known; that one hands requests on to the others."""
+    """Collects all metrics through one agent, which forwards requests to the others."""
 
     def __init__(self, client: Client, clock: Clock | None = None) -> None:
         self._client = client
@@ -50,7 +50,7 @@ class Gatherer:
         self._lists_due_s = 0.0
 
     def round(self) -> Sample:
-        """Ask those whose turn it is. Raises CliError when no list can be read."""
+        """Query the clients that are due. Raises CliError if no list can be read."""
         began_s = self._clock.monotonic()
         if began_s >= self._lists_due_s:
             self._read_lists()
@@ -73,7 +73,7 @@ class Gatherer:
         except ApiError as error:
             if error.code != 403:
                 raise
-            # Who may see no nodes still sees what their own jobs use.
+            # Users who cannot read nodes can still see their own jobs' usage.
             self._nodes = []
         self._allocs = self._client.get(
             "/v1/allocations",
@@ -110,7 +110,7 @@ class Gatherer:
 
 
 def given_to(alloc: Row) -> tuple[float, float]:
-    """MHz and bytes that an allocation may use."""
+    """Return the MHz and bytes reserved for an allocation."""
     tasks = ((alloc.get("AllocatedResources") or {}).get("Tasks") or {}).values()
     return (
         sum(task["Cpu"]["CpuShares"] for task in tasks),
@@ -119,7 +119,7 @@ def given_to(alloc: Row) -> tuple[float, float]:
 
 
 def had_by(node: Row) -> tuple[float, float]:
-    """MHz and bytes of a node."""
+    """Return a node's capacity in MHz and bytes."""
     has = node.get("NodeResources") or {}
     return (
         (has.get("Cpu") or {}).get("CpuShares", 0),

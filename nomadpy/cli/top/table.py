@@ -1,4 +1,4 @@
-"""Turn the figures of `top` into rows: of jobs, allocations or nodes, sorted and filtered. Pure."""
+"""Pure functions that turn `top` metrics into sorted, filtered rows of jobs, allocations, or nodes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _FIGURES = "CPU|CPU %|Memory|Memory %"
 
 
 class TopRow(NamedTuple):
-    """One line: words that name the thing, and its use. identity: what -json calls it."""
+    """One row: an object's labels and usage. `identity` holds its identifying fields for -json."""
 
     identity: str
     words: tuple[str, ...]
@@ -42,7 +42,7 @@ def rows_of(sample: Sample, view: str) -> list[TopRow]:
 
 
 def chosen(rows: list[TopRow], order: str, wanted: str = "") -> list[TopRow]:
-    """The rows that contain a text, the largest first; by name they go up."""
+    """Return the rows that contain a string, sorted by descending usage or ascending name."""
     kept = [row for row in rows if wanted.lower() in " ".join(row.words).lower()]
     by_name = sorted(kept, key=lambda row: (row.words[0], row.identity))
     if order == "cpu":
@@ -53,12 +53,12 @@ def chosen(rows: list[TopRow], order: str, wanted: str = "") -> list[TopRow]:
 
 
 def header_of(view: str) -> str:
-    """The names of the columns, as `output.table` takes them."""
+    """Return the header in the format that `output.table` expects."""
     return f"{_HEADERS[view]}|{_FIGURES}"
 
 
 def cells(row: TopRow) -> tuple[str, ...]:
-    """A row as it is shown; a figure that is not known is a hyphen."""
+    """Format a row for display. Unknown values appear as a hyphen."""
     use = row.use
     return (
         *row.words,
@@ -70,7 +70,7 @@ def cells(row: TopRow) -> tuple[str, ...]:
 
 
 def as_json(row: TopRow, view: str) -> dict[str, Any]:
-    """A row for -json and -t; what is not known is null."""
+    """Format a row for -json and -t. Unknown values are null."""
     names = (name.replace(" ", "") for name in _HEADERS[view].split("|"))
     use = row.use
     return {
@@ -87,9 +87,9 @@ def as_json(row: TopRow, view: str) -> dict[str, Any]:
 
 
 def summary(sample: Sample) -> str:
-    """The cluster in one line."""
+    """Summarize the cluster in one line."""
     whole = _sum([row.use for row in _nodes(sample) if row.use.cpu_mhz >= 0])
-    silent = f"; {len(sample.silent)} do not answer" if sample.silent else ""
+    silent = f"; {len(sample.silent)} not responding" if sample.silent else ""
     return (
         f"{len(sample.nodes)} node{'' if len(sample.nodes) == 1 else 's'}{silent}, {len(sample.allocs)} running "
         f"allocation{'' if len(sample.allocs) == 1 else 's'}"
@@ -105,7 +105,7 @@ def _nodes(sample: Sample) -> list[TopRow]:
     found = []
     for node in sample.nodes:
         identity = node["ID"]
-        status = "no answer" if identity in sample.silent else node["Status"]
+        status = "no response" if identity in sample.silent else node["Status"]
         words = (short(identity), node["Name"], str(counts.get(identity, 0)), status)
         cpu, memory = had_by(node)
         use = sample.used.get(identity, Use())
@@ -121,7 +121,7 @@ def _alloc(sample: Sample, row: dict[str, Any]) -> TopRow:
 
 
 def _sum(uses: list[Use]) -> Use:
-    """The sum of what is known; not known when nothing is."""
+    """Sum the known values. The result is unknown if all of them are."""
     known = [use for use in uses if use.cpu_mhz >= 0]
     return Use(
         sum(use.cpu_mhz for use in known) if known else -1,
