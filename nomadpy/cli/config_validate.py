@@ -41,9 +41,9 @@ def validate(call: Call) -> int:
             continue
         try:
             kind.check(path)
-            say(f"{path} is valid: {kind.name}")
+            say(f"{path} is a valid {kind.name}")
         except CliError as error:
-            warn(f"{path} is not valid: {kind.name}\n{error}")
+            warn(f"{path} is not a valid {kind.name}:\n{error}")
             status = 1
     if settings := [path for path, kind in kinds.items() if kind is None]:
         from nomadpy.cli.agent import validate as of_agent
@@ -102,17 +102,17 @@ def _volume(path: str) -> object:
 
 
 POLICY = Kind(
-    "a policy", frozenset({"namespace", "node", "agent", "operator", "host_volume"}), _policy
+    "policy", frozenset({"namespace", "node", "agent", "operator", "host_volume"}), _policy
 )
 KINDS = (
-    Kind("a job", frozenset({"job", "Job", "TaskGroups"}), _job),
-    Kind("a quota", frozenset({"limit", "Limits"}), _quota),
-    Kind("a variable", frozenset({"items", "Items"}), _variable),
-    Kind("a volume", frozenset({"capability", "RequestedCapabilities", "capacity_min"}), _volume),
+    Kind("job", frozenset({"job", "Job", "TaskGroups"}), _job),
+    Kind("quota", frozenset({"limit", "Limits"}), _quota),
+    Kind("variable", frozenset({"items", "Items"}), _variable),
+    Kind("volume", frozenset({"capability", "RequestedCapabilities", "capacity_min"}), _volume),
     POLICY,
-    Kind("a node pool", frozenset({"node_pool", "SchedulerConfiguration"}), _node_pool),
+    Kind("node pool", frozenset({"node_pool", "SchedulerConfiguration"}), _node_pool),
     Kind(
-        "a namespace",
+        "namespace",
         frozenset({"capabilities", "node_pool_config", "description", "Description"}),
         _namespace,
     ),

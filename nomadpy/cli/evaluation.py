@@ -1,4 +1,4 @@
-"""`eval status`, `eval list` and `eval delete`."""
+"""The `eval status`, `eval list`, and `eval delete` commands."""
 
 from __future__ import annotations
 

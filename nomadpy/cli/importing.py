@@ -40,7 +40,7 @@ APPLYING = (
             "The stack name. Defaults to the name of the Compose project or the first file.",
             "stack",
         ),
-        text("out", "Write the job, variable, and volume files to this directory.", "folder"),
+        text("out", "Write the job, variable, and volume files to this directory.", "dir"),
         *APPLYING,
     ),
     operands=(2, None),

@@ -6,6 +6,7 @@ looked up instead.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Protocol
 from urllib.parse import unquote
@@ -15,6 +16,7 @@ from nomadpy.cli.errors import CliError
 
 DENIED = "Permission denied"
 
+_VARIABLE = re.compile(r"(\w+) for variable ([\w~/*-]+) in namespace ([\w-]+)")
 _NOT_GOOD = {
     EXPIRED: "Your token has expired. Request a new one, or log in again with `nomadpy login`.",
     UNKNOWN: (
@@ -72,6 +74,16 @@ def explained(client: Client, reason: str) -> str:
             "nomadpy acl policy self"
         )
     advice = f"Your token lacks {lacks}. To list its policies, run: nomadpy acl policy self"
+    if variable := _VARIABLE.fullmatch(lacks):
+        capability, path, namespace = variable.groups()
+        advice += (
+            "\nThis policy would allow it:\n\n"
+            f'  namespace "{namespace}" {{\n'
+            "    variables {\n"
+            f'      path "{path}" {{ capabilities = ["{capability}"] }}\n'
+            "    }\n"
+            "  }"
+        )
     if lacks.startswith("alloc-node-exec"):
         advice += (
             "\nThis task is not isolated, so the command would run directly on the node. "

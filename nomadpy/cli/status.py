@@ -1,4 +1,4 @@
-"""`status`, `version`, `server ...`, `system ...`, `monitor`, `agent-info`."""
+"""The `status`, `version`, `server`, `system`, `monitor`, and `agent-info` commands."""
 
 from __future__ import annotations
 

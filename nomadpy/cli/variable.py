@@ -33,7 +33,7 @@ _TEMPLATE = text("template", "The Go template to use with -out=go-template.", "t
 
 def out_flag(*forms: str) -> Flag:
     """Define the -out flag with the formats that a command supports."""
-    return text("out", f"The output format: {', '.join(forms)}.", "form")
+    return text("out", f"The output format: {', '.join(forms)}.", "format")
 
 
 @command(
@@ -106,7 +106,7 @@ def get(call: Call) -> int:
         text(
             "in",
             "The specification format, if the file name does not indicate it: json (the default) or hcl.",
-            "form",
+            "format",
         ),
         out_flag("none", "json", "hcl", "table", "go-template"),
         _TEMPLATE,

@@ -76,7 +76,7 @@ class _Held(NamedTuple):
         text(
             "in",
             "The specification format, if the file name does not indicate it: json (the default) or hcl.",
-            "form",
+            "format",
         ),
         Flag("verbose", "Print progress messages to stderr."),
     ),

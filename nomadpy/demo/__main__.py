@@ -104,7 +104,7 @@ class Tour:
             f'All {kept} tasks kept their PIDs and containers, and job "second" is running too'
         )
 
-    # -- what the job is ------------------------------------------------------------------------------------
+    # -- the job --------------------------------------------------------------------------------------------
 
     def job(self) -> dict[str, Any]:
         """Return the demo job, which runs plain processes and, if Docker is available, containers."""
@@ -126,7 +126,7 @@ class Tour:
             "TaskGroups": groups,
         }
 
-    # -- looking ----------------------------------------------------------------------------------------------
+    # -- inspection -------------------------------------------------------------------------------------------
 
     def _wait_running(self, api: ApiClient, job_id: str, count: int) -> list[dict[str, Any]]:
         def look() -> list[dict[str, Any]] | None:

@@ -25,18 +25,18 @@ def test_each_file_is_checked_as_what_it_is(
     files = sorted(path.name for path in tmp_path.iterdir())
     status, out, err = run(capsys, "config", "validate", *files, str(CONFIG / "client.hcl"))
     assert (status, err) == (0, "")
-    kinds = dict(line.split(" is valid: ") for line in out.splitlines() if " is valid: " in line)
+    kinds = dict(line.split(" is a valid ") for line in out.splitlines() if " is a valid " in line)
     assert kinds == {
-        "job.hcl": "a job",
-        "namespace.hcl": "a namespace",
-        "policy.hcl": "a policy",
-        "pool.hcl": "a node pool",
-        "quota.hcl": "a quota",
-        "quota.json": "a quota",
-        "var.hcl": "a variable",
-        "var.json": "a variable",
-        "volume.hcl": "a volume",
-        "volume.json": "a volume",
+        "job.hcl": "job",
+        "namespace.hcl": "namespace",
+        "policy.hcl": "policy",
+        "pool.hcl": "node pool",
+        "quota.hcl": "quota",
+        "quota.json": "quota",
+        "var.hcl": "variable",
+        "var.json": "variable",
+        "volume.hcl": "volume",
+        "volume.json": "volume",
     }
     assert "Configuration is valid!" in out
 
@@ -64,4 +64,4 @@ def test_indentation_does_not_decide_what_a_file_is(
     files = map(str, (CONFIG / "client.hcl", flat, indented))
     status, out, err = run(capsys, "config", "validate", *files)
     assert (status, err) == (0, "")
-    assert f"{indented} is valid: a node pool" in out
+    assert f"{indented} is a valid node pool" in out

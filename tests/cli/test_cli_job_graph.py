@@ -37,7 +37,7 @@ def test_dependents_stand_below_what_they_wait_for() -> None:
         "a  complete",
         "└─ b  running  (when it is complete: yes)",
         "   └─ c  waiting  (when it is complete: not yet)",
-        "      └─ d  waiting  (when it runs: not yet)",
+        "      └─ d  waiting  (when it is running: not yet)",
         '└─ c  waiting  (group "web" when group "x" is complete: yes)  (see above)',
     ]
 

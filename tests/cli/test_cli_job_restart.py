@@ -77,7 +77,7 @@ def test_an_allocation_that_does_not_run_again_ends_the_restart(
         with answering(answers, monkeypatch) as agent:
             status, _, err = run(capsys, "job", "restart", *flags, "web")
         assert (status, restarted(agent)) == (1, tried)
-        assert "is failed after the restart" in err
+        assert "did not come back up (status: failed)" in err
 
 
 def test_replacing_waits_for_the_successor(

@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 from faking import answering, run
 
+from nomadpy.acl.compiled import CompiledRights
 from nomadpy.acl.missing import EXPIRED, HEADER, UNKNOWN
+from nomadpy.acl.policy import parse_rules
 
 LACKS = {HEADER: "lacks list-jobs in namespace caf%C3%A9"}
 
@@ -60,3 +62,18 @@ def test_a_refusal_whose_text_says_more_has_no_other_advice(
     with answering({"GET /v1/jobs": (403, "request origin not allowed")}, monkeypatch):
         err = run(capsys, "job", "status")[2]
         assert err == "Error querying jobs: request origin not allowed\n"
+
+
+@pytest.mark.parametrize("capability", ["read", "write", "destroy"])
+def test_the_policy_suggested_for_a_denied_variable_allows_that_path_only(
+    capability, capsys, monkeypatch
+):
+    monkeypatch.setenv("NOMAD_TOKEN", "t")
+    reason = f"lacks {capability} for variable app/db in namespace shop"
+    with answering(
+        {"GET /v1/var/app/db": (403, "Permission denied", {HEADER: reason})}, monkeypatch
+    ):
+        err = run(capsys, "var", "get", "app/db")[2]
+    rights = CompiledRights([parse_rules(err.partition("This policy would allow it:")[2])])
+    assert rights.allows_variable("shop", "app/db", capability)
+    assert not rights.allows_variable("shop", "app/other", capability)

@@ -53,5 +53,5 @@ def test_json_with_a_trailing_comma_is_not_taken_for_configuration(
     file = tmp_path / "quota.json"
     file.write_text('{"Name": "q", "Limits": [],}')
     err = run(capsys, "config", "validate", str(file))[2]
-    assert "is not valid: a quota" in err
+    assert "is not a valid quota" in err
     assert "is not valid JSON" in err

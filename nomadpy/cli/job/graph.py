@@ -86,7 +86,7 @@ def drawn(found: Row) -> list[str]:
 
 def _note(edge: Row) -> str:
     """Describe a dependency's condition and whether it is met."""
-    what = {"complete": "is complete", "healthy": "is healthy", "running": "runs"}
+    what = {"complete": "is complete", "healthy": "is healthy", "running": "is running"}
     group = f'group "{edge["Group"]}" ' if edge["Group"] else ""
     source = f'group "{edge["OnGroup"]}"' if edge["OnGroup"] else "it"
     when = f"{group}when {source} {what.get(edge['Condition'], 'exists')}"

@@ -200,7 +200,7 @@ def _restart(call: Call, row: Row) -> Callable[[], None]:
                 return
             if now["ClientStatus"] in CLIENT_TERMINAL:
                 raise CliError(
-                    f"Allocation {row['ID']} is {now['ClientStatus']} after the restart. For details, run: "
+                    f"Allocation {row['ID']} did not come back up (status: {now['ClientStatus']}). For details, run: "
                     + proposed(
                         client.settings, "alloc status", [row["ID"]], namespace=now["Namespace"]
                     )

@@ -162,7 +162,7 @@ class Coordinator:
 
         threading.Thread(target=run, daemon=True).start()
 
-    # -- the threads of sessions ----------------------------------------------------------------------------
+    # -- session threads ------------------------------------------------------------------------------------
 
     def _hold(self, alloc_id: str, node: str) -> Outcome:
         """Send the files to a worker and stay connected, which renews its lease and detects its failure."""

@@ -139,7 +139,7 @@ def info(call: Call) -> int:
     "node pool init [options] [<filename>]",
     "Create an example node pool specification. The file name defaults to pool.nomad.hcl or pool.nomad.json.",
     flags=(
-        text("out", "The file format: hcl (the default) or json.", "form"),
+        text("out", "The file format: hcl (the default) or json.", "format"),
         Flag("quiet", "Omit comments."),
     ),
     operands=(0, 1),

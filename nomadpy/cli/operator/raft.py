@@ -1,4 +1,4 @@
-"""`operator raft remove-peer`, `operator raft transfer-leadership`, `operator autopilot set-config`."""
+"""The `operator` commands that change Raft membership, leadership, and the autopilot configuration."""
 
 from __future__ import annotations
 
