@@ -194,7 +194,8 @@ def configure(level: str = "info", *, as_json: bool = False, stream: TextIO | No
     root.handlers[:] = [handler, ring]
     root.setLevel(chosen)
     # aiohttp and docker talk about every request at INFO and DEBUG; ours say what matters.
-    for noisy in ("aiohttp", "docker", "urllib3", "asyncio"):
+    # botocore also logs signed headers, which contain credentials.
+    for noisy in ("aiohttp", "botocore", "docker", "urllib3", "asyncio"):
         logging.getLogger(noisy).setLevel(logging.WARNING)
 
 

@@ -190,8 +190,9 @@ COMMANDS: dict[str, Entry] = {
     "operator root keyring list": Entry("operator.keyring", "list_", "List root keys"),
     "operator root keyring remove": Entry("operator.keyring", "remove", "Remove a root key"),
     "operator root keyring rotate": Entry("operator.keyring", "rotate", "Rotate the root key"),
-    "operator snapshot inspect": Entry(
-        "operator.snapshot", "inspect", "Verify and summarize a snapshot"
+    "operator snapshot inspect": Entry("operator.snapshot", "inspect", "Summarize a snapshot"),
+    "operator snapshot keygen": Entry(
+        "operator.snapshot_verify", "keygen", "Create a backup encryption key"
     ),
     "operator snapshot redact": Entry(
         "operator.snapshot", "redact", "Remove key material from a snapshot"
@@ -203,6 +204,9 @@ COMMANDS: dict[str, Entry] = {
         "operator.snapshot", "save", "Save a snapshot of cluster state"
     ),
     "operator snapshot state": Entry("operator.snapshot", "state", "Print a snapshot as JSON"),
+    "operator snapshot verify": Entry(
+        "operator.snapshot_verify", "verify", "Test a snapshot on a scratch server"
+    ),
     "operator scheduler get-config": Entry(
         "operator.commands", "scheduler", "Show the scheduler configuration"
     ),

@@ -448,13 +448,42 @@ class LocalStorage(ConfigBlock, frozen=True, kw_only=True):
     path: str = ""
 
 
+class AwsStorage(ConfigBlock, frozen=True, kw_only=True):
+    """Encrypted backups in an S3-compatible bucket. Without access_key_id, credentials come from the environment or ~/.aws.
+
+    encryption_key_file, ca_file and use_instance_role are ours. Only the last allows queries to the instance metadata service.
+    """
+
+    s3_bucket: str = ""
+    s3_key_prefix: str = "nomad-snapshot"
+    s3_region: str = ""
+    s3_endpoint: str = ""
+    s3_force_path_style: bool = False
+    access_key_id: str = ""
+    secret_access_key: str = ""
+    session_token: str = ""
+    use_instance_role: bool = False
+    ca_file: str = ""
+    encryption_key_file: str = ""
+
+    def __repr__(self) -> str:
+        """Omit the credentials."""
+        return f"AwsStorage({self.s3_bucket!r})"
+
+
 class SnapshotAgent(ConfigBlock, frozen=True, kw_only=True):
-    """Snapshots on a schedule, with the names of Nomad Enterprise's `operator snapshot agent`. On where a path is given."""
+    """Scheduled snapshots, with the setting names of Nomad Enterprise's `operator snapshot agent`. Off without a destination."""
 
     interval: Duration = _H
     retain: int = 30
     prefix: str = "nomad"
     local_storage: LocalStorage = LocalStorage()
+    aws_storage: AwsStorage = AwsStorage()
+
+    @property
+    def enabled(self) -> bool:
+        """Whether a destination is configured."""
+        return bool(self.local_storage.path or self.aws_storage.s3_bucket)
 
 
 class Autopilot(ConfigBlock, frozen=True, kw_only=True):

@@ -24,6 +24,7 @@ def private_paths(config: Config) -> PrivatePaths:
         config.server.data_dir,
         os.path.join(config.data_dir, "audit"),
         config.tls.key_file,
+        snapshots.aws_storage.encryption_key_file,
         config.keyring.get("file", {}).get("path", ""),
     ]
     homes = [config.data_dir, client.host_volumes_dir, snapshots.local_storage.path]

@@ -146,13 +146,14 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
 
 def _snapshots(config: Config) -> SnapshotSettings | None:
     said = config.snapshot_agent
-    if not said.local_storage.path:
+    if not said.enabled:
         return None
     return SnapshotSettings(
         path=said.local_storage.path,
         interval_s=said.interval / 1e9,
         retain=said.retain,
         prefix=said.prefix,
+        s3=said.aws_storage if said.aws_storage.s3_bucket else None,
     )
 
 

@@ -18,7 +18,7 @@ EXPIRY_WARNING_S = 30 * _DAY_S
 def check_settings(config: Config, *, now_s: float) -> list[Finding]:
     """Run the checks of this module."""
     findings = check_certificates(config, now_s=now_s)
-    if config.server.enabled and not config.snapshot_agent.local_storage.path:
+    if config.server.enabled and not config.snapshot_agent.enabled:
         findings.append(NO_BACKUPS)
     return findings + check_security(config)
 

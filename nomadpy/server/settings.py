@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy import __version__
+from nomadpy.config.blocks import AwsStorage
 from nomadpy.fsm.formats import OWN, Formats
 from nomadpy.jobspec.limits import MAX_COUNT
 from nomadpy.models.operator import PreemptionConfig
@@ -15,12 +16,13 @@ SCHEDULER_TYPES = ("service", "batch", "system", "sysbatch")
 
 
 class SnapshotSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Snapshots on a schedule: every so many seconds one into the folder `path`, of which the newest `retain` are kept."""
+    """Scheduled snapshots to the directory `path` ("" for none), to the bucket `s3`, or both. Each keeps the newest `retain`."""
 
     path: str
     interval_s: float = 3600.0
     retain: int = 30
     prefix: str = "nomad"
+    s3: AwsStorage | None = None
 
 
 class ApmSettings(msgspec.Struct, frozen=True, kw_only=True):

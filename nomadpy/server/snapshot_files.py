@@ -1,4 +1,4 @@
-"""Keep snapshots in a folder: write each to a temporary file, read it back in full, rename it, delete the oldest.
+"""Keep snapshots in a directory: write each to a temporary file, read it back in full, rename it, delete the oldest.
 
     PREFIX-20261123T094558.123Z-INDEX.snap      the archive of state/archive.py, as from `operator snapshot save`
 
@@ -25,7 +25,7 @@ _STAMP = "%Y%m%dT%H%M%S"
 
 
 def meta_of(core: Core, snapshot: Snapshot) -> archive.Meta:
-    """What a snapshot that is taken now says of itself."""
+    """Return the metadata of a snapshot that is saved now."""
     now_ns, term = core.clock.now_ns(), core.raft.term
     return archive.Meta(
         id=f"{term}-{snapshot.index}-{now_ns // 1_000_000}",
@@ -41,7 +41,7 @@ def meta_of(core: Core, snapshot: Snapshot) -> archive.Meta:
 
 
 class SnapshotFolder:
-    """The snapshots with one prefix in one folder."""
+    """The snapshots with one prefix in one directory."""
 
     def __init__(self, path: str, prefix: str) -> None:
         self._path = Path(path)
@@ -51,7 +51,12 @@ class SnapshotFolder:
         self._prefix = prefix
 
     def newest_ms(self) -> int | None:
-        """When the newest was taken, milliseconds since 1970; None when there is none. Raises OSError."""
+        """Return when the newest snapshot was saved, in milliseconds since 1970. Raises OSError."""
+        found = self.newest()
+        return None if found is None else found[0]
+
+    def newest(self) -> tuple[int, Path] | None:
+        """Return the time and path of the newest snapshot. Raises OSError."""
         names = self._names()
         if not names:
             return None
@@ -59,10 +64,10 @@ class SnapshotFolder:
         assert found is not None
         taken = _taken(found[1])
         assert taken is not None
-        return int(taken.timestamp()) * 1000 + int(found[2])
+        return int(taken.timestamp()) * 1000 + int(found[2]), self._path / names[-1]
 
     def write(self, meta: archive.Meta, now_ns: int, chunks: Iterable[bytes]) -> Path:
-        """Write a snapshot, whole and checked or not at all; returns its path. Raises OSError, CorruptionError."""
+        """Write and verify a snapshot atomically, and return its path. Raises OSError, CorruptionError."""
         self._path.mkdir(mode=0o700, parents=True, exist_ok=True)
         taken = datetime.fromtimestamp(now_ns // 1_000_000_000, UTC)
         millis = now_ns // 1_000_000 % 1000
@@ -74,13 +79,15 @@ class SnapshotFolder:
                 archive.write(file, meta, chunks)
                 file.flush()
                 os.fsync(file.fileno())
-            # What the disk gives back, not what was meant to be on it.
+            # Verify what is on the disk, not what is in the page cache.
             with aside.open("rb") as file:
                 _forget_cached(file.fileno())
                 read = archive.read(file)
             read.state.close()
             if read.meta != meta:
-                raise CorruptionError(f"{aside}: what was read back is another snapshot")
+                raise CorruptionError(
+                    f"{aside}: the file read back differs from the snapshot that was written"
+                )
             aside.rename(path)
             _sync_folder(self._path)
         except BaseException:
@@ -89,9 +96,12 @@ class SnapshotFolder:
             raise
         return path
 
-    def keep(self, count: int) -> list[str]:
-        """Remove all but the newest `count`, and what a crash left unverified; returns their names. Raises OSError."""
-        names = self._names()
+    def keep(self, count: int, just_saved: str = "") -> list[str]:
+        """Delete all but the newest `count` snapshots, and unverified leftovers. Return their names. Raises OSError.
+
+        just_saved: the name of a snapshot that counts as the newest, even if the clock was set back.
+        """
+        names = sorted(self._names(), key=lambda name: name == just_saved)
         gone = names[: max(0, len(names) - count)] + self._names(unverified=True)
         for name in gone:
             (self._path / name).unlink(missing_ok=True)
@@ -110,7 +120,7 @@ class SnapshotFolder:
 
 
 def _taken(stamp: str) -> datetime | None:
-    """The time in a name; None for digits that are no time: such a file is not ours."""
+    """Parse the time in a file name. A file with an invalid time is not ours."""
     try:
         return datetime.strptime(stamp, _STAMP).replace(tzinfo=UTC)
     except ValueError:

@@ -99,4 +99,4 @@ def test_a_snapshot_is_never_saved_over_a_file(
     path = snapshot_file(tmp_path)
     status, _, told = run(capsys, "operator", "snapshot", "save", str(path))
     assert status == 1
-    assert "is there already" in told
+    assert "already exists" in told

@@ -312,7 +312,7 @@ def test_any_text_is_a_configuration_or_a_config_error(text: str) -> None:
 @pytest.mark.parametrize(
     ("lines", "fault"),
     [
-        ([], "says not where"),
+        ([], "has no destination"),
         (['local_storage { path = "here" }'], "not an absolute path"),
         (['interval = "1ms"', 'local_storage { path = "/a" }'], "less than a second"),
         (["retain = 0", 'local_storage { path = "/a" }'], "at least 1"),

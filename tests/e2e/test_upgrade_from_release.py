@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import subprocess
 import tempfile
 from pathlib import Path
 
 import pytest
+from joined_cluster import release
 from real_cluster import Json, RealCluster, contained, group, job, shell
 
 from nomadpy.demo.client import ApiError, until
@@ -15,22 +15,8 @@ from nomadpy.demo.dockerd import Docker
 from nomadpy.fsm.formats import HIGHEST
 
 RELEASE = "7652b5c"
-CHECKOUT = Path(__file__).parents[2]
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
-
-
-def release(folder: Path) -> dict[str, str]:
-    """The release's packages in `folder`, taken from the history; returns the environment that runs them."""
-    folder.mkdir()
-    archive = subprocess.run(
-        ["git", "archive", RELEASE, "nomadpy", "agent"], cwd=CHECKOUT, capture_output=True
-    )
-    assert archive.returncode == 0, (
-        f"this test takes release {RELEASE} from the history: git fetch --unshallow\n{archive.stderr.decode()}"
-    )
-    subprocess.run(["tar", "-x", "-C", str(folder)], input=archive.stdout, check=True)
-    return {"PYTHONPATH": str(folder)}
 
 
 def log_format(cluster: RealCluster, server: Daemon) -> int:
@@ -50,7 +36,7 @@ def applied(cluster: RealCluster, server: Daemon) -> int:
 
 
 def test_no_task_restarts_while_all_nodes_are_upgraded(docker: Docker, image: str, tmp_path: Path) -> None:  # fmt: skip
-    old = release(tmp_path / "release")
+    old = {"PYTHONPATH": str(release(RELEASE, tmp_path / "release"))}
     cluster = RealCluster(Path(tempfile.mkdtemp(prefix="nomadpy-upgrade-")), docker, clients=2)
     script = "echo started $$; exec sleep 3600"
     try:

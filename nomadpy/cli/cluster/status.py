@@ -153,8 +153,9 @@ def _backup(backup: Json) -> str:
     state = "failing" if backup["Failing"] else "ok" if has_saved else "no backup yet"
     rows = [("Destination", backup["Destination"]), ("Status", state)]
     if has_saved:
+        server = backup["LastSuccessServer"]
         rows += [
-            ("Last Backup", f"{_moment(backup['LastSuccess'])} on {backup['LastSuccessServer']}"),
+            ("Last Backup", _moment(backup["LastSuccess"]) + (f" on {server}" if server else "")),
             ("Last Snapshot", backup["LastSnapshot"]),
         ]
     if to_ns(backup["LastFailure"]):

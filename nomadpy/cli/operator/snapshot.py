@@ -11,40 +11,44 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.backups.encryption import MAGIC
+from nomadpy.cli.client import Client
 from nomadpy.cli.command import JSON, Call, command
 from nomadpy.cli.errors import CliError
 from nomadpy.cli.flags import Flag, text
+from nomadpy.cli.operator.snapshot_source import SOURCE_FLAGS, SOURCE_HELP, SnapshotSource
 from nomadpy.cli.output import pairs, say, section, table
 from nomadpy.errors import CorruptionError, NomadError
 from nomadpy.models.base import wire_name
 from nomadpy.server.reads.filter_expression import parse
 from nomadpy.state import archive, persist
 
+UPLOAD_S = 3600.0
+"""A new cluster first extends its log past the snapshot's index, at about 10,000 entries a second."""
+
 
 @command(
     "operator snapshot save [options] <file>",
-    "Save the cluster's state into a file. It holds secrets: variables, and root keys that no key-encryption key covers.",
+    "Save the cluster's state to a file. The file is not encrypted, and contains tokens, variables, and keys.",
     flags=(
-        Flag("stale", "Of the server that is asked, also without a leader."),
-        Flag(
-            "redact",
-            "Without key material, for those who look into it; such a file cannot be restored.",
-        ),
+        Flag("stale", "Save the queried server's state, even if the cluster has no leader."),
+        Flag("redact", "Omit keys and tokens, for sharing. The file cannot be restored."),
     ),
     operands=(1, 1),
+    examples=("nomadpy operator snapshot save monday.snap",),
 )
 def save(call: Call) -> int:
-    """Save, whole or not at all."""
+    """Save atomically."""
     path = Path(call.operand())
     if path.exists():
-        raise CliError(f"{path} is there already; name another file")
+        raise CliError(f"{path} already exists. Choose another name.")
     query = {"stale": "true" if call.options.on("stale") else None}
     answer = call.client.raw("GET", "/v1/operator/snapshot", query=query)
     if answer.status != 200:
         raise call.client.failed(answer, "saving snapshot")
     digest = base64.b64encode(hashlib.sha256(answer.body).digest()).decode()
     if answer.headers.get("digest") != f"sha-256={digest}":
-        raise CliError("What arrived is not what the server sent (its digest differs); try again.")
+        raise CliError("The downloaded snapshot does not match its checksum. Try again.")
     aside = path.with_name(path.name + ".unverified")
     try:
         with open(os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
@@ -53,7 +57,7 @@ def save(call: Call) -> int:
             os.fsync(file.fileno())
         if call.options.on("redact"):
             _redact(aside)
-        _read(aside)
+        _open(aside).state.close()
         aside.rename(path)
     except OSError as error:
         raise CliError(f"Error saving snapshot to {path}: {error.strerror}") from error
@@ -64,18 +68,21 @@ def save(call: Call) -> int:
 
 
 @command(
-    "operator snapshot restore <file>",
-    "Replace the cluster's whole state by a saved one. What was written since it was saved is lost.",
+    "operator snapshot restore [options] <snapshot>",
+    f"Replace the cluster's state with a snapshot. Every change made since it was saved is lost.\n\n{SOURCE_HELP}",
+    flags=SOURCE_FLAGS,
     operands=(1, 1),
+    examples=("nomadpy operator snapshot restore monday.snap",),
 )
 def restore(call: Call) -> int:
     """Restore."""
-    path = Path(call.operand())
-    _read(path)
+    source = source_of(call)
+    with source.open() as file:
+        source.check(file).state.close()
+        data = file.read()
     headers = {"Content-Type": "application/octet-stream"}
-    answer = call.client.raw(
-        "PUT", "/v1/operator/snapshot", data=path.read_bytes(), headers=headers
-    )
+    uploader = Client(call.client.settings, answer_s=UPLOAD_S)
+    answer = uploader.raw("PUT", "/v1/operator/snapshot", data=data, headers=headers)
     if answer.status != 200:
         raise call.client.failed(answer, "restoring snapshot")
     say("Snapshot Restored")
@@ -83,14 +90,15 @@ def restore(call: Call) -> int:
 
 
 @command(
-    "operator snapshot inspect [options] <file>",
-    "Check a saved snapshot as a whole, and show what it holds.",
-    flags=(JSON,),
+    "operator snapshot inspect [options] <snapshot>",
+    f"Check a snapshot's integrity and summarize its contents.\n\n{SOURCE_HELP}",
+    flags=(*SOURCE_FLAGS, JSON),
     operands=(1, 1),
 )
 def inspect(call: Call) -> int:
     """Inspect."""
-    found = _read(Path(call.operand()))
+    found = source_of(call).read()
+    found.state.close()
     meta = found.meta
     rows = [[name, count] for name, count in sorted(found.counts.items()) if count]
     facts = {
@@ -125,12 +133,11 @@ def inspect(call: Call) -> int:
 
 
 @command(
-    "operator snapshot state [options] <file>",
-    "Print what a saved snapshot holds as JSON: rows by table, with the secrets of jobs; without keys and tokens.",
+    "operator snapshot state [options] <snapshot>",
+    f"Print a snapshot's tables as JSON. Keys and tokens are omitted, but secrets in jobs are not.\n\n{SOURCE_HELP}",
     flags=(
-        text(
-            "filter", "Only rows for which this expression is true, in every table.", "expression"
-        ),
+        text("filter", "Print only rows that match this expression.", "expression"),
+        *SOURCE_FLAGS,
     ),
     operands=(1, 1),
 )
@@ -138,7 +145,7 @@ def state(call: Call) -> int:
     """State."""
     expression = call.options.text("filter")
     wanted = _filter(expression) if expression else None
-    snapshot = archive.without_secrets(archive.state_of(_open(Path(call.operand()))))
+    snapshot = archive.without_secrets(archive.state_of(source_of(call).read()))
     shown: dict[str, Any] = {"Index": snapshot.index}
     for name, rows in sorted(snapshot.tables.items()):
         found = [rows.get(key) for key in rows.keys()]  # noqa: SIM118 - in order, by name
@@ -151,7 +158,7 @@ def state(call: Call) -> int:
 
 @command(
     "operator snapshot redact <file>",
-    "Take keys and the secrets of tokens out of a saved snapshot, in place, so that it can be given to others. It cannot be restored then.",
+    "Remove keys and token secrets from a snapshot file, in place, so that it can be shared. It can no longer be restored.",
     operands=(1, 1),
 )
 def redact(call: Call) -> int:
@@ -163,7 +170,7 @@ def redact(call: Call) -> int:
 
 
 def _redact(path: Path) -> None:
-    """Replace a file by one without keys and tokens, whole or not at all."""
+    """Atomically replace a file with a copy that has no keys or tokens."""
     contents = _open(path)
     meta, snapshot = contents.meta, archive.without_secrets(archive.state_of(contents))
     aside = path.with_name(path.name + ".redacting")
@@ -172,7 +179,7 @@ def _redact(path: Path) -> None:
             archive.write(file, meta, persist.write(snapshot))
             file.flush()
             os.fsync(file.fileno())
-        _read(aside)
+        _open(aside).state.close()
         aside.rename(path)
     except OSError as error:
         raise CliError(f"Error redacting {path}: {error.strerror}") from error
@@ -190,21 +197,29 @@ def _filter(expression: str) -> Callable[[Any], bool]:
         try:
             return predicate(row)
         except NomadError:
-            # It asks for what rows of this table do not have.
+            # The filter names a field that this table lacks.
             return False
 
     return holds
 
 
-def _read(path: Path) -> archive.Contents:
-    found = _open(path)
-    found.state.close()
-    return found
+def source_of(call: Call) -> SnapshotSource:
+    """Return the snapshot that a command with SOURCE_FLAGS names."""
+    return SnapshotSource(
+        call.operand(),
+        key_file=call.options.text("backup-key"),
+        config_path=call.options.text("config"),
+    )
 
 
 def _open(path: Path) -> archive.Contents:
     try:
         with path.open("rb") as file:
+            if file.peek(len(MAGIC)).startswith(MAGIC):
+                raise CliError(
+                    f"{path} is encrypted, and redacting it in place would destroy the backup. "
+                    "Use `nomadpy operator snapshot save -redact`, or decrypt a copy with `age`."
+                )
             return archive.read(file)
     except OSError as error:
         raise CliError(f"Error reading {path}: {error.strerror}") from error

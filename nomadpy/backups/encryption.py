@@ -1,0 +1,91 @@
+"""Encrypt backups in the age format (https://age-encryption.org/v1).
+
+age authenticates each 64 KiB chunk and the end of the stream, so a modified or truncated backup is rejected, and memory
+use does not depend on its size. The standard `age` program can decrypt a backup without nomadpy.
+
+A key file is an age identity file. Its first key encrypts, and all of its keys decrypt, which allows rotation.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from pathlib import Path
+from typing import IO, Any
+
+from nomadpy.errors import ConfigError, CorruptionError
+from nomadpy.hcl.text_files import read_text
+
+MAGIC = b"age-encryption.org/"
+MAX_KEY_FILE_BYTES = 64 << 10
+
+
+class BackupKeys:
+    """The keys of one key file."""
+
+    def __init__(self, path: Path) -> None:
+        """Raises ConfigError if the file is unreadable, accessible to other users, or not a key file."""
+        from pyrage import IdentityError, x25519
+
+        self._path = path
+        self._identities: list[Any] = []
+        for number, line in enumerate(_read_private(path).splitlines(), 1):
+            if (key := line.strip()) and not key.startswith("#"):
+                try:
+                    self._identities.append(x25519.Identity.from_str(key))
+                except IdentityError:
+                    raise ConfigError(
+                        f"line {number} of the backup key file {path} is not a key (AGE-SECRET-KEY-1...)"
+                    ) from None
+        if not self._identities:
+            raise ConfigError(f"the backup key file {path} contains no key")
+
+    def encrypt(self, source: IO[bytes], target: IO[bytes]) -> None:
+        """Encrypt with the first key. Raises OSError."""
+        import pyrage
+
+        try:
+            pyrage.encrypt_io(source, target, [self._identities[0].to_public()])
+        except pyrage.EncryptError as error:
+            raise OSError(f"failed to write the encrypted backup: {error}") from error
+
+    def decrypt(self, source: IO[bytes], target: IO[bytes]) -> None:
+        """Raises CorruptionError, in which case `target` may hold partial data and must be discarded."""
+        import pyrage
+
+        try:
+            pyrage.decrypt_io(source, target, self._identities)
+        except (pyrage.DecryptError, OSError) as error:
+            if "No matching keys" in str(error):
+                raise CorruptionError(
+                    f"no key in {self._path} decrypts it. Use the key file that the servers had when it was saved"
+                ) from error
+            raise CorruptionError(
+                f"decryption failed, so it may be damaged or truncated: {error}"
+            ) from error
+
+
+def generate_key() -> str:
+    """Return the contents of a new key file."""
+    from pyrage import x25519
+
+    return f"# nomadpy backup key. Keep a copy outside the cluster.\n{x25519.Identity.generate()}\n"
+
+
+def _read_private(path: Path) -> str:
+    try:
+        with path.open("rb") as file:
+            mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
+            data = file.read(MAX_KEY_FILE_BYTES + 1)
+    except OSError as error:
+        raise ConfigError(f"cannot read the backup key file {path}: {error.strerror}") from error
+    if mode & 0o077:
+        raise ConfigError(
+            f"the backup key file {path} is accessible to other users (mode {mode:04o}). Run: chmod 600 {path}"
+        )
+    if len(data) > MAX_KEY_FILE_BYTES:
+        raise ConfigError(f"the backup key file {path} is larger than {MAX_KEY_FILE_BYTES} bytes")
+    try:
+        return read_text(data)
+    except ValueError:
+        raise ConfigError(f"the backup key file {path} is not a text file") from None

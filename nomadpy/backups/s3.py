@@ -1,0 +1,194 @@
+"""Store and find backups in an S3-compatible bucket. Every method blocks.
+
+    KEY_PREFIX/PREFIX-20261123T094558.123Z-INDEX-CLUSTER.snap.age
+
+CLUSTER is the start of the cluster ID. Without it, the empty cluster that is created during a recovery would delete the
+backups that the recovery needs, and its own would pass for the newest.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import hashlib
+import re
+import shutil
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import IO, Any, NamedTuple
+
+from nomadpy.config.blocks import AwsStorage
+from nomadpy.errors import NomadError
+
+CONNECT_TIMEOUT_S = 10.0
+READ_TIMEOUT_S = 60.0
+ATTEMPTS = 3
+MAX_OBJECT_BYTES = 5 << 30
+"""S3's limit for a single upload."""
+CLUSTER_DIGITS = 8
+
+_STAMP = "%Y%m%dT%H%M%S"
+_NAME = re.compile(r"(.+)-(\d{8}T\d{6})\.(\d{3})Z-\d+-([0-9a-f]{8})\.snap\.age")
+_CREDENTIALS = "check the access key and its secret"
+_ADVICE = {
+    "AccessDenied": "backups need s3:ListBucket, s3:PutObject, s3:GetObject, and s3:DeleteObject",
+    "AuthorizationHeaderMalformed": "check the region",
+    "ExpiredToken": "renew the session token",
+    "InvalidAccessKeyId": _CREDENTIALS,
+    "NoSuchBucket": "create the bucket, or check its name",
+    "NoSuchKey": "check the name, or end the URL with / to select the newest backup",
+    "RequestTimeTooSkewed": "synchronize this host's clock",
+    "SignatureDoesNotMatch": _CREDENTIALS,
+}
+
+
+class StorageError(NomadError):
+    """A request to the bucket failed. The message contains no credentials."""
+
+    code = "backup-storage"
+
+
+class StoredBackup(NamedTuple):
+    """A backup in the bucket. Instances sort by age, oldest first."""
+
+    saved_ms: int
+    key: str
+    prefix: str
+    cluster: str
+
+
+def backup_name(prefix: str, now_ns: int, index: int, cluster_id: str) -> str:
+    """Return the object name of a new backup."""
+    stamp = datetime.fromtimestamp(now_ns // 1_000_000_000, UTC).strftime(_STAMP)
+    millis = now_ns // 1_000_000 % 1000
+    return f"{prefix}-{stamp}.{millis:03d}Z-{index}-{cluster_id[:CLUSTER_DIGITS]}.snap.age"
+
+
+def directory_of(key_prefix: str) -> str:
+    """Return a key prefix as "a/b/", or "" for the top of the bucket."""
+    return f"{trimmed}/" if (trimmed := key_prefix.strip("/")) else ""
+
+
+class Bucket:
+    """One bucket. Credentials are loaded for each operation, so rotated ones take effect without a restart."""
+
+    def __init__(self, settings: AwsStorage) -> None:
+        self._settings = settings
+
+    def url(self, key: str) -> str:
+        """Return the s3:// URL of a key."""
+        return f"s3://{self._settings.s3_bucket}/{key}"
+
+    def backups(self, directory: str) -> list[StoredBackup]:
+        """Return the backups directly below `directory`, oldest first. Raises StorageError."""
+        with self._client("list", directory) as client:
+            pages = client.get_paginator("list_objects_v2").paginate(
+                Bucket=self._settings.s3_bucket, Prefix=directory, Delimiter="/"
+            )
+            keys = [one["Key"] for page in pages for one in page.get("Contents", [])]
+        return sorted(filter(None, map(_parse, keys)))
+
+    def upload(self, key: str, source: IO[bytes]) -> None:
+        """Store the whole of `source`, or nothing. The service checks its digest. Raises StorageError, OSError."""
+        source.seek(0)
+        digest = hashlib.md5(usedforsecurity=False)
+        while data := source.read(1 << 20):
+            digest.update(data)
+        if (size := source.tell()) > MAX_OBJECT_BYTES:
+            raise StorageError(
+                f"failed to upload {self.url(key)}: {size} bytes exceed the 5 GiB limit"
+            )
+        source.seek(0)
+        with self._client("upload", key) as client:
+            client.put_object(
+                Bucket=self._settings.s3_bucket,
+                Key=key,
+                Body=source,
+                ContentMD5=base64.b64encode(digest.digest()).decode(),
+            )
+
+    def download(self, key: str, target: IO[bytes]) -> None:
+        """Raises StorageError, OSError."""
+        with self._client("download", key) as client:
+            response = client.get_object(Bucket=self._settings.s3_bucket, Key=key)
+            shutil.copyfileobj(response["Body"], target)
+
+    def delete(self, keys: list[str]) -> None:
+        """Delete one object at a time: S3-compatible services disagree on the checksum of a bulk request."""
+        if keys:
+            with self._client("delete old backups such as", keys[0]) as client:
+                for key in keys:
+                    client.delete_object(Bucket=self._settings.s3_bucket, Key=key)
+
+    @contextlib.contextmanager
+    def _client(self, action: str, key: str) -> Iterator[Any]:
+        from botocore import exceptions, parsers
+
+        expected = (exceptions.BotoCoreError, exceptions.ClientError, parsers.ResponseParserError)
+        try:
+            with contextlib.closing(self._connect()) as client:
+                yield client
+        except (*expected, ValueError) as error:
+            # Not chained: the original can quote credentials.
+            raise StorageError(f"failed to {action} {self.url(key)}: {_reason(error)}") from None
+
+    def _connect(self) -> Any:
+        import botocore.config
+        import botocore.session
+
+        settings, session = self._settings, botocore.session.Session()
+        if not settings.use_instance_role:
+            session.get_component("credential_provider").remove("iam-role")
+        config = botocore.config.Config(
+            connect_timeout=CONNECT_TIMEOUT_S,
+            read_timeout=READ_TIMEOUT_S,
+            retries={"mode": "standard", "total_max_attempts": ATTEMPTS},
+            s3={"addressing_style": "path" if settings.s3_force_path_style else "auto"},
+            # The "auto" mode, which ~/.aws/config can select, queries the instance metadata service.
+            defaults_mode="standard",
+            # Many S3-compatible services reject the trailing checksums that botocore sends by default.
+            request_checksum_calculation="when_required",
+            response_checksum_validation="when_required",
+        )
+        return session.create_client(
+            "s3",
+            region_name=settings.s3_region or session.get_config_variable("region") or "us-east-1",
+            endpoint_url=settings.s3_endpoint or None,
+            verify=settings.ca_file or None,
+            aws_access_key_id=settings.access_key_id or None,
+            aws_secret_access_key=settings.secret_access_key or None,
+            aws_session_token=settings.session_token or None,
+            config=config,
+        )
+
+
+def _parse(key: str) -> StoredBackup | None:
+    found = _NAME.fullmatch(key.rpartition("/")[2])
+    if found is None:
+        return None
+    try:
+        saved = datetime.strptime(found[2], _STAMP).replace(tzinfo=UTC)
+    except ValueError:
+        return None
+    return StoredBackup(int(saved.timestamp()) * 1000 + int(found[3]), key, found[1], found[4])
+
+
+def _reason(error: Exception) -> str:
+    """Describe a failure without the service's or the library's text, which can quote keys and signed headers."""
+    from botocore import exceptions
+
+    if isinstance(error, exceptions.ClientError):
+        code = re.sub(r"[^\w.]", "", str(error.response.get("Error", {}).get("Code")))[:40]
+        status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode")
+        return f"{code} (HTTP {status})" + (f"; {_ADVICE[code]}" if code in _ADVICE else "")
+    reasons: dict[Any, str] = {
+        exceptions.NoCredentialsError: "no credentials; set access_key_id and secret_access_key, the AWS environment "
+        "variables, or use_instance_role",
+        exceptions.SSLError: "TLS failed; check the endpoint, and set ca_file if it uses a private CA",
+        (exceptions.ConnectTimeoutError, exceptions.ReadTimeoutError): "the request timed out",
+        exceptions.EndpointConnectionError: "cannot connect; check the endpoint",
+        exceptions.ParamValidationError: "invalid bucket name or key",
+    }
+    return next(
+        (text for kind, text in reasons.items() if isinstance(error, kind)), type(error).__name__
+    )

@@ -1,0 +1,184 @@
+"""The scratch process of `operator snapshot verify`: start a real server from a snapshot, and use it.
+
+The server runs on the simulator's network, disk, and clock. It cannot reach the clients and services that the snapshot
+names, and it leaves nothing behind. The snapshot becomes its Raft snapshot directly: a restore through the API would first
+extend the log to the snapshot's index, which takes time in proportion to the cluster's age.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import IO, Any
+
+from nomadpy.clock import SystemClock
+from nomadpy.daemon.server_process import ServerProcess
+from nomadpy.entropy import SystemEntropy
+from nomadpy.errors import ConfigError, CorruptionError, NomadError
+from nomadpy.fsm import formats
+from nomadpy.models.calls import Read, VariableApply
+from nomadpy.models.envelope import QueryOptions, WriteOptions
+from nomadpy.models.gotime import from_ns
+from nomadpy.models.root_key import RootKey
+from nomadpy.pki.authority import load_ca
+from nomadpy.pki.ca import issue_certificate
+from nomadpy.pki.keyring import Keyring, load_key_file
+from nomadpy.pki.keys import create_root_key
+from nomadpy.raft.config import PeerSpec, RaftConfig
+from nomadpy.raft.configuration import Configuration
+from nomadpy.raft.journal import Journal
+from nomadpy.raft.snapshots import SnapshotHeader, SnapshotStore
+from nomadpy.rpc.methods import variables
+from nomadpy.server.settings import ServerSettings
+from nomadpy.simulator import loop as virtual
+from nomadpy.simulator.disk import MemoryFiles
+from nomadpy.simulator.network import SimNetwork
+from nomadpy.state import archive
+from nomadpy.state.snapshot import Snapshot
+
+_SELF = PeerSpec("00000000-0000-4000-8000-000000000000", "scratch", "scratch:4647")
+_DATA_DIR = "/raft"
+_CHUNK_BYTES = 1 << 20
+
+
+def main() -> None:
+    """Read a snapshot from stdin, and print a JSON report or {"Error": ...}. argv[1]: the keyring's key file, or ""."""
+    logging.disable()
+    try:
+        keyring = Keyring(load_key_file(Path(sys.argv[1])) if sys.argv[1] else None)
+        report = verify(sys.stdin.buffer, keyring)
+    except NomadError as error:
+        report = {"Error": error.message}
+    json.dump(report, sys.stdout)
+
+
+def verify(source: IO[bytes], keyring: Keyring) -> dict[str, Any]:
+    """Return what the snapshot holds. Raises NomadError if it is not usable."""
+    contents = archive.read(source)
+    with contents.state:
+        if contents.redacted:
+            raise CorruptionError("it was redacted, so it has no keys")
+        formats.check_readable(contents.log_format, formats.OWN, "it")
+        files = _disk_with(contents)
+    report = virtual.run(lambda: _start_and_use(files, keyring))
+    return {"Created": contents.meta.created, "Index": contents.meta.index, **report}
+
+
+def _disk_with(contents: archive.Contents) -> MemoryFiles:
+    files = MemoryFiles()
+    journal = Journal(files, f"{_DATA_DIR}/log")
+    journal.set_hard_state(1, None)
+    journal.sync()
+    header = SnapshotHeader(contents.meta.index, 1, Configuration("scratch", (_SELF,)))
+    store = SnapshotStore(files, f"{_DATA_DIR}/snapshots")
+    store.write(header, lambda: iter(lambda: contents.state.read(_CHUNK_BYTES), b""))
+    return files
+
+
+async def _start_and_use(files: MemoryFiles, keyring: Keyring) -> dict[str, Any]:
+    process = _build_server(files, keyring)
+    state = process.store.snapshot()
+    report = _check_keys(state, keyring)
+    await process.open()
+    async with asyncio.TaskGroup() as group:
+        server = group.create_task(process.run(), name="scratch-server")
+        try:
+            await _use(process, state)
+        except NomadError as error:
+            failure: NomadError | None = error
+        else:
+            failure = None
+        server.cancel()
+    if failure is not None:
+        raise failure
+    return report
+
+
+def _check_keys(state: Snapshot, keyring: Keyring) -> dict[str, Any]:
+    metadata, authority = state.cluster_metadata(), state.node_authority()
+    if metadata is None or state.active_root_key() is None:
+        raise CorruptionError("it has no cluster ID or no active root key")
+    try:
+        keys = [keyring.open(key) for key in state.root_keys()]
+        authority = None if authority is None else keyring.open(authority)
+    except ConfigError as error:
+        raise ConfigError(f"{error.message}. Pass the key with -keyring-file") from error
+    return {
+        "ClusterID": metadata.cluster_id,
+        "LogFormat": metadata.log_format,
+        "Jobs": sum(1 for _ in state.jobs(None)),
+        "Nodes": sum(1 for _ in state.nodes()),
+        "RootKeys": len(keys),
+        "Variables": sum(1 for _ in state.variables()),
+        "CAExpiry": None if authority is None else _check_ca(authority),
+    }
+
+
+def _check_ca(authority: RootKey) -> str:
+    """Sign a certificate with the CA, and return when the CA expires."""
+    certificate, _key = load_ca(authority.ca_certificate_pem, authority.ca_key_pem)
+    now_ns = SystemClock().now_ns()
+    expires_ns = int(certificate.not_valid_after_utc.timestamp()) * 1_000_000_000
+    if expires_ns <= now_ns:
+        raise CorruptionError(f"its CA expired at {from_ns(expires_ns)}")
+    issue_certificate(
+        authority.ca_certificate_pem, authority.ca_key_pem, "server", "global", now_ns=now_ns
+    )
+    return from_ns(expires_ns)
+
+
+async def _use(process: ServerProcess, state: Snapshot) -> None:
+    """Read every variable through the API's handlers, then write one."""
+    server = process.server
+    await server.queries.consistent()
+    for variable in state.variables():
+        options = QueryOptions(namespace=variable.namespace, allow_stale=True)
+        try:
+            await server.call(variables.GET, Read(id=variable.path, options=options))
+        except NomadError as error:
+            raise CorruptionError(
+                f'cannot read variable "{variable.path}" in namespace "{variable.namespace}": {error.message}'
+            ) from error
+    write = VariableApply(
+        path=f"verify/{server.core.entropy.uuid()}",
+        op="set",
+        items={"written": "true"},
+        options=WriteOptions(namespace="default"),
+    )
+    await server.call(variables.APPLY, write)
+
+
+def _build_server(files: MemoryFiles, keyring: Keyring) -> ServerProcess:
+    entropy = SystemEntropy()
+    clock = virtual.SimClock(asyncio.get_running_loop())
+    clock.skew_ns = SystemClock().now_ns() - clock.now_ns()
+
+    async def run_inline(work: Callable[..., Any], *args: Any, **named: Any) -> Any:
+        return work(*args, **named)
+
+    async def make_root_key() -> RootKey:
+        return create_root_key("global", entropy, clock)
+
+    return ServerProcess(
+        ServerSettings(id=_SELF.id, name=_SELF.name, rpc_address=_SELF.address, autoscaler=None),
+        RaftConfig(
+            region="global",
+            server_id=_SELF.id,
+            name=_SELF.name,
+            address=_SELF.address,
+            data_dir=_DATA_DIR,
+        ),
+        network=SimNetwork(entropy).host(_SELF.name),
+        listen=_SELF.address,
+        files=files,
+        clock=clock,
+        entropy=entropy,
+        make_root_key=make_root_key,
+        run_scheduler=run_inline,
+        run_disk=run_inline,
+        keyring=keyring,
+    )

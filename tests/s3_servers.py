@@ -1,0 +1,102 @@
+"""S3 servers on loopback: moto, and MinIO, which also checks signatures and digests."""
+
+import contextlib
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import uuid
+from pathlib import Path
+
+import botocore.session
+
+from nomadpy.demo.client import until
+
+ACCESS_KEY = "AKIATESTBACKUPSEXAMP"
+SECRET_KEY = "test-secret-that-must-never-be-shown"
+
+
+class S3Server:
+    def __init__(self, port):
+        self.endpoint = f"http://127.0.0.1:{port}"
+        self.environment = {
+            "AWS_ENDPOINT_URL": self.endpoint,
+            "AWS_ACCESS_KEY_ID": ACCESS_KEY,
+            "AWS_SECRET_ACCESS_KEY": SECRET_KEY,
+        }
+        self.client = botocore.session.Session().create_client(
+            "s3",
+            region_name="us-east-1",
+            endpoint_url=self.endpoint,
+            aws_access_key_id=ACCESS_KEY,
+            aws_secret_access_key=SECRET_KEY,
+        )
+
+    def new_bucket(self, **options):
+        name = f"test-{uuid.uuid4().hex[:12]}"
+        self.client.create_bucket(Bucket=name, **options)
+        return name
+
+    def keys(self, bucket):
+        pages = self.client.get_paginator("list_objects_v2").paginate(Bucket=bucket)
+        return sorted(one["Key"] for page in pages for one in page.get("Contents", []))
+
+    def get(self, bucket, key):
+        return self.client.get_object(Bucket=bucket, Key=key)["Body"].read()
+
+    def put(self, bucket, key, data=b""):
+        self.client.put_object(Bucket=bucket, Key=key, Body=data)
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+def _minio():
+    prefix = Path(sys.prefix) / "minio"
+    found = shutil.which("minio") or shutil.which(prefix / "bin/minio")
+    if found:
+        return found
+    assert shutil.which("micromamba"), "put minio on PATH, or install micromamba to download it"
+    subprocess.run(
+        ["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", "minio-server"],
+        check=True,
+    )
+    return prefix / "bin/minio"
+
+
+@contextlib.contextmanager
+def s3_server(kind="moto"):
+    port = free_port()
+    with tempfile.TemporaryDirectory(prefix="nomadpy-s3-") as home:
+        command = [sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(port)]
+        if kind == "minio":
+            command = [_minio(), "server", "--address", f"127.0.0.1:{port}", f"{home}/data"]
+        environment = os.environ | {
+            "HOME": home,
+            "AWS_EC2_METADATA_DISABLED": "true",
+            "MINIO_ROOT_USER": ACCESS_KEY,
+            "MINIO_ROOT_PASSWORD": SECRET_KEY,
+            "MINIO_UPDATE": "off",
+            "MINIO_BROWSER": "off",
+        }
+        log = Path(home, "log")
+        with log.open("wb") as output:
+            process = subprocess.Popen(command, env=environment, stdout=output, stderr=output)
+
+        def is_listening():
+            assert process.poll() is None, log.read_text()
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", port)) == 0
+
+        try:
+            until(is_listening, seconds=120, what=f"{kind} to listen")
+            server = S3Server(port)
+            server.client.list_buckets()
+            yield server
+        finally:
+            process.kill()
+            process.wait()
