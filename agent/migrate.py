@@ -17,13 +17,13 @@ from nomadpy import logs
 from nomadpy.agent.disk_archive import CHUNK_BYTES, ArchiveError, Unpacker, is_end, pack
 from nomadpy.agent.local_state import NodeIdentity
 from nomadpy.agent.task_dir import TaskDirectories
-from nomadpy.errors import NomadError
+from nomadpy.errors import NomadError, PermissionDeniedError
 from nomadpy.models.allocation import Allocation
-from nomadpy.models.calls import NodeRead, Read
+from nomadpy.models.calls import NodeIdentityRequest, NodeRead, Read
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.job import EphemeralDisk
 from nomadpy.rpc.caller import Caller, Stream
-from nomadpy.rpc.methods import allocs, client
+from nomadpy.rpc.methods import allocs, client, nodes
 
 log = logs.get(__name__)
 
@@ -96,8 +96,19 @@ class DiskMigration:
 
     async def _look(self, alloc_id: str) -> Allocation:
         # Of any namespace: a node's secret may read them all.
-        options = QueryOptions(allow_stale=True, token=self._node().secret)
-        request = Read(id=alloc_id, options=options)
+        node = self._node()
+        try:
+            return await self._read(alloc_id, node.secret)
+        except PermissionDeniedError:
+            # Secrets stop working as tokens when a server is revoked, because it knows them.
+            request = NodeIdentityRequest(node_id=node.id, secret_id=node.secret)
+            identity = await self._caller.call(
+                nodes.SIGN_IDENTITY, request, timeout_s=_CALL_TIMEOUT_S
+            )
+            return await self._read(alloc_id, identity.jwt)
+
+    async def _read(self, alloc_id: str, token: str) -> Allocation:
+        request = Read(id=alloc_id, options=QueryOptions(allow_stale=True, token=token))
         answer = await self._caller.call(allocs.GET, request, timeout_s=_CALL_TIMEOUT_S)
         return msgspec.json.decode(answer.body, type=Allocation)
 

@@ -43,6 +43,7 @@ from nomadpy.api.routes import (
     search,
     service_registrations,
     status,
+    trust,
     variables,
     volumes,
 )
@@ -54,6 +55,7 @@ _MODULES = (
     job_policies,
     jobs,
     joining,
+    trust,
     nodes,
     node_identities,
     allocations,

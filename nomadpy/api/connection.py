@@ -32,6 +32,10 @@ _TOO_MANY = (
     b"HTTP/1.1 429 Too Many Requests\r\nContent-Type: text/plain; charset=utf-8\r\n"
     b"Content-Length: 44\r\nConnection: close\r\n\r\nYour IP is issuing too many concurrent conns"
 )
+_REVOKED = (
+    b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain; charset=utf-8\r\n"
+    b"Content-Length: 40\r\nConnection: close\r\n\r\nYour client certificate has been revoked"
+)
 
 
 class Connections:
@@ -46,6 +50,11 @@ class Connections:
             f"{name}: {value}\r\n" for name, value in self.config.response_headers
         )
         self.open: set[Connection] = set()
+
+    def close_revoked(self) -> None:
+        """Cut off the clients whose certificates have been revoked, including their streams."""
+        for connection in [one for one in self.open if one.is_revoked()]:
+            connection.abort()
 
     async def close(self, patience_s: float) -> None:
         """Close those that wait for a request; let the others answer, but not longer than patience_s."""
@@ -103,9 +112,10 @@ class Connection(asyncio.Protocol):
             self._client = str(peer[0])
             owner.per_client[self._client] += 1
             limit = config.max_connections_per_client
-            if limit and owner.per_client[self._client] > limit:
+            too_many = limit and owner.per_client[self._client] > limit
+            if too_many or self.is_revoked():
                 self._refused = True
-                transport.write(_TOO_MANY)
+                transport.write(_TOO_MANY if too_many else _REVOKED)
                 transport.close()
                 return
             # A blocking query may wait for minutes: the system finds out that the client's machine is gone.
@@ -230,6 +240,12 @@ class Connection(asyncio.Protocol):
         if not self._is_reading:
             self._close()
         return self._is_reading
+
+    def is_revoked(self) -> bool:
+        """Whether the client presented a certificate that is revoked."""
+        tls = self._transport.get_extra_info("ssl_object")
+        certificate = None if tls is None else tls.getpeercert(binary_form=True)
+        return certificate is not None and self._owner.config.is_revoked(certificate)
 
     def cut(self) -> None:
         """End a read that takes too long."""

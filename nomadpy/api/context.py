@@ -27,7 +27,7 @@ class ApiConfig:
     """Where the API listens, and its limits.
 
     addresses: `host:port` (port 0 lets the system choose) or `unix:///path`. tls: None serves plain HTTP; to demand
-    client certificates (verify_https_client), give a context with verify_mode CERT_REQUIRED.
+    client certificates (verify_https_client), give a context with verify_mode CERT_REQUIRED. is_revoked: checks them.
     max_body_bytes: a larger request body is answered 413; 32 MiB holds a job with its full 1 MiB source and a
     payload many times over, and a node still survives a hundred of them at once.
     max_connections_per_client: more from one IP address are answered 429 and closed; 0 is no limit; unix sockets
@@ -43,6 +43,7 @@ class ApiConfig:
 
     addresses: tuple[str, ...] = ("127.0.0.1:4646",)
     tls: ssl.SSLContext | None = None
+    is_revoked: Callable[[bytes], bool] = lambda _der: False
     max_body_bytes: int = 32 * MEBIBYTE
     max_connections_per_client: int = 100
     header_timeout_s: float = 10.0

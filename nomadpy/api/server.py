@@ -115,6 +115,10 @@ class ApiServer:
         loop = asyncio.get_running_loop()
         return await loop.create_unix_server(self._protocol, sock=listening, **_NO_PATH_CLEANUP)
 
+    def close_revoked(self) -> None:
+        """Close the connections of clients whose certificates have been revoked."""
+        self._connections.close_revoked()
+
     @property
     def connections(self) -> int:
         """Connections over TCP that are open now."""

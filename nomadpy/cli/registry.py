@@ -60,8 +60,12 @@ COMMANDS: dict[str, Entry] = {
     ),
     "demo": Entry("demo", "demo", "Run a demo cluster on this machine"),
     "cluster finalize": Entry("cluster.status", "finalize", "Finalize an upgrade"),
+    "cluster ca": Entry("trust", "ca", "Print or save the cluster's CA certificates"),
     "cluster init": Entry("cluster.commands", "init", "Create a cluster on this machine"),
     "cluster join": Entry("cluster.commands", "join", "Join this machine to a cluster"),
+    "cluster revocations": Entry("trust", "revocations", "List revoked agents and certificates"),
+    "cluster revoke": Entry("trust", "revoke_certificate", "Revoke a user certificate"),
+    "cluster rotate-ca": Entry("trust", "rotate_ca", "Replace the cluster's CA"),
     "cluster status": Entry(
         "cluster.status", "status", "Show versions, certificate expiry, and backups"
     ),
@@ -153,6 +157,7 @@ COMMANDS: dict[str, Entry] = {
     "node pool list": Entry("node.pool", "list_", "List node pools"),
     "node pool nodes": Entry("node.pool", "nodes", "List the nodes in a node pool"),
     "node pool scaling": Entry("node.pool", "scaling", "Show a node pool's autoscaling status"),
+    "node revoke": Entry("trust", "revoke_node", "Lock a client or server out of the cluster"),
     "node status": Entry("node.status", "status", "List nodes or show a node's status"),
     "operator api": Entry("operator.commands", "api", "Send a raw HTTP API request"),
     "operator autopilot get-config": Entry(

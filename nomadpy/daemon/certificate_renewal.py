@@ -11,13 +11,15 @@ import contextlib
 import os
 from collections.abc import Callable
 
+import msgspec
+
 from nomadpy import logs
 from nomadpy.clock import Clock
 from nomadpy.errors import NomadError
 from nomadpy.models.joining import Renewal
 from nomadpy.pki.ca import read_pem
 from nomadpy.pki.requests import Names, names_of_certificate, signing_request
-from nomadpy.pki.tls import TLSMaterial, load_material
+from nomadpy.pki.tls import TLSMaterial
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import joining
 
@@ -87,8 +89,9 @@ class CertificateRenewal:
                 file.flush()
                 os.fsync(file.fileno())
             aside.chmod(0o644)
-            # The cluster may have another authority since than this node trusts.
-            load_material(material.ca_file, aside, material.key_file, now_ns=self._clock.now_ns())
+            # A server that lags behind may have signed with a CA that this agent does not trust.
+            candidate = msgspec.structs.replace(self._material(), certificate_file=aside)
+            candidate.read_again(now_ns=self._clock.now_ns())
             aside.replace(target)
         finally:
             with contextlib.suppress(FileNotFoundError):

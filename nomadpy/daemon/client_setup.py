@@ -48,8 +48,8 @@ from nomadpy.models.node import Node as NodeFacts
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.guard import Guard
+from nomadpy.rpc.network import Network
 from nomadpy.rpc.pool import Pool
-from nomadpy.rpc.tls_network import TLSNetwork
 
 
 class ClientParts:
@@ -61,7 +61,7 @@ class ClientParts:
         *,
         server: ServerProcess | None,
         http: str,
-        network: TLSNetwork,
+        network: Network,
         calls: Dispatcher,
         task_sockets: TaskSockets,
         clock: Clock,

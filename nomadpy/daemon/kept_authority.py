@@ -1,8 +1,7 @@
-"""Keep a copy of the nodes' authority beside a server's log, so that servers that were off for long can start again.
+"""Keep a copy of the CA next to a server's Raft log, so that servers can restart after their certificates expire.
 
-When all servers were off until their certificates ended, none can connect to another, so none has a state to sign
-from. With this copy each signs its own next certificate. It is wrapped as in the state (pki/keyring.py), and the log
-beside it holds the same.
+If every server was offline until its certificate expired, none can reach another, so none has any state to sign from.
+With this copy, each signs its own next certificate. The key is wrapped as it is in the log (pki/keyring.py).
 """
 
 from __future__ import annotations
@@ -31,11 +30,14 @@ def keep_authority(process: ServerProcess, folder: Path) -> None:
     except FileNotFoundError:
         pass
     except (OSError, msgspec.DecodeError) as error:
-        log.warning("copy of the nodes' authority cannot be read", error=str(error))
+        log.warning("cannot read the local copy of the CA", error=str(error))
 
     def follow(changes: ChangeSet) -> None:
         if changes.restored or any(one.table == NODE_AUTHORITY.name for one in changes.changes):
-            _write(file, process.store.snapshot().node_authority())
+            kept = process.server.core.kept_authority
+            # Replaying the log after a restart passes through CAs that were rotated out.
+            if kept is None or changes.index > kept.modify_index:
+                _write(file, process.store.snapshot().node_authority())
 
     process.store.subscribe(follow)
 
@@ -50,4 +52,4 @@ def _write(file: Path, authority: RootKey | None) -> None:
         aside.replace(file)
         RealFiles().sync_directory(str(file.parent))
     except OSError as error:
-        log.warning("copy of the nodes' authority not written", error=str(error))
+        log.warning("cannot write the local copy of the CA", error=str(error))

@@ -14,9 +14,12 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from nomadpy import logs
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.link import ClientCaller, LocalLink, caller_of_servers, is_about
+from nomadpy.agent.server_list import ServerList
 from nomadpy.api.app import create_app
 from nomadpy.api.context import ApiConfig
 from nomadpy.api.server import ApiServer
@@ -50,6 +53,8 @@ from nomadpy.daemon.lock import lock_data_dir
 from nomadpy.daemon.log_export import LogExporter
 from nomadpy.daemon.log_file import log_path
 from nomadpy.daemon.serf_port import open_serf_port
+from nomadpy.daemon.trust_file import load_gate
+from nomadpy.daemon.trust_sync import TlsControl, TrustSync, ca_changes
 from nomadpy.daemon.watchdog import Watchdog
 from nomadpy.entropy import SystemEntropy
 from nomadpy.errors import ConfigError, NomadError
@@ -59,6 +64,8 @@ from nomadpy.pki.tls import TLSMaterial, https_server_context, load_material, re
 from nomadpy.raft.files import RealFiles
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.dispatch import Dispatcher
+from nomadpy.rpc.gate import GatedNetwork
+from nomadpy.rpc.pool import Pool
 from nomadpy.rpc.tls_network import TLSNetwork, split_address
 
 log = logs.get(__name__)
@@ -82,6 +89,8 @@ class Node:
         host = host_network(config)
         self._make_data_dir()
         self._lock = lock_data_dir(Path(config.data_dir))
+        self._gate = load_gate(Path(config.data_dir), Path(config.tls.cert_file))
+        self._trust: TrustSync | None = None
         self._material = self._load_tls()
         self._https: ssl.SSLContext | None = None
         self.metrics = Registry(self._clock, _metric_labels(config))
@@ -107,6 +116,7 @@ class Node:
                 metrics=self.metrics,
                 clock=self._clock,
                 entropy=self._entropy,
+                gate=self._gate,
             )
             if config.server.enabled
             else None
@@ -148,6 +158,7 @@ class Node:
         )
         api_config = self._api_config()
         self.api = ApiServer(build_app(api_config))
+        self._gate.subscribe(self.api.close_revoked)
         if self.agent is not None:
             self._task_sockets.serve(
                 build_app(
@@ -178,6 +189,7 @@ class Node:
             Path(tls.cert_file),
             Path(tls.key_file),
             now_ns=None if signs else self._clock.now_ns(),
+            ca_changes=ca_changes(self._gate.bundle, auto_renew=tls.auto_renew),
         )
 
     def _build_client(self) -> ClientParts:
@@ -185,7 +197,7 @@ class Node:
             self.config,
             server=self.server,
             http=self._http,
-            network=self.network,
+            network=GatedNetwork(self.network, self._gate),
             calls=self._agent_calls,
             task_sockets=self._task_sockets,
             clock=self._clock,
@@ -256,6 +268,7 @@ class Node:
             web_label=(label.text, label.background_color, label.text_color),
             addresses=tuple(self._listen["http"]),
             tls=self._https,
+            is_revoked=self._gate.is_revoked,
             max_connections_per_client=config.limits.http_max_conns_per_client,
             prometheus=config.telemetry.prometheus_metrics,
             metrics_require_token=config.telemetry.require_token,
@@ -327,8 +340,8 @@ class Node:
                     tasks.create_task(self._attach_locally(), name="attach")
                 if self._attachments is not None:
                     tasks.create_task(self._attachments.run(), name="attachments")
-                if self.config.tls.auto_renew and self._material is not None:
-                    tasks.create_task(self._renewal().run(), name="certificate-renewal")
+                if self._material is not None:
+                    self._maintain_tls(tasks)
         finally:
             watchdog.stop()
             self._runtime.close()
@@ -338,21 +351,38 @@ class Node:
                 await self._pool.close()
             self._lock.close()
 
-    def _renewal(self) -> CertificateRenewal:
+    def _maintain_tls(self, tasks: asyncio.TaskGroup) -> None:
         caller: Caller
+        servers: Caller | tuple[Pool, ServerList]
         if self.server is not None:
-            caller = self.server.server
+            servers = caller = self.server.server
         else:
             assert self._pool is not None
             assert self.servers is not None
             caller = caller_of_servers(self._pool, self.servers)
-        return CertificateRenewal(
+            servers = self._pool, self.servers
+        tls = self.config.tls
+        renewal = CertificateRenewal(
             caller, self._known_material, self.read_certificates_again, self._clock
         )
+        control = TlsControl(
+            material=self._known_material,
+            reload=self.read_certificates_again,
+            renew=renewal.renew,
+            auto_renew=tls.auto_renew,
+            verifies_users=tls.http and tls.verify_https_client,
+        )
+        data_dir, credentials = Path(self.config.data_dir), self.agent and self.agent.credentials
+        self._trust = TrustSync(servers, self._gate, control, data_dir, self._entropy, credentials)
+        tasks.create_task(self._trust.run(), name="trust-sync")
+        if tls.auto_renew:
+            tasks.create_task(renewal.run(), name="certificate-renewal")
 
     def _known_material(self) -> TLSMaterial:
+        """What is in use, with the CA changes that the next reload applies."""
         assert self._material is not None
-        return self._material
+        changes = ca_changes(self._gate.bundle, auto_renew=self.config.tls.auto_renew)
+        return msgspec.structs.replace(self._material, ca_changes=changes)
 
     async def leave(self) -> None:
         """Take this node's server out of the configuration, before the process ends."""
@@ -392,7 +422,7 @@ class Node:
         if self._material is None:
             return "this node has no certificates, and nothing else is reloaded: restart it to change its settings"
         try:
-            material = self._material.read_again(now_ns=self._clock.now_ns())
+            material = self._known_material().read_again(now_ns=self._clock.now_ns())
             if self.config.tls.rpc:
                 self.network.reload(material)
             if self._https is not None:
@@ -405,6 +435,8 @@ class Node:
             ) from error
         report_expiry(material, self.server, self.agent)
         log.info("certificates reloaded")
+        if self._trust is not None:
+            self._trust.reloaded()
         return "certificates reloaded; restart the node to change other settings"
 
 

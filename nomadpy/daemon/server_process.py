@@ -26,6 +26,7 @@ from nomadpy.raft.files import Files
 from nomadpy.raft.node import RaftNode
 from nomadpy.raft.rounds import RunBlocking, exit_process
 from nomadpy.rpc.dispatch import Dispatcher
+from nomadpy.rpc.gate import GatedNetwork, PeerGate
 from nomadpy.rpc.listener import Listener
 from nomadpy.rpc.network import Network
 from nomadpy.rpc.pool import Pool
@@ -58,10 +59,15 @@ class ServerProcess:
         metrics: Registry | None = None,
         keyring: Keyring | None = None,
         web: Web = no_web,
+        gate: PeerGate | None = None,
     ) -> None:
-        """listen: host:port to bind. keyring: None keeps key-encryption keys in the state. metrics: None keeps figures that nobody reads. web: calls to identity providers. Raises CorruptionError when what is on disk is damaged."""
+        """listen: host:port to bind. keyring: None keeps key-encryption keys in the state. metrics: None keeps figures that nobody reads. web: calls to identity providers.
+
+        gate: with the revocations that were saved before a restart. Raises CorruptionError when what is on disk is damaged."""
         metrics = metrics or Registry(clock)
         clock = self._clock = LoopClock(clock)
+        self.gate = gate or PeerGate()
+        network = GatedNetwork(network, self.gate)
         self.store = StateStore()
         codec = EntryCodec()
         self.state_machine = StateMachine(self.store, codec, reads=settings.log_formats)
@@ -97,6 +103,7 @@ class ServerProcess:
             ),
             web=web,
             job_checks=[check_block],
+            gate=self.gate,
         )
         self.server.members.found = self.raft.transport.found_at
         self.state_machine.on_checkpoint = self.server.state_check.checkpoint

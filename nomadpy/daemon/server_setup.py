@@ -29,6 +29,7 @@ from nomadpy.models.root_key import RootKey
 from nomadpy.pki.keyring import Keyring, load_key_file
 from nomadpy.pki.keys import create_root_key
 from nomadpy.raft.files import RealFiles
+from nomadpy.rpc.gate import PeerGate
 from nomadpy.rpc.tls_network import TLSNetwork
 
 log = logs.get(__name__)
@@ -47,6 +48,7 @@ def build_server(
     metrics: Registry,
     clock: Clock,
     entropy: Entropy,
+    gate: PeerGate | None = None,
 ) -> ServerProcess:
     """rpc, http: the advertised addresses. Nothing is started. Raises ConfigError and CorruptionError."""
     _check_node_scripts(config)
@@ -67,6 +69,7 @@ def build_server(
         metrics=metrics,
         keyring=_keyring(config),
         web=provider_web,
+        gate=gate,
     )
     keep_authority(process, home)
     return process

@@ -35,7 +35,7 @@ from nomadpy.fsm.handlers import (
     storage,
 )
 from nomadpy.fsm.restoring import Restoring
-from nomadpy.state import persist
+from nomadpy.state import persist, trust
 from nomadpy.state.checksum import Sums, table_sums
 from nomadpy.state.packed_rows import PACKED_SINCE, PackedRows
 from nomadpy.state.schema import (
@@ -237,13 +237,13 @@ class StateMachine:
 def _restored(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:
     """The tables after a restore: the snapshot's, but for what belongs to the machines that run now.
 
-    Their certificates are of the present authority, and a join token that was deleted must not come back.
+    Their certificates are from the current CA, and neither a deleted join token nor a revoked certificate may come back.
     """
     kept = {
         spec.name: before.tables[spec.name]
         for spec in (NODE_AUTHORITY, JOIN_TOKENS, REGION_SERVERS)
     }
-    return {**_not_below(before, found), **kept}
+    return {**_not_below(before, found), **kept, **trust.restored_tables(before, found)}
 
 
 def _not_below(before: Snapshot, found: Snapshot) -> dict[str, Table[Any, Any]]:

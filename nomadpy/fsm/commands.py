@@ -36,6 +36,7 @@ from nomadpy.models.regions import RegionServer, RowKey, SharedRows
 from nomadpy.models.root_key import RootKey
 from nomadpy.models.scaling import ScalingEvent
 from nomadpy.models.service import ServiceRegistration
+from nomadpy.models.trust import AgentCertificate, Phase, Revocation
 from nomadpy.models.variable import Sealed
 
 
@@ -662,6 +663,44 @@ class PoolScalingSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     purge: str = ""
 
 
+class AgentCertificatesUpsert(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=83
+):
+    """Record the certificates that agents have connected with."""
+
+    seen: list[AgentCertificate]
+
+
+class AgentCertificatesDelete(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=84
+):
+    """Delete the records of expired certificates."""
+
+    ids: list[str]
+
+
+class CertificatesRevoke(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=85):
+    """Revoke agents or user certificates."""
+
+    revocations: list[Revocation]
+
+
+class CARotationStart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=86):
+    """Start replacing the CA `replaces` with `ca`. link: the new CA's certificate, signed by the old CA."""
+
+    ca: RootKey
+    link: bytes
+    replaces: bytes
+    skip_offline: bool = False
+
+
+class CARotationStep(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=87):
+    """Finish a phase of the rotation that began at `start_time`."""
+
+    phase: Phase
+    start_time: int
+
+
 Command = (
     JobRegister
     | JobDeregister
@@ -745,6 +784,11 @@ Command = (
     | RecommendationDelete
     | UsageRecord
     | PoolScalingSet
+    | AgentCertificatesUpsert
+    | AgentCertificatesDelete
+    | CertificatesRevoke
+    | CARotationStart
+    | CARotationStep
 )
 
 

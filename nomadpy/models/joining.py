@@ -83,6 +83,17 @@ class Authority(Wire, frozen=True, kw_only=True):
     certificate: str = ""
 
 
+class TrustedAuthorities(Authority, frozen=True, kw_only=True):
+    """The signing CA and the effects of rotations, all PEM.
+
+    trusted: the CAs that agents accept. retired: earlier CAs. chain: proves that the signing CA replaced them.
+    """
+
+    trusted: list[str]
+    retired: list[str]
+    chain: str
+
+
 class AuthorityRequest(Authority, frozen=True, kw_only=True):
     """The same with its key (PEM), which never comes back."""
 

@@ -27,12 +27,16 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
 
     role: server | client | cli; region: e.g. global; name: the common name, e.g. server.global.nomad;
     fingerprint: sha256 of the certificate in hex, "" without TLS.
+    key, serial, not_after_ns: see pki/certificate_ids.py; empty without TLS.
     """
 
     role: str
     region: str
     name: str = ""
     fingerprint: str = ""
+    key: str = ""
+    serial: str = ""
+    not_after_ns: int = 0
 
 
 def common_name(role: str, region: str) -> str:

@@ -14,15 +14,17 @@ from typing import Any
 
 import msgspec
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.x509.oid import NameOID
 
 from nomadpy.errors import ConfigError, PermissionDeniedError
 from nomadpy.pki.authority import UNREADABLE, certificate_pem, moment
 from nomadpy.pki.ca import read_pem
+from nomadpy.pki.certificate_ids import ids_of
 from nomadpy.pki.pem import load_certificate
 from nomadpy.pki.roles import Identity, parse_common_name
+from nomadpy.pki.rotation import CaChanges, issued_by
 
 _VERSIONS = {"tls12": ssl.TLSVersion.TLSv1_2, "tls13": ssl.TLSVersion.TLSv1_3}
 RPC_MINIMUM = "tls13"
@@ -30,6 +32,7 @@ HTTPS_MINIMUM = "tls12"
 
 # TLS 1.2 suites, where the configuration allows 1.2: forward secrecy and authenticated encryption only.
 _CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
+_UNCHANGED = CaChanges()
 
 
 class TLSMaterial(msgspec.Struct, frozen=True, kw_only=True):
@@ -38,6 +41,8 @@ class TLSMaterial(msgspec.Struct, frozen=True, kw_only=True):
     ca_pem: the certificates of the CA file and nothing else: tools write names and comments between them, which OpenSSL
     does not take as text. identity: what our own certificate says. not_before_ns, not_after_ns: when it begins and ends, for whoever rotates or warns;
     ca_not_after_ns: when the last of the CA's does; while CAs are replaced there are two.
+    trusted: the fingerprints of the CAs. issuer: that of the CA that issued the certificate.
+    ca_changes: what `read_again` applies to the CA file.
     """
 
     ca_file: Path
@@ -48,28 +53,42 @@ class TLSMaterial(msgspec.Struct, frozen=True, kw_only=True):
     not_after_ns: int
     not_before_ns: int
     ca_not_after_ns: int
+    trusted: tuple[str, ...] = ()
+    issuer: str = ""
+    ca_changes: CaChanges = _UNCHANGED
 
     def read_again(self, *, now_ns: int | None = None) -> TLSMaterial:
         """The same files as they are now. Raises ConfigError as load_material does."""
-        return load_material(self.ca_file, self.certificate_file, self.key_file, now_ns=now_ns)
+        return load_material(
+            self.ca_file,
+            self.certificate_file,
+            self.key_file,
+            now_ns=now_ns,
+            ca_changes=self.ca_changes,
+        )
 
 
 def load_material(
-    ca_file: Path, certificate_file: Path, key_file: Path, *, now_ns: int | None = None
+    ca_file: Path,
+    certificate_file: Path,
+    key_file: Path,
+    *,
+    now_ns: int | None = None,
+    ca_changes: CaChanges = _UNCHANGED,
 ) -> TLSMaterial:
     """Read and check the files; every fault is a ConfigError with file and reason.
 
     now_ns: when given, a certificate that has expired or does not yet hold is a fault too.
     """
-    authorities = _certificates(ca_file, read_pem(ca_file))
+    authorities = ca_changes.apply(_certificates(ca_file, read_pem(ca_file)))
     chain = _certificates(certificate_file, read_pem(certificate_file))
     leaf = chain[0]
     _check_key(leaf, certificate_file, key_file)
-    _check_chain(chain, authorities, certificate_file, ca_file)
+    issuer = _check_chain(chain, authorities, certificate_file, ca_file)
     if now_ns is not None:
         _check_validity(leaf, certificate_file, now_ns)
     try:
-        identity = parse_common_name(_only_common_name(leaf), fingerprint=_fingerprint(leaf))
+        identity = _identify(leaf)
     except PermissionDeniedError as cause:
         raise ConfigError(f"{certificate_file}: {cause}") from cause
     return TLSMaterial(
@@ -81,6 +100,9 @@ def load_material(
         not_after_ns=_ends_ns(leaf),
         not_before_ns=int(leaf.not_valid_before_utc.timestamp()) * 1_000_000_000,
         ca_not_after_ns=max(map(_ends_ns, authorities)),
+        trusted=tuple(map(_fingerprint, authorities)),
+        issuer=_fingerprint(issuer),
+        ca_changes=ca_changes,
     )
 
 
@@ -148,7 +170,7 @@ def identity_of(certificate: Mapping[str, Any] | bytes) -> Identity:
             parsed = x509.load_der_x509_certificate(certificate)
         except UNREADABLE as cause:
             raise PermissionDeniedError(f"not a certificate: {cause}") from cause
-        return parse_common_name(_only_common_name(parsed), fingerprint=_fingerprint(parsed))
+        return _identify(parsed)
     names = [
         value
         for relative in certificate.get("subject", ())
@@ -161,12 +183,18 @@ def identity_of(certificate: Mapping[str, Any] | bytes) -> Identity:
 def peer_identity(connection: ssl.SSLObject | ssl.SSLSocket) -> Identity:
     """Who is at the other end of an established mutual TLS connection. Raises PermissionDeniedError."""
     encoded = connection.getpeercert(binary_form=True)
-    certificate = connection.getpeercert()
-    if not encoded or not certificate:
+    if not encoded or not connection.getpeercert():
         raise PermissionDeniedError("the peer showed no certificate")
-    # The dict form costs a fraction of a second parse; the fingerprint needs only the bytes.
-    identity = identity_of(certificate)
-    return msgspec.structs.replace(identity, fingerprint=hashlib.sha256(encoded).hexdigest())
+    return identity_of(encoded)
+
+
+def _identify(certificate: x509.Certificate) -> Identity:
+    try:
+        name, ids = _only_common_name(certificate), ids_of(certificate)
+    except UNREADABLE as cause:
+        raise PermissionDeniedError(f"unreadable certificate: {cause}") from cause
+    identity = parse_common_name(name, fingerprint=_fingerprint(certificate))
+    return msgspec.structs.replace(identity, **ids._asdict())
 
 
 def minimum_version(name: str) -> ssl.TLSVersion:
@@ -237,11 +265,11 @@ def _check_chain(
     authorities: list[x509.Certificate],
     certificate_file: Path,
     ca_file: Path,
-) -> None:
-    """Find the way from the leaf, over what is sent with it, to an authority of the CA file, as peers will."""
+) -> x509.Certificate:
+    """Return the trusted CA that the leaf chains to, through the certificates sent with it. Raises ConfigError."""
     current, between = chain[0], chain[1:]
-    while not any(_issued(current, authority) for authority in authorities):
-        issuer = next((one for one in between if _issued(current, one)), None)
+    while (ca := next((one for one in authorities if issued_by(current, one)), None)) is None:
+        issuer = next((one for one in between if issued_by(current, one)), None)
         if issuer is None:
             raise ConfigError(
                 f"{certificate_file}: not issued by the CA in {ca_file}; the issuer of {_name(current)} is "
@@ -250,18 +278,11 @@ def _check_chain(
             )
         between.remove(issuer)
         current = issuer
+    return ca
 
 
 def _name(certificate: x509.Certificate) -> str:
     return repr(certificate.subject.rfc4514_string())
-
-
-def _issued(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
-    try:
-        certificate.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
-        return False
-    return True
 
 
 def _check_validity(leaf: x509.Certificate, path: Path, now_ns: int) -> None:

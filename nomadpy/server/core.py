@@ -129,11 +129,8 @@ class Core:
         Raises the state machine's NomadError; NotLeaderError (definite); ProposalTimeoutError (indefinite); LogFormatError
         until the upgrade that introduced the command is finalized (definite).
         """
-        needed = formats.format_of(type(command))
-        if needed > formats.LOWEST and not isinstance(command, LogFormatSet):
-            present = self.log_format()
-            if needed > present:
-                raise LogFormatError(formats.needs_finalization("this request", needed, present))
+        if not isinstance(command, LogFormatSet):
+            self.require_format(type(command))
         entry = Entry(
             request_id=request_id,
             now_ns=self.clock.now_ns(),
@@ -148,6 +145,12 @@ class Core:
         if isinstance(result, Applied):
             return result
         return Applied(index=index, value=result)
+
+    def require_format(self, kind: type[Command]) -> None:
+        """Raise LogFormatError until the upgrade that introduced this kind of command is finalized."""
+        needed = formats.format_of(kind)
+        if needed > formats.LOWEST and needed > (present := self.log_format()):
+            raise LogFormatError(formats.needs_finalization("this request", needed, present))
 
     async def _encoded(self, entry: Entry) -> bytes:
         if isinstance(entry.command, PlanResults):

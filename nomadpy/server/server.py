@@ -23,6 +23,7 @@ from nomadpy.pki.keyring import Keyring
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.connection import Connection
 from nomadpy.rpc.dispatch import Dispatcher
+from nomadpy.rpc.gate import PeerGate
 from nomadpy.rpc.guard import Guard
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.rpc.methods import servers
@@ -98,6 +99,9 @@ from nomadpy.server.peers.upgrade_timer import UpgradeTimer
 from nomadpy.server.reads.query import Queries
 from nomadpy.server.regions.federation import Federation
 from nomadpy.server.settings import AutoscalerSettings, ServerSettings
+from nomadpy.server.trust.distribution import TrustDistribution
+from nomadpy.server.trust.revocation import Revocations
+from nomadpy.server.trust.rotation import CaRotation
 from nomadpy.server.worker import RunBlocking
 from nomadpy.state.changes import ChangeSet
 from nomadpy.state.store import StateStore
@@ -141,6 +145,7 @@ _ENDPOINTS = (
     Variables,
     RootKeys,
     Joining,
+    Revocations,
     HostVolumes,
     Policies,
     Roles,
@@ -177,10 +182,12 @@ class Server:
         codec: EntryCodec | None = None,
         web: Web = no_web,
         job_checks: Sequence[BlockCheck] = (),
+        gate: PeerGate | None = None,
     ) -> None:
         """bootstrap starts raft from a list; configuration is the list raft has, [] when not initialized.
 
         web: calls to identity providers and sources of metrics. job_checks: the client's checks of submitted jobs.
+        gate: receives the revocations and trusted CAs of the replicated state.
         """
         self.settings = settings
         self.core = Core(
@@ -230,6 +237,8 @@ class Server:
         self.federation = Federation(services, dispatcher, pool, run_blocking)
         for endpoints in _ENDPOINTS:
             endpoints(services)
+        self._trust = TrustDistribution(services, gate or PeerGate())
+        self.duties.add(CaRotation(services))
         self._reports = AllocReports(self.core)
         NodeAgents(services, self._reports)
         Access(services, self.authenticator)
@@ -274,6 +283,7 @@ class Server:
             tasks.create_task(self.long_work.run(), name="long-work")
             tasks.create_task(self.enforcement.run(), name="job-policies")
             tasks.create_task(self._reports.run(), name="alloc-reports")
+            tasks.create_task(self._trust.run(), name="trust")
             tasks.create_task(self.events.run(), name="events")
 
     def _leadership(self, leading: bool, term: int) -> None:

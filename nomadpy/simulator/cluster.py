@@ -33,6 +33,7 @@ from nomadpy.models.resources import NetworkResource
 from nomadpy.models.root_key import RootKey
 from nomadpy.raft.config import RaftConfig
 from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.network import Network
 from nomadpy.rpc.tasks import Tasks
 from nomadpy.scheduler.schedule import schedule_batch
 from nomadpy.server.settings import ServerSettings
@@ -233,7 +234,7 @@ class SimClient:
         self.agent = SimAgent(
             self.node,
             addresses,
-            network=cluster.network.host(self.name, role="client", region=cluster.region),
+            network=self._network(),
             clock=SimClock(asyncio.get_running_loop()),
             entropy=entropy,
             volumes=self.volumes,
@@ -241,6 +242,9 @@ class SimClient:
         self.agent.works = self._works
         self.agent.seen_index = self._seen_index
         self._task = cluster.tasks.start(self.agent.run(), name=f"{self.name}-{self.boots}")
+
+    def _network(self) -> Network:
+        return self._cluster.network.host(self.name, role="client", region=self._cluster.region)
 
     @property
     def alive(self) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from nomadpy.entropy import Entropy
 from nomadpy.errors import PermissionDeniedError, UnreachableError
@@ -41,6 +41,8 @@ class SimNetwork:
         self.dial_s = dial_s
         self.give_up_s = give_up_s
         self.bytes_sent = 0
+        self.handshake: Callable[[str, str], Identity] | None = None
+        """Returns who the second host is to the first, or raises PermissionDeniedError. None trusts every host."""
         self._entropy = entropy
         self._hosts: dict[str, HostNetwork] = {}
         self._without_power: dict[str, None] = {}
@@ -171,7 +173,9 @@ class HostNetwork:
 
     def sees(self, other: HostNetwork) -> Identity:
         """Who another host is to this one. Raises PermissionDeniedError."""
-        return admitted(other.identity, self.identity.region, self._federated)
+        handshake = self.world.handshake
+        peer = other.identity if handshake is None else handshake(self.name, other.name)
+        return admitted(peer, self.identity.region, self._federated)
 
     async def dial(self, address: str, *, role: str) -> ByteStream:
         """Connect; UnreachableError when nobody serves the address, PermissionDeniedError for another role."""

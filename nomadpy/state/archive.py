@@ -20,6 +20,7 @@ import msgspec
 from nomadpy.errors import CorruptionError
 from nomadpy.models.auth_method import sanitized
 from nomadpy.models.root_key import RootKey
+from nomadpy.models.trust import TrustState
 from nomadpy.state import persist
 from nomadpy.state.release import release
 from nomadpy.state.row_decoder import Present
@@ -33,6 +34,7 @@ from nomadpy.state.schema import (
     NODES,
     ONE_TIME_TOKENS,
     ROOT_KEYS,
+    TRUST,
 )
 from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.table import table_of
@@ -207,6 +209,12 @@ def _without_material(key: RootKey) -> RootKey:
     )
 
 
+def _without_next_ca(trust: TrustState) -> TrustState:
+    return msgspec.structs.replace(
+        trust, next_ca=trust.next_ca and _without_material(trust.next_ca)
+    )
+
+
 def _without_id(row: Any) -> Any:
     return msgspec.structs.replace(row, secret_id="")
 
@@ -214,6 +222,7 @@ def _without_id(row: Any) -> Any:
 _BARE: dict[str, Callable[[Any], Any]] = {
     ROOT_KEYS.name: _without_material,
     NODE_AUTHORITY.name: _without_material,
+    TRUST.name: _without_next_ca,
     NODES.name: _without_id,
     ACL_TOKENS.name: _without_id,
     ACL_AUTH_METHODS.name: sanitized,

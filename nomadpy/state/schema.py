@@ -47,6 +47,7 @@ from nomadpy.models.statuses import (
 )
 from nomadpy.models.template_inputs import deploys_inputs
 from nomadpy.models.terminal import server_terminal, terminal
+from nomadpy.models.trust import AgentCertificate, Revocation, TrustState
 from nomadpy.models.variable import StoredVariable
 from nomadpy.state.table import Amounts, OrderSpec, SumSpec, Table, TableSpec, table_of
 
@@ -400,6 +401,13 @@ NODE_AUTHORITY: TableSpec[str, RootKey] = TableSpec(
 JOIN_TOKENS: TableSpec[str, JoinToken] = TableSpec(
     "join_tokens", key_type=str, row_type=JoinToken, first_index=1
 )
+AGENT_CERTIFICATES: TableSpec[str, AgentCertificate] = TableSpec(
+    "agent_certificates", key_type=str, row_type=AgentCertificate
+)
+REVOCATIONS: TableSpec[str, Revocation] = TableSpec(
+    "revocations", key_type=str, row_type=Revocation, first_index=1
+)
+TRUST: TableSpec[str, TrustState] = TableSpec("trust", key_type=str, row_type=TrustState)
 FRAMEWORKS: TableSpec[FrameworkKey, Framework] = TableSpec(
     "frameworks", key_type=FrameworkKey, row_type=Framework, first_index=1
 )
@@ -484,6 +492,9 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
         RECOMMENDATIONS,
         TASK_USAGE,
         POOL_SCALING,
+        AGENT_CERTIFICATES,
+        REVOCATIONS,
+        TRUST,
     )
 }
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from fsm.fsm_samples import alloc, deployment, evaluation, job, node, plan
 
 from nomadpy.fsm import commands as c
+from nomadpy.fsm.codec import encode_entry
 from nomadpy.fsm.packing import pack
 from nomadpy.models.acl import JobACL, OneTimeToken, Policy, Role, RolePolicy, Token
 from nomadpy.models.allocation import AllocationMetric, DesiredTransition, NodeScoreMeta
@@ -39,6 +40,7 @@ from nomadpy.models.resources import RequestedDevice
 from nomadpy.models.root_key import RootKey, WrappedSecrets
 from nomadpy.models.scaling import ScalingEvent
 from nomadpy.models.service import ServiceRegistration
+from nomadpy.models.trust import AgentCertificate, Revocation, TlsReport
 from nomadpy.models.variable import Sealed
 
 CASES = Path(__file__).parent / "cases"
@@ -445,6 +447,29 @@ COMMANDS: list[c.Command] = [
         ]
     ),
     c.PoolScalingSet(scaling=PoolScaling(pool="gpu", addition=NodeAddition(id="q1", count=2))),
+    c.AgentCertificatesUpsert(
+        seen=[
+            AgentCertificate(
+                id="n1",
+                role="client",
+                name="one",
+                key="k1",
+                keys={"k1": 9},
+                report=TlsReport(serial="1f", issuer="ca1", trusted=("ca1",), auto_renew=True),
+            )
+        ]
+    ),
+    c.AgentCertificatesDelete(ids=["n1"]),
+    c.CertificatesRevoke(
+        revocations=[Revocation(id="1f", kind="certificate", name="cli", keys=("k9",), serial="1f")]
+    ),
+    c.CARotationStart(
+        ca=RootKey(key_id="a2", create_time=5, ca_certificate_pem=b"next"),
+        link=b"link",
+        replaces=b"certificate",
+        skip_offline=True,
+    ),
+    c.CARotationStep(phase="trust", start_time=5),
 ]
 
 
@@ -462,7 +487,7 @@ def case_of(command: c.Command) -> Path:
 if __name__ == "__main__":
     for sample in COMMANDS:
         if not case_of(sample).exists():
-            text = c.encode_entry(entry_of(sample)).hex()
+            text = encode_entry(entry_of(sample)).hex()
             lines = [text[start : start + 100] for start in range(0, len(text), 100)]
             case_of(sample).write_text("\n".join(lines) + "\n")
             print(f"wrote {case_of(sample).name}")

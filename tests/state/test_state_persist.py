@@ -17,6 +17,8 @@ from nomadpy.fsm.commands import (
     ACLBootstrap,
     ACLPolicyUpsert,
     ACLRoleUpsert,
+    AgentCertificatesUpsert,
+    CertificatesRevoke,
     ClusterMetadataSet,
     FrameworkRoleUpsert,
     FrameworkUpsert,
@@ -60,6 +62,7 @@ from nomadpy.models.root_key import RootKey
 from nomadpy.models.scaling import ScalingEvent, ScalingPolicy
 from nomadpy.models.service import ServiceRegistration
 from nomadpy.models.task import Task
+from nomadpy.models.trust import AgentCertificate, Revocation
 from nomadpy.models.variable import Sealed
 from nomadpy.state import persist
 from nomadpy.state.checksum import checksum
@@ -109,6 +112,9 @@ def full() -> Snapshot:
     m.run(JobRegister(job=job("hourly/periodic-60", parent_id="hourly")))
     m.run(LogFormatSet(version=8))
     m.run(NodeAuthoritySet(authority=RootKey(key_id="k2", ca_key_pem=b"\x00")))
+    agent = AgentCertificate(id="n1", role="client", key="k", keys={"k": 9})
+    m.run(AgentCertificatesUpsert(seen=[agent]))
+    m.run(CertificatesRevoke(revocations=[Revocation(id="1f", kind="certificate", serial="1f")]))
     m.run(JoinTokenUpsert(token=JoinToken(id="j", role="client", secret_hash="", expires_ns=1)))
     _add_framework(m)
     far = RegionServer(id="s", name="s", datacenter="dc1", rpc="s:4647", version="1")

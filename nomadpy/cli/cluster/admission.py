@@ -35,6 +35,7 @@ from nomadpy.config.cluster_defaults import new_cluster_settings
 from nomadpy.models.joining import INTRO_TOKEN_FILE
 from nomadpy.pki.join_token import JoinText
 from nomadpy.pki.requests import signing_request
+from nomadpy.pki.rotation import succeeds
 
 RECONNECT_S = 10.0
 """How long a member gets to reach the cluster on its own before it enrolls again."""
@@ -46,7 +47,7 @@ def enter(machine: Machine, said: JoinText, *, now: float, as_service: bool) -> 
     trusted = known is not None and _trusts(known.ca_file, said)
     if known is not None and trusted and _resume(known, requested=machine, as_service=as_service):
         return
-    authority = find_authority(said, now=now).certificate
+    authority, _, chain = find_authority(said, now=now)
     plan = Plan(machine)
     machine, config = plan.machine, plan.config
     if config.region != said.region:
@@ -55,7 +56,8 @@ def enter(machine: Machine, said: JoinText, *, now: float, as_service: bool) -> 
         )
     ca_file = Path(config.tls.ca_file)
     changes_ca = not plan.is_new and ca_file.exists() and not _trusts(ca_file, said)
-    home = _home_cluster(plan) if changes_ca else ""
+    was_rotated = changes_ca and succeeds(authority, chain, ca_file.read_bytes())
+    home = _home_cluster(plan) if changes_ca and not was_rotated else ""
     make_folders(machine)
     describe_adoption(plan)
     if plan.is_new:

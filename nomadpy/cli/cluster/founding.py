@@ -80,6 +80,7 @@ def found(machine: Machine, *, as_service: bool, backup: Backup | None = None) -
         _say_created(node, secret, as_service=as_service)
     else:
         _say_restored(node, backup, as_service=as_service)
+        warn(backup.revocation_warning)
 
 
 def _check_has_no_other_state(plan: Plan, authority: RootKey | None) -> None:

@@ -32,10 +32,14 @@ class RefusedError(Exception):
 
 
 class Authority(NamedTuple):
-    """The cluster's CA. certificate: PEM. server_time: the responding server's Unix time, or 0 if unknown."""
+    """The cluster's CA. certificate: PEM. server_time: the responding server's Unix time, or 0 if unknown.
+
+    chain: proves which earlier CAs it replaced.
+    """
 
     certificate: bytes
     server_time: float
+    chain: bytes = b""
 
 
 def find_authority(said: JoinText, *, now: float) -> Authority:
@@ -120,7 +124,7 @@ def _ask_authority(address: str, said: JoinText) -> Authority:
             "Nothing was sent to it.\n"
             "Either the connection is being intercepted, or the CA has changed. Create a new token: nomadpy cluster token create"
         )
-    return Authority(certificate, date)
+    return Authority(certificate, date, str(answer.get("Chain", "")).encode("utf-8", "replace"))
 
 
 def _exchange(

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from nomadpy.cli.client import Client
 from nomadpy.cli.errors import CliError
+from nomadpy.cli.restore_warnings import new_cluster_warning
 from nomadpy.config.addresses import split_host_port
 from nomadpy.config.keyring import keyring_settings
 from nomadpy.config.model import Config
@@ -48,6 +49,7 @@ class Backup:
         self._authority = authority
         self._root_keys = list(state.root_keys())
         self.created = contents.meta.created
+        self.revocation_warning = new_cluster_warning(state, self.created)
         self._saved_by = contents.meta.by
         self.region = self._saved_by.rpartition(".")[2] or "global"
         self.server_hosts = [split_host_port(one.address)[0] for one in contents.meta.servers]

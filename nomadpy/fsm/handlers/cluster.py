@@ -1,10 +1,10 @@
-"""Apply the commands about cluster settings, root keys and join tokens."""
+"""Apply the commands about cluster settings, root keys, join tokens and certificates."""
 
 from __future__ import annotations
 
 from nomadpy.fsm import commands
 from nomadpy.fsm.handlers import Handlers
-from nomadpy.state import joining, operator, regions
+from nomadpy.state import joining, operator, regions, trust
 from nomadpy.state.transaction import Transaction
 
 
@@ -46,6 +46,28 @@ def _join_token_delete(tx: Transaction, c: commands.JoinTokenDelete) -> None:
 
 def _join_token_use(tx: Transaction, c: commands.JoinTokenUse) -> None:
     joining.use_join_token(tx, c.id, c.role, c.machine)
+    if tx.log_format() >= trust.SINCE_FORMAT:
+        trust.record_join(tx, c.machine, c.role)
+
+
+def _agent_certificates_upsert(tx: Transaction, c: commands.AgentCertificatesUpsert) -> None:
+    trust.record_certificates(tx, c.seen)
+
+
+def _agent_certificates_delete(tx: Transaction, c: commands.AgentCertificatesDelete) -> None:
+    trust.forget_certificates(tx, c.ids)
+
+
+def _certificates_revoke(tx: Transaction, c: commands.CertificatesRevoke) -> None:
+    trust.revoke(tx, c.revocations)
+
+
+def _ca_rotation_start(tx: Transaction, c: commands.CARotationStart) -> None:
+    trust.start_rotation(tx, c.ca, c.link, c.replaces, skip_offline=c.skip_offline)
+
+
+def _ca_rotation_step(tx: Transaction, c: commands.CARotationStep) -> None:
+    trust.finish_phase(tx, c.phase, c.start_time)
 
 
 def _noop(_tx: Transaction, _: commands.Noop) -> None:
@@ -74,5 +96,10 @@ HANDLERS: Handlers = {
     commands.JoinTokenUpsert: _join_token_upsert,
     commands.JoinTokenDelete: _join_token_delete,
     commands.JoinTokenUse: _join_token_use,
+    commands.AgentCertificatesUpsert: _agent_certificates_upsert,
+    commands.AgentCertificatesDelete: _agent_certificates_delete,
+    commands.CertificatesRevoke: _certificates_revoke,
+    commands.CARotationStart: _ca_rotation_start,
+    commands.CARotationStep: _ca_rotation_step,
     commands.Noop: _noop,
 }

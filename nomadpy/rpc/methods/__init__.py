@@ -37,6 +37,7 @@ from nomadpy.rpc.methods import (
     servers,
     service_registrations,
     status,
+    trust,
     variables,
 )
 
@@ -72,6 +73,7 @@ _SUBJECTS = (
     servers,
     service_registrations,
     status,
+    trust,
     variables,
 )
 

@@ -23,11 +23,13 @@ from nomadpy.pki.authority import load_ca
 from nomadpy.pki.ca import certify
 from nomadpy.pki.identity import sign_introduction
 from nomadpy.pki.join_token import SECRET_BYTES, JoinText, encode, secret_hash
+from nomadpy.pki.rotation import unexpired
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import joining as methods
 from nomadpy.server.endpoints.base import Services, done, written
 from nomadpy.server.reads.query import Found
 from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.trust import is_key_revoked, trust_state, trusted_cas
 
 log = logs.get(__name__)
 
@@ -63,16 +65,22 @@ class Joining:
         """The certificate of the authority, which is no secret."""
 
         def read(snapshot: Snapshot) -> Found:
-            index = snapshot.table_index("node_authority")
+            index = snapshot.table_index("node_authority", "trust")
             found = snapshot.node_authority()
             if found is None:
                 return Found(index=index, missing=_NONE)
-            return Found(
-                index=index,
-                value=joining.Authority(certificate=found.ca_certificate_pem.decode()),
+            trust = trust_state(snapshot)
+            authorities = joining.TrustedAuthorities(
+                certificate=found.ca_certificate_pem.decode(),
+                trusted=[pem.decode() for pem in trusted_cas(snapshot)],
+                retired=[pem.decode() for pem in trust.retired_cas],
+                chain=b"".join(trust.chain).decode(),
             )
+            return Found(index=index, value=authorities)
 
-        return await self._queries.answer(request.options, [("table", "node_authority")], read)
+        return await self._queries.answer(
+            request.options, [("table", "node_authority"), ("table", "trust")], read
+        )
 
     async def set_authority(self, _: CallContext, request: joining.AuthorityWrite) -> Answer:
         """Take over the authority that signed the certificates of this cluster, with its key."""
@@ -96,7 +104,11 @@ class Joining:
         return done()
 
     def _signer(self) -> RootKey:
-        found = self._core.snapshot().node_authority() or self._core.kept_authority
+        snapshot, kept = self._core.snapshot(), self._core.kept_authority
+        found = snapshot.node_authority()
+        # After a restart, the state may still be from before the last rotation.
+        if found is None or (kept is not None and kept.modify_index > snapshot.index):
+            found = kept
         if found is None:
             raise NotFoundError(_NONE)
         return self._keyring.open(found)
@@ -212,6 +224,15 @@ class Joining:
     async def renew(self, context: CallContext, request: joining.Renewal) -> joining.Renewed:
         """The next certificate of the node that asks, for the role that its present one proves."""
         role: joining.JoinRole = "server" if context.peer.role == "server" else "client"
+        key = requests.key_digest(request.signing_request)
+        if is_key_revoked(self._core.snapshot(), key):
+            raise PermissionDeniedError("this certificate has been revoked and cannot be renewed")
+        # Revocation follows the key, so a renewal must not be a way to change it.
+        if context.peer.key not in ("", key):
+            raise PermissionDeniedError(
+                "a renewal must use the key of the current certificate. To get a certificate for a new key, run "
+                "`nomadpy cluster join`"
+            )
         return joining.Renewed(certificate=self._signed(request.signing_request, role))
 
     def _signed(self, signing_request: bytes, role: joining.JoinRole) -> bytes:
@@ -220,7 +241,7 @@ class Joining:
         # Users trust a server by its address, so an agent must not get a certificate for that.
         taken = self._hosts_of_servers() if role == "client" else set()
         names = requests.names_granted(asked, taken)
-        return certify(
+        certificate = certify(
             authority.ca_certificate_pem,
             authority.ca_key_pem,
             requests.key_of_request(signing_request),
@@ -231,6 +252,10 @@ class Joining:
             days=core.settings.node_certificate_ttl_s / _DAY_S,
             now_ns=core.clock.now_ns(),
         )
+        snapshot = core.snapshot()
+        if trusted_cas(snapshot)[:1] != (authority.ca_certificate_pem,):
+            return certificate
+        return certificate + unexpired(trust_state(snapshot).chain, core.clock.now_ns())
 
     def _hosts_of_servers(self) -> set[str]:
         known = [

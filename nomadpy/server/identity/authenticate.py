@@ -19,6 +19,7 @@ from nomadpy.rpc.guard import Identified
 from nomadpy.server.core import Core
 from nomadpy.server.identity.workloads import Workloads, policies_of_task
 from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.trust import is_revoked, trust_state
 
 MOST_KNOWN = 10_000
 """Tokens whose principals are kept."""
@@ -116,7 +117,10 @@ class Authenticator:
         if found is not None:
             return self._of_token(snapshot, found)
         node = snapshot.node_by_secret(token)
-        return None if node is None else self._of_node(node)
+        # A revoked server knows the secret of every node that had registered by then.
+        if node is None or node.create_index < trust_state(snapshot).server_revoked_index:
+            return None
+        return self._of_node(snapshot, node)
 
     def _signed(self, snapshot: Snapshot, token: str) -> Principal | None:
         """Who shows a signed identity: a node, or a task."""
@@ -124,9 +128,13 @@ class Authenticator:
         if claims is None:
             return None
         if not str(claims.get("sub", "")).startswith("node:"):
+            # The allocations of a revoked node count as lost, which alone does not invalidate their identities.
+            alloc = snapshot.alloc(str(claims.get("nomad_allocation_id")))
+            if alloc is not None and is_revoked(snapshot, alloc.node_id):
+                return None
             return self._workloads.identify(snapshot, claims)
         node = snapshot.node(str(claims.get("nomad_node_id")))
-        return None if node is None else self._of_node(node)
+        return None if node is None else self._of_node(snapshot, node)
 
     def _anonymous(self, snapshot: Snapshot) -> Principal:
         rules = _rules(snapshot, [ANONYMOUS])
@@ -149,7 +157,9 @@ class Authenticator:
             expires_ns=token.expires_ns,
         )
 
-    def _of_node(self, node: Node) -> Principal:
+    def _of_node(self, snapshot: Snapshot, node: Node) -> Principal | None:
+        if is_revoked(snapshot, node.id):
+            return None
         return Principal(
             kind="node", rights=self._rights.of([_OF_NODES]), accessor_id=node.id, name=node.name
         )

@@ -1,0 +1,1 @@
+"""Certificate revocation and CA rotation on the servers."""
