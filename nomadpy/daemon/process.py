@@ -372,7 +372,8 @@ class Node:
             auto_renew=tls.auto_renew,
             verifies_users=tls.http and tls.verify_https_client,
         )
-        data_dir, credentials = Path(self.config.data_dir), self.agent and self.agent.credentials
+        data_dir = Path(self.config.data_dir)
+        credentials = None if self.agent is None else self.agent.credentials
         self._trust = TrustSync(servers, self._gate, control, data_dir, self._entropy, credentials)
         tasks.create_task(self._trust.run(), name="trust-sync")
         if tls.auto_renew:
