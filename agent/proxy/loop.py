@@ -1,7 +1,7 @@
 """An event loop whose selector moves the data of connections itself.
 
 asyncio needs some microseconds to call back for each event, as long as a read takes. So the descriptors of relayed connections have
-handlers here, called straight from `epoll`, and asyncio sees only the events of everything else. `docs/reference/benchmarks.md` has the
+handlers here, called straight from `epoll`, and asyncio sees only the events of everything else. `bench/README.md` has the
 figures of both.
 """
 

@@ -52,14 +52,14 @@ _ASSET = re.compile(r"assets/[\w-][\w.-]*")
 MISSING = """<!DOCTYPE html>
 <html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width">
 <meta name="color-scheme" content="light dark"><title>nomadpy</title></head>
-<body><h1>This node has no web interface</h1>
-<p>It was installed without one: the npm registry could not be reached then, or Node does not run on that machine.</p>
-<ul><li>In a checkout, run <code>./run ui</code> and load this page again.</li>
-<li>Otherwise, install nomadpy again where the npm registry can be reached.</li></ul>
-<p>Everything else works: start with <code>nomadpy status</code>, or with the HTTP API under <code>/v1/</code>.</p>
+<body><h1>The web UI is not installed on this agent</h1>
+<p>The UI has to be built before the agent can serve it.</p>
+<ul><li>In a checkout, run <code>./run ui</code> and reload this page.</li>
+<li>Otherwise, reinstall nomadpy with <code>pip install -v</code>, which shows why the build failed. It needs the npm registry.</li></ul>
+<p>The CLI and the HTTP API under <code>/v1/</code> work without it.</p>
 </body></html>
 """
-SWITCHED_OFF = b"The web interface is switched off on this node: ui.enabled in its configuration"
+SWITCHED_OFF = b"The web UI is disabled on this agent. Set ui.enabled = true in its configuration."
 
 
 class Files:

@@ -17,6 +17,7 @@ from typing import Any
 import psutil
 import pytest
 from doc_blocks import ROOT, blocks_of
+from doc_shell import FUNCTIONS
 
 from nomadpy.chaos.workload.registry import API_WORKLOADS
 from nomadpy.demo.client import until
@@ -98,10 +99,12 @@ def started(
     operator = Operator(tmp_path_factory.mktemp("readme"))
     (operator.folder / "server-3").symlink_to(small_disk)
     try:
-        operator.run(first_block("README.md", "A cluster"))
+        operator.run(f". {FUNCTIONS}; start_cluster")
         refused = operator.run(f"{CHAOS} -schedule kill-leader@1s 2>&1", 2)
         assert "lacks chaos { enabled = true }" in refused
-        operator.run(first_block("docs/how-to/resilience.md", "Break nodes of a cluster"))
+        settings = first_block("docs/how-to/resilience.md", "Inject faults into nodes")
+        (operator.folder / "chaos.hcl").write_text(settings)
+        operator.run(f". {FUNCTIONS}; configure_cluster chaos.hcl")
         operator.run(f"nomadpy job run {ROOT}/docs/examples/hello.hcl")
         yield operator
         operator.run(

@@ -95,7 +95,7 @@ def compare(probes: list[Probe], *, show_all: bool) -> bool:
     for name, reason in crashed.items():
         print(f"{name} crashed on nomadpy:\n{reason}")
     for pattern in stale:
-        print(f"{pattern} is listed in {differences.MANUAL.name} but no longer differs")
+        print(f"{pattern} is listed in {differences.DELIBERATE.name} but no longer differs")
     print(
         f"{sum(map(len, observed.values()))} observations: {len(every) - len(unlisted)} deliberate differences, "
         f"{len(unlisted)} unlisted, {len(stale)} stale entries, {len(crashed)} crashed probes"

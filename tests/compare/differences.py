@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,6 +14,7 @@ from compare.registry import Observations
 
 RECORDINGS = Path(__file__).parent / "recordings"
 MANUAL = Path(__file__).parents[2] / "docs/reference/differences.md"
+DELIBERATE = Path(__file__).with_name("deliberate.toml")
 ABSENT = "<absent>"
 
 
@@ -50,16 +52,15 @@ def between(probe: str, nomad: Observations, nomadpy: Observations) -> list[Diff
     ]
 
 
-def listed(manual: str | None = None) -> list[str]:
-    """Return the key patterns in the last column of the manual's table. Raises ValueError for a row without one."""
+def listed(manual: str | None = None, observations: str | None = None) -> list[str]:
+    """Return the key patterns of all deliberate differences. Raises ValueError unless they match the manual's rows."""
     text = MANUAL.read_text(encoding="utf-8") if manual is None else manual
-    patterns = []
-    for row in [line for line in text.splitlines() if line.startswith("|")][2:]:
-        found = re.findall(r"`([^`]+)`", row.rstrip("| ").rpartition("|")[2])
-        if not found:
-            raise ValueError(f"this row of {MANUAL.name} names no observation: {row}")
-        patterns += found
-    return patterns
+    rows = [line for line in text.splitlines() if line.startswith("|")][2:]
+    subjects = {row.split("|")[1].strip() for row in rows}
+    by_subject = tomllib.loads(observations or DELIBERATE.read_text(encoding="utf-8"))
+    if mismatched := subjects ^ {subject for subject, found in by_subject.items() if found}:
+        raise ValueError(f"not in both {MANUAL.name} and {DELIBERATE.name}: {sorted(mismatched)}")
+    return [pattern for patterns in by_subject.values() for pattern in patterns]
 
 
 def matches(pattern: str, key: str) -> bool:

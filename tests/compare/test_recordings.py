@@ -10,7 +10,8 @@ from compare.registry import select
 from compare.sandbox import CRASHED, observe
 
 NAMES = [one.name for one in select()]
-TABLE = "| Subject | Observations |\n|---|---|\n| one | `a.*/env/X`, `b.one/[y]` |\n"
+TABLE = "| Subject | Why |\n|---|---|\n| one | because |\n"
+OBSERVATIONS = 'one = ["a.*/env/X", "b.one/[y]"]\n'
 
 
 @pytest.fixture(scope="module")
@@ -44,20 +45,23 @@ def test_changed_missing_and_extra_observations_are_differences_unless_listed():
     found = differences.between(
         "a.one", {"same": 1, "kind": 1, "gone": "", "env/X": 1}, {"same": 1, "kind": True, "new": 0}
     )
-    unlisted = differences.unlisted(found, differences.listed(TABLE))
+    unlisted = differences.unlisted(found, differences.listed(TABLE, OBSERVATIONS))
     assert [one.key for one in unlisted] == ["a.one/gone", "a.one/kind", "a.one/new"]
 
 
 def test_a_listed_difference_is_stale_once_its_probes_ran_without_it():
-    patterns, probes = differences.listed(TABLE), ["a.one", "b.one"]
+    patterns, probes = differences.listed(TABLE, OBSERVATIONS), ["a.one", "b.one"]
     assert differences.stale({"a.one": []}, patterns, probes) == ["a.*/env/X"]
     found = {"a.one": differences.between("a.one", {"env/X": 1}, {}), "b.one": []}
     assert differences.stale(found, patterns, probes) == ["b.one/[y]"]
 
 
-def test_a_row_without_an_observation_is_rejected():
-    with pytest.raises(ValueError, match="names no observation"):
-        differences.listed(TABLE + "| `two` | none |\n")
+def test_the_manual_and_the_observations_must_list_the_same_subjects():
+    assert differences.listed()
+    with pytest.raises(ValueError, match="two"):
+        differences.listed(TABLE + "| two | because |\n", OBSERVATIONS)
+    with pytest.raises(ValueError, match="two"):
+        differences.listed(TABLE, OBSERVATIONS + 'two = ["c"]')
 
 
 def test_a_program_that_is_not_the_pinned_nomad_is_rejected(monkeypatch):

@@ -30,7 +30,7 @@ PATIENCE_S = 120.0
 """How long a reader repeats a read-only command until it shows what the page promises."""
 
 _NAMESPACES = ("unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc")
-_FUNCTIONS = Path(__file__).with_name("functions.sh")
+FUNCTIONS = Path(__file__).with_name("functions.sh")
 
 _AGENT = re.compile(r"nomadpy agent [^\n&]*")
 _WEB_SERVER = re.compile(r"python3 -m http\.server (\d+)[^\n&]*")
@@ -128,7 +128,7 @@ def shell_in(folder: Path) -> Iterator[Shell]:
     ) as process:
         try:
             shell = Shell(process, temporary)
-            shell.take(Step(_FUNCTIONS.name, f". {_FUNCTIONS}"))
+            shell.take(Step(FUNCTIONS.name, f". {FUNCTIONS}"))
             yield shell
         finally:
             with contextlib.suppress(ProcessLookupError):

@@ -9,7 +9,7 @@ from pathlib import Path
 from doc_blocks import DOCUMENTS, ROOT, Block, blocks_of, comments_of
 
 SHELL_LANGUAGES = ("sh", "console")
-_FILE_NAME = re.compile(r"# ([\w.-]+\.(?:hcl|yaml|awk|cel))\n")
+_FILE_NAME = re.compile(r"# ([\w.-]+\.(?:hcl|yaml|awk))\n")
 _EXIT_CODE = re.compile(r"# exits with (\d+)")
 _HEREDOC = re.compile(r"<<'?(\w+)'?")
 

@@ -46,3 +46,22 @@ configure_cluster() {
     done
     for node in 1 2 3 4; do await_cluster -address https://127.0.1.$node:4646; done
 }
+
+# Publish a key on loopback, point the auth method in file $1 at it, and print a token as a CI system would sign it.
+act_as_ci_system() {
+    mkdir ci
+    sed -i 's|https://ci.example.com/jwks|http://127.0.0.1:8766/jwks|' "$1"
+    in_background python3 -m http.server 8766 --bind 127.0.0.1 --directory ci
+    await_port 8766
+    .venv/bin/python - <<'END'
+import json, time, jwt
+from cryptography.hazmat.primitives.asymmetric import rsa
+
+key = rsa.generate_private_key(65537, 2048)
+with open("ci/jwks", "w") as file:
+    json.dump({"keys": [jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key(), as_dict=True)]}, file)
+now = int(time.time())
+claims = {"iss": "https://ci.example.com", "aud": "nomad", "iat": now, "exp": now + 600}
+print(jwt.encode(claims | {"project": "shop/web", "protected": True}, key, algorithm="RS256"))
+END
+}

@@ -9,7 +9,7 @@ from doc_blocks import ROOT
 from nomadpy.acl import policy
 
 TEXT = (ROOT / "docs/how-to/access-control.md").read_text(encoding="utf-8")
-SECTION = TEXT[TEXT.index("## Write a policy") : TEXT.index("## Hand out tokens")]
+SECTION = TEXT[TEXT.index("## Write a policy") : TEXT.index("## Create tokens")]
 WORD = re.compile(r"`([a-z-]+)`")
 
 

@@ -14,26 +14,21 @@ from doc_steps import SHELL_LANGUAGES, runs_after, steps_of, steps_of_block
 WITH_COMMANDS = [
     document
     for document in DOCUMENTS
-    # These two are pasted whole by test_readme_pasted.py.
-    if document.name not in ("README.md", "getting-started.md")
-    and runs_after(document) is None
-    and any(
-        block.language in SHELL_LANGUAGES and not block.mark.startswith("not run:")
-        for block in blocks_of(document)
-    )
+    # test_readme_pasted.py runs the README in a fresh checkout.
+    if document.name != "README.md" and runs_after(document) is None and steps_of(document)
 ]
+# PostgreSQL is installed only by `./run docs` and `./run test-long`.
+LONG = ("web-app.md",)
 # Only what runs all tests, these included, or needs files outside the repository.
 NOT_RUN = {
-    "README.md": 1,
+    "README.md": 2,
     "CONTRIBUTING.md": 1,
     "config/README.md": 1,
-    "docs/how-to/access-control.md": 1,
     "docs/how-to/data-jobs.md": 1,
-    "docs/how-to/doctor.md": 1,
-    "docs/reference/drivers.md": 1,
+    "docs/how-to/troubleshooting.md": 1,
     "docs/how-to/install.md": 6,
     "docs/how-to/operations.md": 4,
-    "docs/how-to/ui.md": 2,
+    "docs/how-to/ui.md": 1,
 }
 
 AT_ONCE = 3
@@ -61,7 +56,11 @@ def runs(
 
 @pytest.mark.real_time
 @pytest.mark.rotating(4)
-@pytest.mark.parametrize("document", WITH_COMMANDS, ids=name_of)
+@pytest.mark.parametrize(
+    "document",
+    [pytest.param(one, marks=[pytest.mark.long] * (one.name in LONG)) for one in WITH_COMMANDS],
+    ids=name_of,
+)
 def test_every_command_of_the_document_works(document: Path, runs: Runs, tmp_path: Path) -> None:
     # A second try runs the commands again.
     begun = runs.pop(document, None)

@@ -1,4 +1,4 @@
-"""The README and the tutorial, pasted into an interactive shell in a fresh checkout, an empty home and a fresh Debian's PATH."""
+"""The README's setup, pasted into an interactive shell with a fresh checkout, an empty home and a fresh Debian's PATH."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from doc_blocks import ROOT, blocks_of
+from doc_steps import steps_of
 
 from nomadpy.demo.client import until
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
@@ -21,8 +22,6 @@ LIMIT_S = 600
 END = "everything was pasted"
 
 TUTORIAL = ROOT / "docs/tutorial/getting-started.md"
-# Where a reader leaves the README for the tutorial, and comes back.
-AFTER = "Five minutes"
 # Links that packages make when they are installed, and curl, which the tutorial asks for.
 ALSO = ("awk", "which", "curl")
 
@@ -66,18 +65,18 @@ def tools_of_a_fresh_debian(folder: Path) -> str:
 
 
 def pasted_text() -> list[str]:
-    """All blocks in the order of a reader who follows the link to the tutorial."""
-    readme = [
-        block
-        for block in blocks_of(ROOT / "README.md")
-        if block.language == "sh" and not block.mark
+    """Return the README's setup, the tutorial's first command, and a request for the web UI."""
+    readme = blocks_of(ROOT / "README.md")
+    setup = [block.text for block in readme if block.language == "sh" and not block.mark]
+    return [
+        *setup,
+        f"{steps_of(TUTORIAL)[0].command} > /dev/null 2>&1 &\n",
+        "curl -s --retry 60 --retry-connrefused --retry-delay 1 127.0.0.1:4646/ui/ | grep /ui/assets/\n",
+        "kill $! && wait $!\n",
     ]
-    last = max(place for place, block in enumerate(readme) if block.heading == AFTER)
-    tutorial = [block for block in blocks_of(TUTORIAL) if block.language == "sh"]
-    return [block.text for block in (*readme[: last + 1], *tutorial, *readme[last + 1 :])]
 
 
-def test_the_readme_and_the_tutorial_work_when_they_are_pasted(tmp_path: Path) -> None:
+def test_the_readme_leads_to_a_running_agent_with_a_web_ui(tmp_path: Path) -> None:
     place, home, said = tmp_path / "nomadpy", tmp_path / "home", tmp_path / "said"
     home.mkdir()
     checkout(place)

@@ -11,4 +11,4 @@ from references import PAGES
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)
 def test_reference_pages_are_as_the_code_is(page: Path) -> None:
-    assert page.read_text(encoding="utf-8") == PAGES[page](), "stale: ./run apidocs writes it anew"
+    assert page.read_text(encoding="utf-8") == PAGES[page](), "out of date: run ./run apidocs"

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from doc_blocks import ROOT
+from doc_blocks import ROOT, blocks_of
 from joserfc.jwk import KeySet, RSAKey
 from oidc_provider import CLIENT, SECRET, Provider, browse
 
@@ -105,10 +105,8 @@ class Site:
 
 def documented() -> dict[str, Any]:
     """The configuration that the manual shows."""
-    text = (ROOT / "docs/how-to/access-control.md").read_text(encoding="utf-8")
-    shown: dict[str, Any] = json.loads(
-        text.partition("sso.json <<'END'\n")[2].partition("END\n")[0]
-    )
+    blocks = blocks_of(ROOT / "docs/how-to/sso.md")
+    shown: dict[str, Any] = json.loads(next(b.text for b in blocks if b.mark == "file: sso.json"))
     assert (shown["OIDCClientID"], shown["OIDCClientSecret"]) == (CLIENT, SECRET)
     return shown
 

@@ -5,7 +5,7 @@ whose use changed are ranked again. Scores that depend on a job's own allocation
 are added by group_placer.py.
 
 It uses plain Python and not NumPy columns, which speed up only the first ranking for a new kind of request (figures:
-docs/reference/benchmarks.md). Columns would change `NodeRanking` alone.
+bench/README.md). Columns would change `NodeRanking` alone.
 """
 
 from __future__ import annotations
