@@ -53,8 +53,8 @@ _SYNCED = struct.Struct("<4sIQQ")
 _SYNCED_MAGIC = b"NRSY"
 
 _ADVICE = (
-    "Do not repair it by hand: what this server acknowledged may be lost. Stop it, remove it from the cluster, "
-    "empty its raft directory and let it join again; if it is the only server, restore a snapshot or a backup."
+    "Do not repair it by hand: acknowledged writes may be missing. Rename the raft directory to keep it, and restart this "
+    "server to join as a new one. If it is the only server, run `nomadpy cluster init -restore FILE` instead of restarting."
 )
 
 _crc = google_crc32c.value

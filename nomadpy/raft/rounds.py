@@ -156,13 +156,13 @@ class RoundLoop:
         if self.journal.entries and self.journal.first_index > reach + 1:
             raise CorruptionError(
                 f"{self.config.data_dir}: the log begins at {self.journal.first_index}, but the newest usable snapshot "
-                f"ends at {reach}. {' '.join(damaged)} Restore the snapshot files, or empty the raft directory and "
-                "let this server join again."
+                f"ends at {reach}. {' '.join(damaged)} Restore the snapshot files, or rename the raft directory "
+                "to keep it and let this server join again."
             )
         if damaged and (latest is None and not self.journal.entries):
             raise CorruptionError(
-                f"{' '.join(damaged)} There is nothing else to start from: empty the raft directory and let this "
-                "server join again."
+                f"{' '.join(damaged)} There is nothing else to start from: rename the raft directory to keep it "
+                "and let this server join again."
             )
         for message in damaged:
             log.error("snapshot is damaged, using an older one and the log", reason=message)
@@ -396,6 +396,6 @@ def _advice(cause: OSError) -> str:
     if cause.errno in (errno.ENOSPC, errno.EDQUOT):
         return "make room on the disk and start it again"
     return (
-        "look at the disk; when it is sound again, start this server again, "
-        "else give it an empty directory on another one, and it joins as a new server"
+        "check the disk and restart this server once it works, "
+        "or point data_dir at another disk to join as a new server"
     )

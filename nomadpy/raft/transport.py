@@ -302,7 +302,7 @@ class RaftTransport:
         if mine and hello.cluster and mine != hello.cluster:
             return (
                 f"cluster {hello.cluster} is not {mine}: the servers were bootstrapped apart from each other; "
-                "empty the raft directory of those that shall join"
+                "on each server that should join, stop the agent, rename the raft directory to keep it, and restart"
             )
         return self._cannot_read(hello.name, hello.reads_format)
 

@@ -37,7 +37,7 @@ def mapreduce(call: Call) -> int:
     output = Path(options.text("output"))
     if os.path.lexists(output):
         raise CliError(
-            f"Output directory {output} already exists. Remove it or choose a different one."
+            f"Output directory {output} already exists. Rename it or choose a different one."
         )
     try:
         run = run_of(options)

@@ -235,8 +235,8 @@ class Members:
         if reply.removed and not self._removed:
             self._removed = True
             log.error(
-                "this server was removed from the cluster and takes no part in it: to let it join as a new one, stop it, "
-                "empty its raft directory and start it again",
+                "this server was removed from the cluster: to join as a new server, stop it, "
+                "rename its raft directory to keep it, and restart it",
                 told_by=reply.me.name,
             )
         if reply.too_old and reply.too_old != self._refused:

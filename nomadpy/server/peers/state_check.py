@@ -163,8 +163,8 @@ class StateCheck:
             self.on_difference(self.verdict)
             for server_id, tables in odd.items():
                 log.error(
-                    "the state of a server differs from the others': take it out, empty its raft directory and let it join "
-                    "again; until then do not trust what it answers",
+                    "the state of a server differs from the others': stop it, rename its raft directory to keep it, and "
+                    "restart it; until then, do not trust its responses",
                     server=self._name(server_id),
                     tables=",".join(tables),
                     index=index,
