@@ -15,7 +15,7 @@ Service = Literal["http", "rpc"]
 Interfaces = Mapping[str, Sequence[str]]
 """Addresses by interface, in the system's order."""
 
-_TEMPLATE = re.compile(r'\{\{\s*(\w+)(?:\s+"([^"]*)")?\s*\}\}')
+_TEMPLATE = re.compile(r'\{\{\s*(\w+)(?:\s+["`]([^"`]*)["`])?\s*\}\}')
 
 
 def listen_addresses(

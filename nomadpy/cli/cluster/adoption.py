@@ -94,7 +94,7 @@ def _check_conflicts(machine: Machine, theirs: Said, *, founding: bool) -> None:
                 f"{theirs.origins[path]}: {path} is {directory}, which holds Nomad's state. "
                 "Stop Nomad and rename that directory, or change the setting."
             )
-    if not founding and _value(theirs, "server.bootstrap_expect") == 1:
+    if machine.server and not founding and _value(theirs, "server.bootstrap_expect") == 1:
         raise CliError(
             f"{theirs.origins['server.bootstrap_expect']}: with bootstrap_expect = 1 this server could start a cluster of its own. "
             f"Comment it out to join, or run `nomadpy cluster init -adopt {machine.config_dir}`."
