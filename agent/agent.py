@@ -180,6 +180,7 @@ class Agent:
         devices: Devices | None = None,
         renderer: Renderer | None = None,
         inside: Callable[[str], str] = lambda _: "",
+        local_addresses: Callable[[], list[str]] = list,
     ) -> None:
         """state, directories, credentials, renderer: None takes the real ones on this host; the simulator has its own.
 
@@ -215,6 +216,7 @@ class Agent:
             heard=self._heard,
             introduction=config.intro_token,
             home=self._home,
+            local_addresses=local_addresses,
         )
         self.identity = NodeIdentityToken(
             caller, clock, self.credentials, self.registration.registered

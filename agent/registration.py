@@ -72,10 +72,11 @@ class Registration:
         heard: Callable[[NodeReply], Awaitable[None]] | None = None,
         introduction: str = "",
         home: Callable[[], str] = str,
+        local_addresses: Callable[[], list[str]] = list,
     ) -> None:
         """heard: told of every answer of a server. introduction: the token that a new node may need.
 
-        home: the id of the cluster whose tasks run here; "" when none run.
+        home: the id of the cluster whose tasks run here; "" when none run. local_addresses: lists the host's IP addresses.
         """
         self._caller = caller
         self._identity = NodeIdentity(id="", secret="")
@@ -89,6 +90,7 @@ class Registration:
         self._also_heard = heard
         self._introduction = introduction
         self._home = home
+        self._local_addresses = local_addresses
         self._found = Node()
         self._node = Node()
         self._registered: Node | None = None
@@ -215,6 +217,7 @@ class Registration:
                 region=self._region,
                 introduction=self._introduction,
                 cluster_id=self._home(),
+                local_addresses=self._local_addresses(),
             ),
             timeout_s=_CALL_TIMEOUT_S,
         )

@@ -69,6 +69,10 @@ class ServerList:
                 self._configured.append(address)
                 self._order.append(address)
 
+    def prefer(self, address: str) -> None:
+        """Try this server first, until a server reports the current list."""
+        self._order = [address, *(one for one in self._order if one != address)]
+
     def subscribe(self, listener: Callable[[list[str]], None]) -> None:
         """Call `listener` with all addresses whenever they change."""
         self._listeners.append(listener)

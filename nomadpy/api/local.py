@@ -66,6 +66,10 @@ class LocalNode(Protocol):
         Raises InvalidRequestError for an address that cannot be one."""
         ...
 
+    def accept_announcement(self, address: str, proof: str) -> None:
+        """Try a server that announced its own address first. Raises PermissionDeniedError unless the proof is valid."""
+        ...
+
     async def join(self, addresses: list[str]) -> int:
         """Contact these servers (host or host:port of their rpc) and return how many answered.
 

@@ -53,7 +53,7 @@ class HostNetwork(NamedTuple):
 
     def advertise(self, service: Service) -> str:
         """Return the `host:port` that other agents and users connect to. Raises ConfigError."""
-        automatic = _usable_address(self.interfaces.get(self.preferred, ()))
+        automatic = usable_address(self.interfaces.get(self.preferred, ()))
         return advertise_address(self.config, service, self.interfaces, automatic=automatic)
 
     def interface_of(self, address: str) -> str:
@@ -107,7 +107,7 @@ def choose_interface(
         private = bool(first_private_address({name: interfaces[name]}))
         return name != previous, name != default_route, host_local, not private
 
-    usable = [name for name, addresses in interfaces.items() if _usable_address(addresses)]
+    usable = [name for name, addresses in interfaces.items() if usable_address(addresses)]
     return min(usable, key=rank, default="")
 
 
@@ -123,6 +123,12 @@ def network_interfaces() -> Interfaces:
         name: [one.address for family in families for one in addresses if one.family == family]
         for name, addresses in psutil.net_if_addrs().items()
     }
+
+
+def host_ip_addresses() -> list[str]:
+    """Return every IP address of this host that is not link-local."""
+    found = (one for addresses in network_interfaces().values() for one in addresses)
+    return sorted({one for one in found if not ipaddress.ip_address(one).is_link_local})
 
 
 def default_interface(path: str = "/proc/net/route") -> str:
@@ -158,7 +164,7 @@ def _is_dns_name(name: str) -> bool:
     return name.isascii() and name != "localhost" and bool(name.replace("-", "").replace(".", ""))
 
 
-def _usable_address(addresses: Sequence[str]) -> str:
+def usable_address(addresses: Sequence[str]) -> str:
     """Return the first address that another host could connect to, preferring private IPv4."""
     for text in (first_private_address({"": addresses}), *addresses):
         with contextlib.suppress(ValueError):

@@ -15,6 +15,8 @@ import msgspec
 
 from nomadpy import logs
 from nomadpy.clock import Clock
+from nomadpy.config.addresses import split_host_port
+from nomadpy.config.interfaces import SERVICES, HostNetwork
 from nomadpy.errors import NomadError
 from nomadpy.models.joining import Renewal
 from nomadpy.pki.ca import read_pem
@@ -46,15 +48,21 @@ class CertificateRenewal:
         material: Callable[[], TLSMaterial],
         reload: Callable[[], object],
         clock: Clock,
+        network: HostNetwork | None = None,
     ) -> None:
-        """material: what is in use. reload: reads the files again, raises ConfigError when they cannot be used."""
+        """material: what is in use. reload: reads the files again, raises ConfigError when they cannot be used.
+
+        network: the addresses that the certificate must cover; None keeps the names that it has.
+        """
+        self._network = network
         self._caller = caller
         self._material = material
         self._reload = reload
         self._clock = clock
 
     async def run(self) -> None:
-        """Renew whenever it is time."""
+        """Renew at once if the host's address has changed, and then whenever it is time."""
+        await self._follow_address()
         while True:
             material = self._material()
             wait_s = due_in_s(material.not_before_ns, material.not_after_ns, self._clock.now_ns())
@@ -68,11 +76,36 @@ class CertificateRenewal:
                 log.warning("certificate not renewed yet", error=str(error), ends_in_s=int(left_s))
                 await asyncio.sleep(max(1.0, min(RETRY_S, left_s / 10)))
 
+    async def _follow_address(self) -> None:
+        """Succeeds at most once, because the servers may withhold an address, such as a server's from a client."""
+        backoff_s = 1.0
+        while True:
+            try:
+                current = names_of_certificate(read_pem(self._material().certificate_file))
+                if self._wanted(current) != current:
+                    await self.renew()
+            except (NomadError, OSError) as error:
+                log.warning("certificate does not cover the new address yet", error=str(error))
+                await asyncio.sleep(backoff_s)
+                backoff_s = min(backoff_s * 2, RETRY_S / 4)
+            else:
+                return
+
+    def _wanted(self, current: Names) -> Names:
+        """Return the names to request. They stay the same while they cover the advertised addresses."""
+        if self._network is None:
+            return current
+        advertised = {split_host_port(self._network.advertise(one))[0] for one in SERVICES}
+        dns, ips = self._network.certificate_names()
+        if advertised & {*dns, *ips} <= {*current.dns, *current.ips}:
+            return current
+        return Names(dns=tuple(dict.fromkeys((*current.dns, *dns))), ips=ips)
+
     async def renew(self) -> None:
         """Ask for the next certificate and use it. Raises NomadError and OSError; then the old one stays."""
         material = self._material()
         key = read_pem(material.key_file)
-        names: Names = names_of_certificate(read_pem(material.certificate_file))
+        names = self._wanted(names_of_certificate(read_pem(material.certificate_file)))
         reply = await self._caller.call(
             joining.RENEW, Renewal(signing_request=signing_request(key, names)), timeout_s=ANSWER_S
         )

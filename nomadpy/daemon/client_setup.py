@@ -25,6 +25,7 @@ from nomadpy.agent.stats import HostSampler
 from nomadpy.agent.task_dir import let_through
 from nomadpy.api.task_sockets import TaskSockets
 from nomadpy.clock import Clock
+from nomadpy.config.interfaces import host_ip_addresses
 from nomadpy.config.model import Config
 from nomadpy.daemon.agent_ports import own_ports
 from nomadpy.daemon.alloc_networks import NodeNetworks
@@ -146,6 +147,7 @@ class ClientParts:
             servers=self.servers,
             devices=build_devices(config, self._clock, self._entropy),
             inside=residents.inside_of,
+            local_addresses=host_ip_addresses,
             more_hooks=HookOrder(
                 allocs=(networks.hook(self._known_node, residents),),
                 tasks=(TaskApiHook(self._task_sockets),),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hmac
 import os
 import platform
 from collections.abc import Callable
@@ -15,11 +16,12 @@ from nomadpy.daemon.inspection import profile
 from nomadpy.daemon.server_process import ServerProcess
 from nomadpy.daemon.settings import rpc_address, with_port
 from nomadpy.daemon.shown import shown_config
-from nomadpy.errors import InvalidRequestError, NomadError, UnreachableError
+from nomadpy.errors import InvalidRequestError, NomadError, PermissionDeniedError, UnreachableError
 from nomadpy.metrics import Registry
 from nomadpy.models.agent import SchedulerWorkerConfig, SchedulerWorkers
 from nomadpy.models.calls import ServerAddress
 from nomadpy.models.operator import AgentHealth, AgentHealthResponse, AgentMember
+from nomadpy.pki.address_proof import address_proof
 from nomadpy.server.endpoints.operator import agent_member
 from nomadpy.server.peers.members import Member
 from nomadpy.server.server import Server
@@ -191,6 +193,17 @@ class LocalNode:
             raise InvalidRequestError("this node's agent uses the server in its own process")
         port = self._config.ports.rpc
         self._servers.update([ServerAddress(name="", rpc=with_port(a, port)) for a in addresses])
+
+    def accept_announcement(self, address: str, proof: str) -> None:
+        """Try a server that announced its own address first (announcer.py)."""
+        agent, servers = self._agent, self._servers
+        secret = agent.credentials()[1] if agent is not None else ""
+        expected = address_proof(secret, address).encode()
+        if not secret or not hmac.compare_digest(expected, proof.encode(errors="replace")):
+            raise PermissionDeniedError
+        if agent is not None and servers is not None:
+            servers.prefer(address)
+            agent.registration.anew()
 
     async def join(self, addresses: list[str]) -> int:
         """Say hello to other servers; how many answered."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import sys
 from collections.abc import Callable, Mapping
@@ -11,9 +12,12 @@ from typing import Any
 from nomadpy import __version__, logs
 from nomadpy.clock import SystemClock
 from nomadpy.config.cluster_defaults import unsafe_settings
+from nomadpy.config.interfaces import host_network
 from nomadpy.config.load import load, unused_settings
 from nomadpy.config.model import Config
 from nomadpy.daemon import systemd
+from nomadpy.daemon.address_watch import wait_for_change
+from nomadpy.daemon.announcer import Announcer
 from nomadpy.daemon.gc_tuning import collect_what_is_new
 from nomadpy.daemon.log_file import open_log_file
 from nomadpy.daemon.process import Node, describe, discard_temporary, serve
@@ -48,8 +52,10 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
         _warn_of_missing_safeguards(config)
         use_growing_buffers()
         repair_timeouts()
-        with asyncio.Runner(loop_factory=new_loop) as runner:
-            return runner.run(_run(config, build, notifier))
+        while True:
+            with asyncio.Runner(loop_factory=new_loop) as runner:
+                if (status := runner.run(_run(config, build, notifier))) is not None:
+                    return status
     finally:
         discard_temporary(config)
 
@@ -66,8 +72,12 @@ def _warn_of_missing_safeguards(config: Config) -> None:
             )
 
 
-async def _run(config: Config, build: Callable[[Config], Node], notifier: systemd.Notifier) -> int:
+async def _run(
+    config: Config, build: Callable[[Config], Node], notifier: systemd.Notifier
+) -> int | None:
+    """Return the exit code, or None if the agent must start again because the host's address changed."""
     try:
+        network = host_network(config)
         node = build(config)
     except OSError as cause:
         raise DefiniteError(f"a file or directory of the node cannot be used: {cause}") from cause
@@ -80,19 +90,50 @@ async def _run(config: Config, build: Callable[[Config], Node], notifier: system
     if config.client.enabled and (service := systemd.own_service()):
         await asyncio.to_thread(systemd.start_tasks_unit, service, config.client.alloc_dir)
 
+    cleanup = contextlib.ExitStack()
+
     def started() -> None:
         # Ready means that the ports are open. Waiting for a leader would deadlock servers that start one at a time.
         notifier.send("READY=1")
         _say("==> nomadpy agent started! Log data will stream in below:\n")
-        collect_what_is_new(SystemClock(), lambda: _rows(node), has_state=node.server is not None)
+        has_state = node.server is not None
+        cleanup.callback(
+            collect_what_is_new(SystemClock(), lambda: _rows(node), has_state=has_state)
+        )
         sys.setswitchinterval(SWITCH_INTERVAL_S)
 
-    watchdog = asyncio.get_running_loop().create_task(notifier.keep_alive(), name="sd-watchdog")
+    loop, serving = asyncio.get_running_loop(), asyncio.current_task()
+    assert serving is not None
+    moved = asyncio.Event()
+
+    async def follow_address() -> None:
+        change = await wait_for_change(network)
+        log.warning("the host's address changed; restarting in place", **change._asdict())
+        moved.set()
+        serving.cancel()
+
+    helpers = [loop.create_task(notifier.keep_alive(), name="sd-watchdog")]
+    # A dev agent stops its tasks when it stops.
+    if not config.dev_mode:
+        helpers.append(loop.create_task(follow_address(), name="address-watch"))
+    if node.server is not None and config.tls.auto_renew:
+        announcer = Announcer(config, node.server, SystemClock())
+        helpers.append(loop.create_task(announcer.run(), name="announcer"))
+    restarting = False
     try:
         return await serve(node, started)
+    except asyncio.CancelledError:
+        if not moved.is_set():
+            raise
+        restarting = True
+        # Unfreezes the old state, so that it can be collected.
+        cleanup.close()
+        return None
     finally:
-        watchdog.cancel()
-        notifier.send("STOPPING=1")
+        for helper in helpers:
+            helper.cancel()
+        if not restarting:
+            notifier.send("STOPPING=1")
 
 
 def _rows(node: Node) -> int:

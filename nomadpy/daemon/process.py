@@ -86,7 +86,7 @@ class Node:
         self.config = config
         for warning in check_tls(config):
             log.warning(warning)
-        host = host_network(config)
+        host = self._host_network = host_network(config)
         self._make_data_dir()
         self._lock = lock_data_dir(Path(config.data_dir))
         self._gate = load_gate(Path(config.data_dir), Path(config.tls.cert_file))
@@ -363,7 +363,11 @@ class Node:
             servers = self._pool, self.servers
         tls = self.config.tls
         renewal = CertificateRenewal(
-            caller, self._known_material, self.read_certificates_again, self._clock
+            caller,
+            self._known_material,
+            self.read_certificates_again,
+            self._clock,
+            self._host_network,
         )
         control = TlsControl(
             material=self._known_material,

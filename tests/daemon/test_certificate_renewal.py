@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 
 from nomadpy.clock import SystemClock
+from nomadpy.config.interfaces import HostNetwork
+from nomadpy.config.load import load_text
 from nomadpy.daemon.certificate_renewal import CertificateRenewal, due_in_s
 from nomadpy.errors import ConfigError, InvalidRequestError
 from nomadpy.models.joining import Renewal, Renewed
@@ -82,6 +84,28 @@ async def test_the_next_certificate_has_the_same_names_and_must_fit(tmp_path: Pa
     assert names_of_certificate(certificate.read_bytes()) == Names(ips=("10.0.0.9",))
     assert reloaded == [1]
     assert sorted(file.name for file in tmp_path.iterdir()) == ["ca.pem", "key.pem", "node.pem"]
+
+
+async def test_a_renewal_replaces_an_address_that_the_host_no_longer_advertises(tmp_path):
+    clock = SystemClock()
+    authority = create_ca(now_ns=clock.now_ns())
+    files = [tmp_path / name for name in ("ca.pem", "node.pem", "key.pem")]
+    pair = issue_certificate(
+        *authority, "client", "global", ips=["10.0.0.5", "203.0.113.7"], now_ns=clock.now_ns()
+    )
+    for file, text in zip(files, (authority[0], *pair), strict=True):
+        file.write_bytes(text)
+    config = load_text('data_dir = "/data"\nclient { enabled = true }')
+
+    async def renewed_at(address):
+        network = HostNetwork(config, {"eth0": [address]}, "eth0", "eth0")
+        await CertificateRenewal(
+            Signer(authority), lambda: load_material(*files), lambda: None, clock, network
+        ).renew()
+        return names_of_certificate(files[1].read_bytes()).ips
+
+    assert await renewed_at("10.0.0.5") == ("10.0.0.5", "203.0.113.7")
+    assert await renewed_at("10.0.0.9") == ("10.0.0.9",)
 
 
 def test_no_node_gets_the_name_of_a_role_or_of_another() -> None:

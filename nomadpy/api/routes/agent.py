@@ -62,7 +62,13 @@ async def servers(api: Api, request: Request) -> Reply:
 
 
 async def set_servers(api: Api, request: Request) -> Reply:
-    """PUT or POST /v1/agent/servers?address=host:port&address=..."""
+    """PUT or POST /v1/agent/servers?address=host:port&address=...
+
+    A server that announces its own address sends `proof` instead of a token (pki/address_proof.py).
+    """
+    if "proof" in request.query:
+        api.local.accept_announcement(request.query.get("address", ""), request.query["proof"])
+        return text_response(200, "")
     await require(api, request, "agent:write")
     _needs_client(api)
     addresses = request.query.getall("address", [])

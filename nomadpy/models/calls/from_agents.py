@@ -13,12 +13,14 @@ class NodeRegister(Call, frozen=True, kw_only=True, omit_defaults=True):
 
     introduction: a signed token that a new node may need (server/identity/introductions.py).
     cluster_id: the cluster whose tasks run on the node; "" when none run, or the agent does not know it.
+    local_addresses: every IP address of the host, including those that the node does not offer to tasks.
     """
 
     node: Node
     region: str = ""
     introduction: str = ""
     cluster_id: str = ""
+    local_addresses: list[str] = []
 
 
 class NodeHeartbeat(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -14,6 +14,7 @@ from nomadpy.errors import (
 )
 from nomadpy.fsm import commands
 from nomadpy.models import calls
+from nomadpy.models.allocation import DesiredTransition
 from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.node import Node, pressure_of
 from nomadpy.rpc.dispatch import CallContext
@@ -25,6 +26,7 @@ from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.nodes import known_node, node_event
 from nomadpy.server.identity.introductions import Introductions, check_home
 from nomadpy.server.identity.token_readiness import require_ready_node
+from nomadpy.server.moved_ports import stranded_allocs
 from nomadpy.server.reads.query import Found
 from nomadpy.state.schema import RESTORED
 from nomadpy.state.services import mark_of
@@ -115,7 +117,32 @@ class NodeAgents:
                 await core.propose(commands.EvalUpsert(evals=evaluations))
         if now is not None and pressure_of(now) != (pressure_of(known) if known else ""):
             await self._tell_pressure(now)
+        if now is not None:
+            await self._replace_stranded(now, frozenset(request.local_addresses))
         return self._reply(node.id, applied.index, evaluations)
+
+    async def _replace_stranded(self, node: Node, local_addresses: frozenset[str]) -> None:
+        """Replace the allocations that an address change made unreachable. If this fails, the client registers again."""
+        core, snapshot = self._core, self._core.snapshot()
+        stranded = stranded_allocs(node, snapshot.allocs_by_node(node.id), local_addresses)
+        if not stranded:
+            return
+        now_ns = core.clock.now_ns()
+        await core.propose(
+            commands.AllocTransition(
+                transitions={alloc.id: DesiredTransition(migrate=True) for alloc in stranded},
+                evaluations=new_evaluations.for_node(
+                    snapshot, node, entropy=core.entropy, now_ns=now_ns
+                ),
+            )
+        )
+        text = f"Node address changed; replacing {len(stranded)} allocation(s) with ports on the old address"
+        status = (core.snapshot().node(node.id) or node).status
+        await core.propose(
+            commands.NodeStatus(
+                node_id=node.id, status=status, event=node_event(text, "Cluster", now_ns)
+            )
+        )
 
     async def _tell_pressure(self, node: Node) -> None:
         """Have the node's events say that it takes no new work, or does again."""
