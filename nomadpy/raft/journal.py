@@ -53,8 +53,8 @@ _SYNCED = struct.Struct("<4sIQQ")
 _SYNCED_MAGIC = b"NRSY"
 
 _ADVICE = (
-    "Do not repair it by hand: acknowledged writes may be missing. Rename the raft directory to keep it, and restart this "
-    "server to join as a new one. If it is the only server, run `nomadpy cluster init -restore FILE` instead of restarting."
+    "Do not repair it by hand: acknowledged writes may be missing. Stop this server, rename its raft directory to keep it, "
+    "and let it join again. If it is the only server, use `nomadpy cluster init -restore FILE` instead of joining."
 )
 
 _crc = google_crc32c.value

@@ -396,6 +396,6 @@ def _advice(cause: OSError) -> str:
     if cause.errno in (errno.ENOSPC, errno.EDQUOT):
         return "make room on the disk and start it again"
     return (
-        "check the disk and restart this server once it works, "
+        "look at the disk and restart this server once it works, "
         "or point data_dir at another disk to join as a new server"
     )
