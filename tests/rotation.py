@@ -36,6 +36,7 @@ SHIFTS = (
         "e2e/test_frameworks.py",
         "e2e/test_init_and_join.py",
         "e2e/test_migrate_from.py",
+        "e2e/test_offsite_backups.py",
         "e2e/test_registry_login.py",
         "e2e/test_restore_into_new_servers.py",
         "e2e/test_services.py",

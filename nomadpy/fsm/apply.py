@@ -37,6 +37,7 @@ from nomadpy.fsm.handlers import (
 from nomadpy.fsm.restoring import Restoring
 from nomadpy.state import persist, trust
 from nomadpy.state.checksum import Sums, table_sums
+from nomadpy.state.format_9 import held_indexes
 from nomadpy.state.packed_rows import PACKED_SINCE, PackedRows
 from nomadpy.state.schema import (
     CLUSTER,
@@ -212,6 +213,7 @@ class StateMachine:
         # Every table was written here, so that every read that waits for a change is answered anew.
         indexes = dict.fromkeys(found.table_indexes, index)
         before = self.store.snapshot()
+        indexes |= held_indexes(before)
         if before.log_format() < 2:
             indexes[RESTORED] = before.table_index(RESTORED)
         self.store.replace(

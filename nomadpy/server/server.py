@@ -219,6 +219,7 @@ class Server:
         self.duties.add(self.autopilot)
         if self.snapshots is not None:
             self.duties.add(self.snapshots)
+            self.members.backups = self.snapshots.reports
         if settings.autoscaler is not None:
             self._add_autoscaling(settings.autoscaler, web, clock)
         self.enforcement = Enforcement()

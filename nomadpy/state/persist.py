@@ -23,6 +23,7 @@ from typing import Any
 import msgspec
 
 from nomadpy.errors import CorruptionError
+from nomadpy.state.format_9 import indexes_to_store
 from nomadpy.state.packed_rows import Packs, unpacked
 from nomadpy.state.row_decoder import Present, RowDecoder
 from nomadpy.state.row_encoder import JobPool, pieces, stored
@@ -100,7 +101,7 @@ def write(
 def _payloads(
     snapshot: Snapshot, extras: Mapping[str, Iterable[bytes]], packs: Packs
 ) -> Iterator[tuple[str, Any]]:
-    yield "header", Header(FORMAT, snapshot.index, dict(snapshot.table_indexes))
+    yield "header", Header(FORMAT, snapshot.index, indexes_to_store(snapshot.table_indexes))
     pool, jobs_written = JobPool(), 0
     for section in _row_sections(snapshot, packs, pool):
         for jobs in pieces(pool.jobs[jobs_written:]):

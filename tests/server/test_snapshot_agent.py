@@ -160,3 +160,13 @@ def test_a_file_whose_name_has_an_impossible_date_is_left_alone(tmp_path: Path) 
     assert folder.newest_ms() is None
     assert folder.keep(0) == []
     assert stranger.exists()
+
+
+async def test_a_snapshot_dated_in_the_future_neither_stops_nor_displaces_new_ones(
+    tmp_path: Path,
+) -> None:
+    future = tmp_path / "nomad-21000101T000000.000Z-1.snap"
+    future.touch()
+    async with running(1, snapshots=scheduled(tmp_path, interval_s=10, retain=1)) as world:
+        await world.until(lambda: not future.exists(), "a new snapshot")
+        assert [str(path) for path in files(tmp_path)] == [agent_of(world).stats()["last_snapshot"]]

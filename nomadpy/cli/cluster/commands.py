@@ -66,6 +66,11 @@ working cluster is left as it is.""",
             "Clients reconnect and keep their tasks.",
             "file",
         ),
+        text(
+            "backup-key",
+            "The key file of an encrypted backup, for -restore, which also accepts s3:// URLs.",
+            "path",
+        ),
         Flag("server", "Run only a server, unless -client is also passed."),
         *_SHARED,
     ),
@@ -75,13 +80,15 @@ def init(call: Call) -> int:
     """Create or restore a cluster."""
     from nomadpy.cli.cluster.founding import found
     from nomadpy.cli.cluster.restoring import Backup
+    from nomadpy.cli.operator.snapshot_source import SnapshotSource
 
     server, client = call.options.on("server"), call.options.on("client")
     if client and not server:
         raise UsageError("The first host of a cluster must be a server: add -server")
     region, snapshot = call.options.text("region"), call.options.text("restore")
     with _explained("restoring the cluster" if snapshot else "creating the cluster"):
-        backup = Backup(Path(snapshot)) if snapshot else None
+        source = SnapshotSource(snapshot, key_file=call.options.text("backup-key"))
+        backup = Backup(source) if snapshot else None
         if backup is not None:
             region = region or backup.region
             if not backup.is_of_region(region):

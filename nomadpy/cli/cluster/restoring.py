@@ -6,6 +6,8 @@ from pathlib import Path
 
 from nomadpy.cli.client import Client
 from nomadpy.cli.errors import CliError
+from nomadpy.cli.operator.snapshot import UPLOAD_S
+from nomadpy.cli.operator.snapshot_source import SnapshotSource
 from nomadpy.cli.restore_warnings import new_cluster_warning
 from nomadpy.config.addresses import split_host_port
 from nomadpy.config.keyring import keyring_settings
@@ -15,9 +17,6 @@ from nomadpy.models.root_key import RootKey
 from nomadpy.pki.keyring import Keyring, load_key_file
 from nomadpy.state import archive
 
-UPLOAD_S = 3600.0
-"""The server responds after it has extended its log past the snapshot's index, at about 10,000 entries a second."""
-
 
 class Backup:
     """A verified snapshot of a cluster that has its own CA.
@@ -25,16 +24,12 @@ class Backup:
     admin_token: the oldest management token that never expires, or None. server_hosts: the addresses of the lost servers.
     """
 
-    def __init__(self, path: Path) -> None:
-        """Raises CliError if the file cannot restore a cluster."""
-        self.path = path
-        try:
-            with path.open("rb") as file:
-                contents = archive.read(file)
-        except OSError as error:
-            raise CliError(f"Cannot read the snapshot {path}: {error.strerror}.") from error
-        except CorruptionError as error:
-            raise CliError(f"Cannot restore {path}: {error.message}") from error
+    def __init__(self, source: SnapshotSource) -> None:
+        """Raises CliError if the snapshot cannot restore a cluster."""
+        with source.open() as file:
+            contents = source.check(file)
+            self._data = file.read()
+        self.path = path = source.location
         state = archive.state_of(contents)
         if contents.redacted:
             raise CliError(
@@ -78,8 +73,6 @@ class Backup:
         """Replace the state of the new server with the snapshot. Raises CliError."""
         uploader = Client(client.settings, answer_s=UPLOAD_S)
         headers = {"Content-Type": "application/octet-stream"}
-        answer = uploader.raw(
-            "PUT", "/v1/operator/snapshot", data=self.path.read_bytes(), headers=headers
-        )
+        answer = uploader.raw("PUT", "/v1/operator/snapshot", data=self._data, headers=headers)
         if answer.status != 200:
             raise uploader.failed(answer, "restoring the snapshot")

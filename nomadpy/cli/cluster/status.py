@@ -13,6 +13,7 @@ from nomadpy.models.gotime import to_ns
 
 Json = dict[str, Any]
 
+_DAY_NS = 86_400 * 10**9
 MAX_CLIENTS = 20
 """Clients listed without -verbose."""
 
@@ -168,4 +169,6 @@ def _backup(backup: Json) -> str:
 
 def _moment(text: str) -> str:
     ns = to_ns(text)
+    if (days := (ns - now_ns()) // _DAY_NS) >= 7:
+        return f"{stamp(ns)} ({days} days from now)"
     return f"{stamp(ns)} ({until(ns) if ns > now_ns() else age(ns)})"

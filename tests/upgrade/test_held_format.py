@@ -1,0 +1,27 @@
+"""Until an upgrade is finalized, snapshots name only the tables that the previous release has."""
+
+import msgspec
+from server_world import running
+
+from nomadpy.models.calls import Read, Write
+from nomadpy.rpc.methods import operator
+from nomadpy.state import persist
+from nomadpy.state.checksum import checksum
+from nomadpy.state.format_9 import TABLES_OF_FORMAT_9
+
+
+async def test_a_format_9_snapshot_names_no_newer_table_even_after_a_restore():
+    async with running(log_formats=(1, 9)) as world:
+        server = world.leader.server
+        async with server.open(operator.SNAPSHOT_SAVE, Read()) as stream:
+            await stream.receive()
+            saved = await stream.receive()
+        async with server.open(operator.SNAPSHOT_RESTORE, Write()) as stream:
+            await stream.send(saved)
+            await stream.finish()
+            await stream.receive()
+        state = world.state
+    chunks = list(persist.write(state))
+    _section, _version, header = msgspec.msgpack.decode(chunks[0][4:])
+    assert set(header["table_indexes"]) == TABLES_OF_FORMAT_9
+    assert checksum(persist.read(chunks).snapshot) == checksum(state)
