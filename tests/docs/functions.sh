@@ -65,3 +65,12 @@ claims = {"iss": "https://ci.example.com", "aud": "nomad", "iat": now, "exp": no
 print(jwt.encode(claims | {"project": "shop/web", "protected": True}, key, algorithm="RS256"))
 END
 }
+
+# An S3 server on loopback with this bucket, and the environment that selects it.
+start_bucket() {
+    export AWS_ENDPOINT_URL=http://127.0.0.1:9000 AWS_ACCESS_KEY_ID=EXAMPLE AWS_SECRET_ACCESS_KEY=EXAMPLE
+    in_background moto_server -H 127.0.0.1 -p 9000
+    eventually curl -sf -X PUT "$AWS_ENDPOINT_URL/$1"
+}
+
+has_three_voters() { nomadpy operator autopilot health | grep -q 'FailureTolerance = 1'; }

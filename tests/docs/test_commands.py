@@ -26,9 +26,9 @@ NOT_RUN = {
     "config/README.md": 1,
     "docs/how-to/data-jobs.md": 1,
     "docs/how-to/troubleshooting.md": 1,
-    "docs/how-to/install.md": 6,
-    "docs/how-to/operations.md": 4,
+    "docs/how-to/install.md": 5,
     "docs/how-to/ui.md": 1,
+    "docs/how-to/upgrade.md": 1,
 }
 
 AT_ONCE = 3
