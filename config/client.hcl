@@ -1,4 +1,4 @@
-# A node that runs tasks.
+# A client.
 #
 #   nomadpy agent -config /etc/nomadpy/client.hcl
 
@@ -15,13 +15,13 @@ client {
     retry_join = ["10.0.0.11", "10.0.0.12", "10.0.0.13"]
   }
 
-  # Jobs can ask for these with constraints on ${meta.rack}.
+  # Jobs can select these with constraints such as ${meta.rack}.
   meta {
     rack = "r1"
     ssd  = "true"
   }
 
-  # What the machine keeps for itself: MHz, MiB, MiB, ports.
+  # Resources reserved for the host, in MHz and MiB.
   reserved {
     cpu            = 500
     memory         = 512
@@ -29,13 +29,13 @@ client {
     reserved_ports = "22"
   }
 
-  # Jobs may mount this directory by its name. Volumes that are made while the agent runs lie in data_dir/host_volumes.
+  # A static volume that jobs can mount by name. Dynamic volumes are created in data_dir/host_volumes.
   host_volume "certificates" {
     path      = "/etc/ssl/certs"
     read_only = true
   }
 
-  # Ended allocations are removed when there are more than these, or the disk is fuller than this.
+  # Finished allocations are garbage collected above this count or disk usage.
   gc_max_allocs           = 50
   gc_disk_usage_threshold = 80
 }
@@ -60,7 +60,7 @@ plugin "raw_exec" {
   }
 }
 
-# Made by: nomadpy tls cert create -client -region global
+# Created with: nomadpy tls cert create -client -region global
 tls {
   http                = true
   rpc                 = true

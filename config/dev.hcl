@@ -1,4 +1,4 @@
-# Laid over the built-in development agent: one node that is server and client, for this machine only.
+# Overrides for the built-in dev agent, which is a server and a client on loopback.
 #
 #   nomadpy agent -dev -config config/dev.hcl
 

@@ -4,7 +4,7 @@
 #   scale-nodes.sh FOLDER SERVER add|remove
 #
 # In this example a machine is an agent on the same host, with its files in FOLDER. SERVER is an rpc address.
-# For real machines, replace exists, create and destroy by calls of your provider.
+# For real machines, replace exists, create and destroy with calls to your provider.
 set -eu
 folder=$1 server=$2 action=$3
 
@@ -46,7 +46,7 @@ destroy() {
 
 case $action in
 add)
-    # The names follow from the request, so a repeated call makes only the machines that are missing.
+    # Names are derived from the request ID, so a repeated call creates only the machines that are missing.
     for number in $(seq "$NOMADPY_COUNT"); do
         name=$NOMADPY_POOL-${NOMADPY_REQUEST_ID%%-*}-$number
         exists "$name" || create "$name"
@@ -55,7 +55,7 @@ add)
 remove)
     # A node chooses its own name, so check it before it becomes part of a path or a command.
     case $NOMADPY_NODE_NAME in
-    "" | *[!A-Za-z0-9_-]*) echo "this script did not make node $NOMADPY_NODE_ID" >&2; exit 1 ;;
+    "" | *[!A-Za-z0-9_-]*) echo "this script did not create node $NOMADPY_NODE_ID" >&2; exit 1 ;;
     esac
     if exists "$NOMADPY_NODE_NAME"; then destroy "$NOMADPY_NODE_NAME"; fi
     ;;

@@ -8,7 +8,7 @@ datacenter = "dc1"
 data_dir   = "/var/lib/nomadpy"
 bind_addr  = "0.0.0.0"
 
-# What other nodes dial. Without this it is the first private address of the machine.
+# The addresses that other agents connect to. Default: the interface with the default route.
 advertise {
   http = "10.0.0.11"
   rpc  = "10.0.0.11"
@@ -22,13 +22,13 @@ server {
     retry_join = ["10.0.0.11", "10.0.0.12", "10.0.0.13"]
   }
 
-  # Finished work is forgotten after these.
+  # When finished jobs and down nodes are garbage collected.
   job_gc_threshold  = "4h"
   node_gc_threshold = "24h"
 }
 
-# Made by: nomadpy tls ca create
-#          nomadpy tls cert create -server -region global
+# Created with: nomadpy tls ca create
+#               nomadpy tls cert create -server -region global
 tls {
   http                = true
   rpc                 = true
@@ -38,7 +38,7 @@ tls {
   key_file            = "/etc/nomadpy/tls/global-server-nomad-key.pem"
 }
 
-# The leader saves the cluster's state here, and keeps the newest. The files hold secrets.
+# The leader saves backups here. They contain secrets.
 snapshot_agent {
   interval = "1h"
   retain   = 48

@@ -1,4 +1,4 @@
-# Two tasks in a network of their own: one serves, the other asks it over the loopback interface that they share.
+# Two tasks in a bridge network. One sends requests to the other over their shared loopback interface.
 job "bridge" {
   datacenters = ["dc1"]
 
@@ -8,7 +8,7 @@ job "bridge" {
       hostname = "pair-${NOMAD_ALLOC_INDEX}"
 
       port "http" {
-        to = 8000 # where the task listens; the port of the node is chosen
+        to = 8000 # The port that the task listens on. The host port is dynamic.
       }
 
       dns {

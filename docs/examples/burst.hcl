@@ -1,4 +1,4 @@
-# A short batch job for a pool whose nodes are made on demand.
+# A short batch job for a pool whose nodes are created on demand.
 job "burst" {
   type      = "batch"
   node_pool = "burst"

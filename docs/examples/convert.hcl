@@ -1,4 +1,4 @@
-# Of the dispatches for one customer, one runs at a time; the others wait in order.
+# Runs one dispatch per customer at a time, and queues the rest.
 job "convert" {
   type = "batch"
 

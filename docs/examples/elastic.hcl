@@ -1,4 +1,4 @@
-# A service whose number of allocations follows the CPU that they use. These are idle, so one of them is stopped.
+# A service that scales on CPU usage. It is idle, so it scales down.
 job "elastic" {
   group "workers" {
     count = 2

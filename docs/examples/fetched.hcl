@@ -1,4 +1,4 @@
-# Fetches a file before its start, and shows the first line.
+# Downloads a file and prints its first line.
 job "fetched" {
   type = "batch"
 

@@ -1,4 +1,4 @@
-# Three members of a cluster, each found under a name that it keeps: 0.db.service.nomad and so on.
+# Three cluster members with stable DNS names: 0.db.service.nomad and so on.
 job "names" {
   group "db" {
     count = 3

@@ -1,4 +1,4 @@
-# Two web servers that every node reaches at port 8080 of its own.
+# Two web servers behind port 8080 on every node.
 job "proxied" {
   type = "service"
 

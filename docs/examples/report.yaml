@@ -1,4 +1,4 @@
-# A batch job: it runs once, to its end. The task reads its own name from the environment and leaves a file behind.
+# A batch job that writes its own name to a file.
 ID: report
 Name: report
 Type: batch

@@ -1,4 +1,4 @@
-# A service that asks for far more than it uses, and for recommendations.
+# An oversized service with right-sizing recommendations enabled.
 job "roomy" {
   group "app" {
     update {

@@ -1,4 +1,4 @@
-# A web page that is made from a template, in front of a service that it finds by its name.
+# A web page rendered from a template, with a backend found through service discovery.
 job "shop" {
   group "stock" {
     network {
@@ -57,7 +57,7 @@ job "shop" {
       }
     }
 
-    # Runs to its end before the others start.
+    # Runs to completion before the other tasks start.
     task "prepare" {
       driver = "raw_exec"
 
@@ -107,7 +107,7 @@ job "shop" {
       }
     }
 
-    # Runs beside the web server as long as that does.
+    # A sidecar that runs as long as the web server does.
     task "visitors" {
       driver = "raw_exec"
 

@@ -1,4 +1,4 @@
-# A web server that others find by its name, with a health check.
+# A registered web service with a health check.
 job "site" {
   type = "service"
 

@@ -1,4 +1,4 @@
-# A service in containers: two web servers, each with a port of its own that the scheduler chooses.
+# Two web servers in containers, each with a dynamic port.
 job "web" {
   type        = "service"
   datacenters = ["dc1"]

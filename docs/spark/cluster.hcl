@@ -29,7 +29,7 @@ locals {
 }
 
 job "spark" {
-  # A deployment would hold back the next change of the count.
+  # A deployment would delay the next scaling step.
   update {
     max_parallel = 0
   }

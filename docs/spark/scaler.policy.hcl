@@ -1,4 +1,4 @@
-# What the task "scaler" needs where the cluster has access control.
+# The permissions that the "scaler" task needs when ACLs are enabled.
 namespace "default" {
   capabilities = ["read-job-scaling", "scale-job"]
 }

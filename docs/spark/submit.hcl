@@ -38,7 +38,7 @@ job "spark-submit" {
     task "driver" {
       driver = var.driver
 
-      # The shell splits options and arguments at blanks; -f leaves patterns to Spark.
+      # The shell splits options and arguments on whitespace; -f leaves patterns to Spark.
       config {
         command = "/bin/sh"
         args    = ["-f", "${NOMAD_TASK_DIR}/submit.sh"]

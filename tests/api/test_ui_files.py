@@ -102,5 +102,5 @@ async def test_a_label_of_the_configuration_is_in_the_page_as_text(built: Path) 
     (built / "index.html").write_text("<head></head>")
     async with serving(web_label=('<b>"live"', "red", "white")) as api:
         assert (await api.get("/ui/"))[2] == (
-            b'<head><meta name="label" content="&lt;b&gt;&quot;live&quot;" data-ground="red" data-colour="white"></head>'
+            b'<head><meta name="label" content="&lt;b&gt;&quot;live&quot;" data-ground="red" data-color="white"></head>'
         )

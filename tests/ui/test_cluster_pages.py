@@ -20,14 +20,14 @@ def _confirm(page: Page, button: str) -> None:
 def test_a_node_is_closed_and_opened(stage: Stage, page: Page) -> None:
     page.goto(stage.at("/clients"))
     page.get_by_role("main").get_by_role("link", name=re.compile("^[^T]")).first.click()
-    page.get_by_text("Held by allocations").wait_for()
+    page.get_by_text("Allocated", exact=True).wait_for()
     page.get_by_role("button", name="Make ineligible").click()
     _confirm(page, "Make ineligible")
     page.get_by_role("button", name="Make eligible").click()
     _confirm(page, "Make eligible")
     page.get_by_role("button", name="Make ineligible").wait_for()
-    page.get_by_role("link", name="Agent's log").click()
-    log = page.get_by_label(re.compile("Log of the agent"))
+    page.get_by_role("link", name="Agent log").click()
+    log = page.get_by_label(re.compile("Agent log for"))
     log.wait_for()
     quick = job("quick", group(shell("true")), kind="batch")
     stage.api.put("/v1/jobs", {"Job": quick})
@@ -37,8 +37,8 @@ def test_a_node_is_closed_and_opened(stage: Stage, page: Page) -> None:
 
 def test_the_topology_marks_the_allocations_of_a_name(stage: Stage, page: Page) -> None:
     page.goto(stage.at("/topology"))
-    page.get_by_placeholder("Mark allocations").fill("WEB.")
-    expect(page.get_by_text("2 marked")).to_be_visible()
+    page.get_by_placeholder("Highlight allocations").fill("WEB.")
+    expect(page.get_by_text("2 highlighted")).to_be_visible()
     page.locator("canvas").hover(position={"x": 14, "y": 52})
     expect(page.locator(".pointed")).to_contain_text("web.group[")
 
@@ -46,13 +46,13 @@ def test_the_topology_marks_the_allocations_of_a_name(stage: Stage, page: Page) 
 def test_events_are_filtered_and_wait_while_paused(stage: Stage, page: Page) -> None:
     page.goto(stage.at("/events"))
     page.get_by_placeholder("Filter events").fill("JobRegistered calm")
-    page.get_by_text("none fits").wait_for()
+    page.get_by_text("No matches").wait_for()
     page.get_by_role("button", name="Pause").click()
     calm = job("calm", group(shell("true"), count=0))
     stage.api.put("/v1/jobs", {"Job": calm})
     # It arrives before this one, which another tab of the same kind would show.
     expect(page.get_by_role("link", name="calm")).to_have_count(0)
-    page.get_by_role("button", name="Go on").click()
+    page.get_by_role("button", name="Resume").click()
     page.get_by_role("link", name="calm").first.wait_for()
     stage.api.delete("/v1/job/calm", purge="true")
 
@@ -69,8 +69,8 @@ def test_a_variable_is_masked_and_nobody_is_overwritten(stage: Stage, page: Page
     page.get_by_label("Value of note").fill("mine")
     stage.api.put("/v1/var/app/db", {"Items": {"password": SECRET, "note": "theirs"}})
     page.get_by_role("button", name="Save").click()
-    expect(page.get_by_role("alert")).to_contain_text("Nothing was saved")
-    page.get_by_role("button", name="Read it again").click()
+    expect(page.get_by_role("alert")).to_contain_text("Not saved")
+    page.get_by_role("button", name="Discard changes").click()
     expect(page.get_by_label("Value of note")).to_have_value("theirs")
     page.get_by_label("Value of note").fill("mine")
     page.get_by_role("button", name="Save").click()
@@ -108,9 +108,9 @@ def test_a_token_shows_its_secret_once_and_what_it_lacks(
         ("/variables/var/{variable}", "read for variable app/db"),
     ):
         stranger.goto(stage.at(path))
-        expect(stranger.get_by_role("alert")).to_contain_text(f"This needs {lacks}")
+        expect(stranger.get_by_role("alert")).to_contain_text(f"This requires {lacks}")
     stranger.goto(stage.at("/events"))
-    stranger.get_by_text("You see events of jobs and services only").wait_for()
+    stranger.get_by_text("Showing only job and service events").wait_for()
 
     page.get_by_role("button", name="Revoke ann").click()
     _confirm(page, "Revoke")
@@ -157,8 +157,8 @@ def test_a_running_fault_is_shown_and_only_the_right_stops_it(
     stranger.get_by_text("inject-faults").wait_for()
 
     page.goto(stage.at("/"))
-    page.get_by_role("link", name="1 running fault").click()
+    page.get_by_role("link", name="1 active fault").click()
     page.get_by_role("cell", name="memory-pressure 1MiB").wait_for()
     page.get_by_role("button", name=button).click()
-    page.get_by_text("No faults run").wait_for()
+    page.get_by_text("No active faults").wait_for()
     assert api.get("/v1/agent/faults")["Faults"] == []

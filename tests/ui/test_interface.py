@@ -131,12 +131,12 @@ def test_a_job_is_planned_run_scaled_changed_and_reverted(stage: Stage, page: Pa
     editor.fill(JOB_FILE)
     page.get_by_role("button", name="Plan").click()
     expect(page.get_by_role("region", name="Plan")).to_contain_text("1 to place")
-    page.get_by_role("button", name="Run this").click()
+    page.get_by_role("button", name="Run job").click()
     running_ones = page.get_by_role("link", name=re.compile(r"typed\.one\[\d\]: running"))
     expect(running_ones).to_have_count(1)
     page.get_by_text("Deployment of version 0").wait_for()
 
-    page.get_by_role("button", name="One more of one").click()
+    page.get_by_role("button", name="Scale up one").click()
     expect(running_ones).to_have_count(2)
 
     page.get_by_role("link", name="Definition").click()
@@ -144,7 +144,7 @@ def test_a_job_is_planned_run_scaled_changed_and_reverted(stage: Stage, page: Pa
     editor.fill(JOB_FILE.replace("1000", "2000"))
     page.get_by_role("button", name="Plan").click()
     expect(page.get_by_role("region", name="Plan")).to_contain_text('"1000" → "2000"')
-    page.get_by_role("button", name="Run this").click()
+    page.get_by_role("button", name="Run job").click()
     expect(page).to_have_url(stage.at("/jobs/typed@default"))
     page.get_by_role("link", name="Versions").click()
     page.get_by_role("button", name="Revert to version 0").click()
@@ -153,7 +153,7 @@ def test_a_job_is_planned_run_scaled_changed_and_reverted(stage: Stage, page: Pa
 
     page.get_by_role("button", name="Stop").click()
     page.get_by_role("dialog").get_by_role("button", name="Stop").click()
-    page.get_by_role("button", name="Remove").wait_for()
+    page.get_by_role("button", name="Purge").wait_for()
 
 
 def test_a_task_is_followed_and_entered(stage: Stage, page: Page) -> None:
@@ -170,7 +170,7 @@ def test_a_task_is_followed_and_entered(stage: Stage, page: Page) -> None:
     page.keyboard.type("echo $((6*7))$NOMAD_JOB_ID\n")
     expect(page.locator(".xterm")).to_contain_text("42web")
     page.keyboard.type("exit 3\n")
-    page.get_by_text("The command has ended with code 3").wait_for()
+    page.get_by_text("The command exited with code 3").wait_for()
 
 
 @pytest.mark.filterwarnings("ignore::authlib.deprecate.AuthlibDeprecationWarning")

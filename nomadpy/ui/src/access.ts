@@ -1,9 +1,9 @@
-/** Who the page's user is to the cluster. */
+/** The current user's identity and permissions. */
 import { useLive, WHO } from "./api/live.ts";
 import type { Token } from "./api/types.ts";
 import { session } from "./session.ts";
 
-/** open: the cluster asks nobody for a token. refused: the token is not, or no longer, valid. */
+/** open: ACLs are disabled. refused: the token is invalid or has expired. */
 export type Access = "unknown" | "open" | "anonymous" | "signed-in" | "refused";
 
 export function useAccess(): { access: Access; token: Token | undefined } {

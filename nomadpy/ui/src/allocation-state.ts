@@ -1,4 +1,4 @@
-/** What an allocation is doing, in one word. Pure. */
+/** Summarize an allocation's state in one word. Pure. */
 import type { AllocationStub } from "./api/types.ts";
 import type { Tone } from "./status.ts";
 
@@ -17,6 +17,6 @@ export function allocationState(alloc: Known): { word: string; tone: Tone } {
   return { word: status || "unknown", tone: "unknown" };
 }
 
-/** Whether it still counts for its job: it runs or will, or its failure is the last that happened. */
+/** Whether it still counts toward its job: it is running or pending, or it failed and has not been replaced. */
 export const isCurrent = (alloc: Known & Pick<AllocationStub, "NextAllocation">): boolean =>
   alloc.DesiredStatus === "run" ? !alloc.NextAllocation : alloc.ClientStatus === "running";

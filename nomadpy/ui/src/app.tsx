@@ -1,4 +1,4 @@
-/** The frame around each page: navigation, namespace, colours, and what is said when a page cannot be shown. */
+/** The app shell: navigation, the namespace and theme selectors, and error pages. */
 import { useComputed, useSignal } from "@preact/signals";
 import { Component, type ComponentChildren, type ComponentType } from "preact";
 import { useEffect } from "preact/hooks";
@@ -82,9 +82,9 @@ export function App() {
           </Boundary>
         ) : moved ? null : (
           <>
-            <Head title="There is no such page" />
+            <Head title="Page not found" />
             <p>
-              The address may be of another version. <a href={`${BASE}/`}>Go to the overview</a>
+              This link may be from a different version. <a href={`${BASE}/`}>Go to the overview</a>
             </p>
           </>
         )}
@@ -105,10 +105,10 @@ function findPage(path: string): { page: Page; params: Record<string, string> } 
 const isCurrent = (row: Page, page: Page | undefined): boolean =>
   page !== undefined && (page === row || page.parent === row.path);
 
-/** Whether this is not the first page since the browser has loaded the program. */
+/** Whether the user has navigated since the app loaded. */
 let hasShown = false;
 
-/** Load a page's code and show it. Focus goes to its start, so that a screen reader reads on from there. */
+/** Load and render a page. Focus moves to its top, so that screen readers start there. */
 function Shown({ page, params }: { page: Page; params: Record<string, string> }) {
   const view = useSignal<ComponentType<PageProps> | undefined>(undefined);
   const failed = useSignal("");
@@ -130,14 +130,14 @@ function Shown({ page, params }: { page: Page; params: Record<string, string> })
   }, [page]);
   useEffect(() => {
     if (!view.value) return;
-    // The link that led here is gone with its page, and the keyboard would begin at the top again.
+    // The focused link was removed with its page, so focus would otherwise reset to the top of the document.
     if (hasShown) document.getElementById("main")?.focus({ preventScroll: true });
     hasShown = true;
   }, [view.value]);
   if (failed.value) {
     return (
-      <Problem title="This page could not be loaded" action={{ label: "Load again", run: () => location.reload() }}>
-        The node may have been upgraded meanwhile, or cannot be reached. {failed.value}
+      <Problem title="This page could not be loaded" action={{ label: "Reload", run: () => location.reload() }}>
+        The agent may be unreachable, or it may have been upgraded. {failed.value}
       </Problem>
     );
   }
@@ -146,7 +146,7 @@ function Shown({ page, params }: { page: Page; params: Record<string, string> })
   return <View params={params} />;
 }
 
-/** A fault in one page leaves the navigation usable. */
+/** An error boundary, so that a bug in one page leaves the navigation usable. */
 class Boundary extends Component<{ children: ComponentChildren }, { fault?: Error }> {
   static override getDerivedStateFromError(fault: Error) {
     return { fault };
@@ -156,28 +156,28 @@ class Boundary extends Component<{ children: ComponentChildren }, { fault?: Erro
     const { fault } = this.state;
     if (!fault) return this.props.children;
     return (
-      <Problem title="This page has a fault" action={{ label: "Try again", run: () => this.setState({ fault: undefined }) }}>
+      <Problem title="Something went wrong on this page" action={{ label: "Try again", run: () => this.setState({ fault: undefined }) }}>
         {fault.message}
       </Problem>
     );
   }
 }
 
-/** What the configuration has the nodes of this cluster say of themselves, such as "production". */
+/** The cluster label from the agent's configuration, such as "production". */
 function Label() {
   const meta = document.querySelector<HTMLMetaElement>('meta[name="label"]');
   if (!meta) return null;
   return (
-    <span class="label" style={{ background: meta.dataset["ground"], color: meta.dataset["colour"] }}>
+    <span class="label" style={{ background: meta.dataset["ground"], color: meta.dataset["color"] }}>
       {meta.content}
     </span>
   );
 }
 
 const CONNECTION = {
-  stream: ["Live", "Changes show as they happen"],
-  polling: ["Polling", "Without the right to events, changes show a little later"],
-  offline: ["Offline", "This node does not answer; the page tries again by itself"],
+  stream: ["Live", "Updating in real time"],
+  polling: ["Polling", "Your token cannot read events, so updates are delayed"],
+  offline: ["Offline", "The agent is not responding. Retrying automatically"],
 } as const;
 
 function Connection() {
@@ -220,7 +220,7 @@ function Account() {
   );
 }
 
-/** Without it, an empty list would look like an empty cluster. */
+/** Without this notice, a filtered list would look like an empty cluster. */
 function AccessNotice() {
   const { access } = useAccess();
   if (access !== "anonymous" && access !== "refused") return null;
@@ -228,7 +228,7 @@ function AccessNotice() {
     <p class="notice">
       <Mark tone="warning" />
       <span>
-        {access === "refused" ? "Your token is not valid any more." : "You see only what everybody may see."}{" "}
+        {access === "refused" ? "Your token is no longer valid." : "You are browsing anonymously."}{" "}
         <a href={BASE + SIGN_IN}>Sign in{access === "refused" ? " again" : ""}</a>
       </span>
     </p>
@@ -236,7 +236,7 @@ function AccessNotice() {
 }
 
 const THEMES: [Theme, string][] = [
-  ["auto", "As the system"],
+  ["auto", "System"],
   ["light", "Light"],
   ["dark", "Dark"],
 ];
@@ -244,7 +244,7 @@ const THEMES: [Theme, string][] = [
 function ThemeChoice() {
   return (
     <label class="theme">
-      Colours
+      Theme
       <select
         value={session.theme.value}
         onChange={(event) => chooseTheme(event.currentTarget.value as Theme)}

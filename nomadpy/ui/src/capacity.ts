@@ -1,4 +1,4 @@
-/** What allocations hold of their nodes, counted as the scheduler does. Pure. */
+/** Compute the resources that allocations reserve, the same way as the scheduler. Pure. */
 import type { HeldResources, NodeResources, PlacedAllocation, ReservedResources } from "./api/cluster-types.ts";
 
 /** CPU in MHz, memory and disk in MiB. */
@@ -14,16 +14,16 @@ const ENDED = new Set(["complete", "failed", "lost"]);
 export const holds = (alloc: Pick<PlacedAllocation, "DesiredStatus" | "ClientStatus">): boolean =>
   alloc.DesiredStatus === "run" && !ENDED.has(alloc.ClientStatus);
 
-/** The most that the tasks use at one time: those before, at and after the main ones do not run together, sidecars run beside all. */
+/** The peak usage of a group's tasks. Prestart, main and poststop tasks do not overlap, but sidecars run alongside them. */
 export function amountOf(held: HeldResources | null): Amount {
-  const sums = { before: [0, 0], main: [0, 0], after: [0, 0], beside: [0, 0] } as Record<string, [number, number]>;
+  const sums = { before: [0, 0], main: [0, 0], after: [0, 0], sidecars: [0, 0] } as Record<string, [number, number]>;
   for (const [name, task] of Object.entries(held?.Tasks ?? {})) {
     const life = held?.TaskLifecycles?.[name];
-    const when = !life || life.Hook === "poststart" ? "main" : life.Hook === "poststop" ? "after" : life.Sidecar ? "beside" : "before";
+    const when = !life || life.Hook === "poststart" ? "main" : life.Hook === "poststop" ? "after" : life.Sidecar ? "sidecars" : "before";
     sums[when]![0] += task.Cpu.CpuShares;
     sums[when]![1] += task.Memory.MemoryMB;
   }
-  const peak = (at: 0 | 1) => Math.max(sums["before"]![at], sums["main"]![at], sums["after"]![at]) + sums["beside"]![at];
+  const peak = (at: 0 | 1) => Math.max(sums["before"]![at], sums["main"]![at], sums["after"]![at]) + sums["sidecars"]![at];
   return { cpu: peak(0), memory: peak(1), disk: held?.Shared.DiskMB ?? 0 };
 }
 
@@ -39,7 +39,7 @@ export function held(allocs: readonly PlacedAllocation[]): Amount {
   return total;
 }
 
-/** What a node has for allocations. */
+/** A node's capacity for allocations. */
 export function room(has: NodeResources | undefined, keeps: ReservedResources | undefined): Amount {
   return {
     cpu: (has?.Cpu.CpuShares ?? 0) - (keeps?.Cpu.CpuShares ?? 0),

@@ -1,4 +1,4 @@
-/** The present, for times that are shown as "5m ago": one timer for all of them. */
+/** The current time, updated by one shared timer, for relative times such as "5m ago". */
 import { signal } from "@preact/signals";
 
 export const now = signal(Date.now());

@@ -1,14 +1,14 @@
-/** Expressions for the parameter `filter` of lists. Pure. */
+/** Build expressions for the API's `filter` parameter. Pure. */
 
-/** How the parent of a framework's tasks begins. It is no job, and has no page that would show them. */
+/** The parent ID prefix of a framework's tasks. That parent is not a job, so no page lists them. */
 export const FRAMEWORK = "framework/";
 
-/** Jobs that no other job has started. Those of a schedule may be thousands, and are shown with it. */
+/** Top-level jobs. A periodic job can have thousands of children, which are listed on its own page. */
 export const NO_RUNS = `ParentID == "" or ParentID matches "^${FRAMEWORK}"`;
 
 const quote = (text: string): string => `"${text.replace(/[\\"]/g, "\\$&")}"`;
 
-/** Rows that have all of these values; a list means any of its values. "" and [] ask for nothing. */
+/** Match rows with all of these values. A list matches any of its items, and "" and [] match everything. */
 export function where(wanted: Record<string, string | readonly string[]>): string {
   return Object.entries(wanted)
     .map(([name, values]) => [name, typeof values === "string" ? [values] : values] as const)

@@ -1,4 +1,4 @@
-/** Figures and times as people read them. Pure: the present is an argument. */
+/** Format numbers and times for display. Pure: the current time is an argument. */
 
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 
@@ -21,7 +21,7 @@ export function megahertz(count: number): string {
   return Math.abs(count) < 1000 ? `${short(count)} MHz` : `${short(count / 1000)} GHz`;
 }
 
-/** A part of a whole, 0 to 1, as "42%". What is not nothing is never "0%". */
+/** Format a fraction as "42%". A nonzero value is never shown as "0%". */
 export function percent(part: number): string {
   if (!Number.isFinite(part)) return "–";
   if (part > 0 && part < 0.01) return "<1%";
@@ -51,7 +51,7 @@ export function duration(seconds: number): string {
     .join(" ");
 }
 
-/** A time in nanoseconds since 1970, as the API gives it, beside the present in milliseconds: "5m ago", "in 3s". */
+/** Format a Unix time in nanoseconds relative to the current time in milliseconds: "5m ago", "in 3s". */
 export function ago(timeNs: number, nowMs: number): string {
   const seconds = (nowMs - timeNs / 1e6) / 1000;
   if (Math.abs(seconds) < 1) return "now";
@@ -59,7 +59,7 @@ export function ago(timeNs: number, nowMs: number): string {
   return seconds < 0 ? `in ${largest}` : `${largest} ago`;
 }
 
-/** The first part of an id, as the command line shows it. */
+/** The short form of an ID, as in the CLI. */
 export const shortId = (id: string): string => id.slice(0, 8);
 
 /** `plural(2, "job")` is "2 jobs". */

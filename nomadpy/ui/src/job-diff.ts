@@ -1,4 +1,4 @@
-/** The difference between two versions of a job, as the API tells it, made into lines to read. Pure. */
+/** Turn the API's job diff into lines for display. Pure. */
 
 type Kind = "Added" | "Deleted" | "Edited" | "None";
 
@@ -41,7 +41,7 @@ export interface DiffLine {
 
 const SIGNS = { Added: "+", Deleted: "-", Edited: "±", None: " " } as const;
 
-/** Lines of what changed; what stays the same is left out. */
+/** The changed lines, without unchanged fields. */
 export function diffLines(diff: JobDiff): DiffLine[] {
   const lines: DiffLine[] = [];
   fields(diff.Fields, 0, lines);
@@ -62,7 +62,7 @@ export function diffLines(diff: JobDiff): DiffLine[] {
   return lines;
 }
 
-/** A group whose own counts change without a changed field is of interest in a plan. */
+/** A plan also shows a group whose allocations change even though its fields do not. */
 const changed = (part: ObjectDiff & { Updates?: Record<string, number> | null }): boolean =>
   part.Type !== "None" || Object.keys(part.Updates ?? {}).some((what) => what !== "ignore");
 

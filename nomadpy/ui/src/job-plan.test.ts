@@ -5,7 +5,7 @@ import { effects, fileOf, jobOfJson, offsetOf, placeOf, type Plan } from "./job-
 test("a plan tells what happens to the allocations of each group", () => {
   const updates = { web: { Place: 2, Ignore: 1, Stop: 0 }, db: { Stop: 0 } };
   const plan = { Annotations: { DesiredTGUpdates: updates } } as unknown as Plan;
-  assert.deepEqual(effects(plan), [["web", "2 to place, 1 unchanged"], ["db", "nothing changes"]]);
+  assert.deepEqual(effects(plan), [["web", "2 to place, 1 unchanged"], ["db", "no changes"]]);
   assert.deepEqual(effects({ Annotations: null } as Plan), []);
 });
 

@@ -1,4 +1,4 @@
-/** What the API says of a job before it is registered. Pure. */
+/** Interpret job plan responses. Pure. */
 import type { JobDiff } from "./job-diff.ts";
 
 export interface Plan {
@@ -13,36 +13,36 @@ export interface Plan {
 
 const WORDS: [string, string][] = [
   ["Place", "to place"],
-  ["Canary", "to place as canary"],
+  ["Canary", "to place as canaries"],
   ["DestructiveUpdate", "to replace"],
-  ["InPlaceUpdate", "to update where they are"],
-  ["Migrate", "to move"],
+  ["InPlaceUpdate", "to update in place"],
+  ["Migrate", "to migrate"],
   ["Stop", "to stop"],
-  ["Preemptions", "of other jobs to evict"],
+  ["Preemptions", "to preempt from other jobs"],
   ["Ignore", "unchanged"],
 ];
 
-/** For each group what happens to its allocations: ["web", "2 to place, 1 unchanged"]. */
+/** The planned changes for each group: ["web", "2 to place, 1 unchanged"]. */
 export function effects(plan: Plan): [string, string][] {
   return Object.entries(plan.Annotations?.DesiredTGUpdates ?? {}).map(([group, counts]) => {
     const parts = WORDS.filter(([name]) => counts[name]).map(([name, word]) => `${counts[name]} ${word}`);
-    return [group, parts.join(", ") || "nothing changes"];
+    return [group, parts.join(", ") || "no changes"];
   });
 }
 
-/** What the servers keep of a job themselves. */
+/** Job fields that the servers manage. */
 const KEPT = new Set(
   "Status StatusDescription Stable Version SubmitTime CreateIndex ModifyIndex JobModifyIndex VersionTag NomadTokenID".split(" "),
 );
 
-/** The fields of a job that are its user's, as a file of JSON. */
+/** A job's user-defined fields, as a JSON file. */
 export function fileOf(job: object): string {
   return JSON.stringify(Object.fromEntries(Object.entries(job).filter(([name]) => !KEPT.has(name))), null, 2);
 }
 
 export const isJson = (source: string): boolean => source.trimStart().startsWith("{");
 
-/** The job in a file of JSON: as the API takes it, or within {"Job": ...}. Raises SyntaxError. */
+/** Parse a JSON job file, with or without the {"Job": ...} wrapper. Throws SyntaxError. */
 export function jobOfJson(source: string): Record<string, unknown> {
   const found: unknown = JSON.parse(source);
   const outer = found as { Job?: Record<string, unknown> };
@@ -55,7 +55,7 @@ export function placeOf(error: string): { line: number; column: number } | undef
   return found ? { line: Number(found[1]), column: Number(found[2]) } : undefined;
 }
 
-/** Where a line and column begin in a text; its end when it has no such line. */
+/** The offset of a line and column, or the end of the text if there is no such line. */
 export function offsetOf(text: string, place: { line: number; column: number }): number {
   let start = 0;
   for (let line = 1; line < place.line; line++) {

@@ -1,4 +1,4 @@
-/** What a job is doing, in one word, from its row in a list. Pure. */
+/** Summarize a job's state from its list entry. Pure. */
 import type { GroupSummary, JobStub } from "./api/types.ts";
 import type { Tone } from "./status.ts";
 
@@ -25,7 +25,7 @@ export function jobState(job: Pick<JobStub, "Status" | "Stop" | "Type" | "Period
   if (job.Periodic) return { word: "scheduled", tone: "good" };
   if (job.ParameterizedJob) return { word: "ready to dispatch", tone: "good" };
   const counts = countsOf(job);
-  if (counts.Queued > 0) return { word: "not all placed", tone: "warning" };
+  if (counts.Queued > 0) return { word: "unplaced allocations", tone: "warning" };
   if (job.Status === "dead") {
     if (job.Type === "batch" || job.Type === "sysbatch") {
       return counts.Failed + counts.Lost > 0 ? { word: "failed", tone: "bad" } : { word: "complete", tone: "ended" };

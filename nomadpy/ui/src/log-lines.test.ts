@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { LogLines } from "./log-lines.ts";
 
-test("a line may come in pieces, and colours are left out", () => {
+test("a line may come in pieces, and colors are left out", () => {
   const log = new LogLines(100);
   for (const piece of ["one\ntw", "o\n\x1b[31mred", "\x1b[0m\r\nend"]) log.add(piece);
   assert.equal(log.text(""), "one\ntwo\nred\nend");

@@ -1,6 +1,9 @@
-/** Which page a path is for. Pure. */
+/** Match URL paths to pages. Pure. */
 
-/** The names that `path` has where `pattern` has `:name`; a last `:name?` may be missing. Undefined when it is another page. */
+/**
+ * Return the values of the `:name` parameters in `pattern`, or undefined if the path does not match. A final `:name?` is
+ * optional.
+ */
 export function matchPath(pattern: string, path: string): Record<string, string> | undefined {
   const wanted = pattern.split("/").filter(Boolean);
   const parts = path.split("/").filter(Boolean);
@@ -16,15 +19,15 @@ export function matchPath(pattern: string, path: string): Record<string, string>
   return names;
 }
 
-/** A name with its namespace, as Nomad writes it into links: "web@default". The namespace is "" where none is said. */
+/** Split a name such as "web@default", as in Nomad's links. The namespace is "" if omitted. */
 export function splitNamespace(text: string): { name: string; namespace: string } {
   const at = text.lastIndexOf("@");
   return at < 1 ? { name: text, namespace: "" } : { name: text.slice(0, at), namespace: text.slice(at + 1) };
 }
 
-/** Which job an address names, and which part of it: `/jobs/NAME@NAMESPACE/PART`.
- *
- * The name of a run has a slash. Where that was not encoded, as people and scripts write it, the run looks like a part.
+/**
+ * Parse `/jobs/NAME@NAMESPACE/TAB`. A child job's name contains a slash, which looks like a tab in hand-written URLs that do
+ * not encode it.
  */
 export function jobOf(params: Record<string, string>): { id: string; namespace: string; part: string } {
   const { name, namespace } = splitNamespace(params["job"] ?? "");

@@ -1,4 +1,4 @@
-/** What a node is doing, in one word. Pure. */
+/** Summarize a node's state in one word. Pure. */
 import type { NodeRow } from "./api/cluster-types.ts";
 import { type Tone, toneOf } from "./status.ts";
 

@@ -1,6 +1,6 @@
-/** Addresses of Nomad's own interface that are built otherwise here, for links that people have kept. Pure. */
+/** Redirect links from Nomad's UI whose paths differ here. Pure. */
 
-/** The address below /ui that shows the same, or undefined. Parts stay encoded as they are. */
+/** Return the equivalent path under /ui, or undefined. Path segments stay encoded. */
 export function movedTo(path: string, query: URLSearchParams): string | undefined {
   const [kind, id, ...rest] = path.split("/").filter(Boolean);
   if (!id) return undefined;
@@ -11,7 +11,7 @@ export function movedTo(path: string, query: URLSearchParams): string | undefine
   }
   if (kind !== "allocations") return undefined;
   const at = rest.indexOf("fs");
-  // Before it a task may be named, whose directory has its name.
+  // The path may start with a task name, which is also the name of its directory.
   if (at >= 0) return `/allocations/${id}/fs?path=/${encodeURIComponent([...rest.slice(0, at), ...rest.slice(at + 1)].map(decodeURIComponent).join("/"))}`;
   return rest[1] === "logs" ? `/allocations/${id}/logs?task=${rest[0]}` : `/allocations/${id}`;
 }

@@ -1,18 +1,18 @@
-/** All pages. A page is one folder below pages/, and one row here; README.md says more. */
+/** The page registry. Each page has a directory in pages/ and an entry here; see README.md. */
 import type { ComponentType } from "preact";
 
 export interface PageProps {
-  /** What the path has where the pattern has `:name`, decoded. */
+  /** The decoded values of the `:name` parameters. */
   params: Record<string, string>;
 }
 
 export interface Page {
-  /** Below /ui. `:name` takes one part of the path, a last `:name?` may be missing. The first row that fits is shown. */
+  /** The path under /ui. `:name` matches one segment, and a final `:name?` is optional. The first matching entry wins. */
   path: string;
   title: string;
-  /** The heading of the navigation under which it stands. Without one it is reached from other pages. */
+  /** The navigation section. Pages without one are linked from other pages. */
   section?: Section;
-  /** For pages below another one: the path of the row that the navigation shows as current. */
+  /** For a detail page, the path of the navigation entry to highlight. */
   parent?: string;
   load: () => Promise<{ default: ComponentType<PageProps> }>;
 }

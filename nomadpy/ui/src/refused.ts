@@ -1,9 +1,9 @@
-/** Why the servers refuse a request, as a sentence. Pure. */
+/** Explain why a request was denied. Pure. */
 
-/** The sentence for a reason of the header X-Nomadpy-Reason, such as "lacks read-job in namespace shop". "": what to say without one. */
+/** Turn an X-Nomadpy-Reason header, such as "lacks read-job in namespace shop", into a sentence. "" gives the generic message. */
 export function whyRefused(reason: string, said: string): string {
   const right = reason.replace(/^lacks /, "");
-  if (right !== reason) return `This needs ${right}`;
-  if (reason.startsWith("token ")) return `Your token ${reason === "token expired" ? "has expired" : "is unknown to the cluster"}`;
+  if (right !== reason) return `This requires ${right}`;
+  if (reason.startsWith("token ")) return `Your token ${reason === "token expired" ? "has expired" : "is not valid"}`;
   return reason || said;
 }

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { afterRestart } from "./restart.ts";
 
-test("an allocation is back when each task that ran was started anew", () => {
+test("an allocation is back when each task that ran has restarted", () => {
   const task = (State: string, StartedAt: string, Failed = false) => ({ State, StartedAt, Failed });
   const before = { web: task("running", "1"), init: task("dead", "0") };
   const now = (web: ReturnType<typeof task>, ClientStatus = "running", DesiredStatus = "run") =>

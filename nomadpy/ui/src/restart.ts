@@ -4,13 +4,13 @@ import type { Allocation, TaskState } from "./api/types.ts";
 type States = Record<string, Pick<TaskState, "State" | "Failed" | "StartedAt">> | null;
 type Known = Pick<Allocation, "DesiredStatus" | "ClientStatus"> & { TaskStates: States };
 
-/** gone: it was replaced or stopped meanwhile, so nothing of it is to come back. failed: it will not. */
+/** gone: the allocation was replaced or stopped during the restart. failed: its tasks will not come back. */
 export function afterRestart(before: States, now: Known): "waits" | "runs" | "gone" | "failed" {
   if (now.DesiredStatus !== "run") return "gone";
   const back = Object.entries(before ?? {}).every(([name, old]) => {
     const task = now.TaskStates?.[name];
     if (old.State !== "running") return true;
-    // A short task may have ended well since.
+    // A short task may already have completed successfully.
     return task && task.StartedAt !== old.StartedAt && (task.State === "running" || (task.State === "dead" && !task.Failed));
   });
   if (back) return "runs";

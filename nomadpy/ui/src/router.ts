@@ -1,4 +1,4 @@
-/** The address of the page: what it says, and how it changes without a reload. */
+/** Client-side routing. */
 import { computed, signal } from "@preact/signals";
 
 export const BASE = "/ui";
@@ -34,7 +34,7 @@ export function go(address: string, options: { replace?: boolean } = {}): void {
   if (currentPath.value !== before) scrollTo(0, 0);
 }
 
-/** Change parts of the query, such as the filter of a table; "" takes one away. The browser's history stays as it is. */
+/** Update query parameters without adding a history entry. "" removes a parameter. */
 export function setQuery(changes: Record<string, string>): void {
   const query = new URLSearchParams(currentQuery.value);
   for (const [name, value] of Object.entries(changes)) {
@@ -45,7 +45,7 @@ export function setQuery(changes: Record<string, string>): void {
   go(location.pathname + (text ? `?${text}` : ""), { replace: true });
 }
 
-/** Plain links of the page change its address; all others, and those for a new tab, are the browser's. */
+/** Handle plain in-app links, and leave external and new-tab links to the browser. */
 export function startRouter(): void {
   addEventListener("popstate", () => (place.value = here()));
   document.addEventListener("click", (event) => {

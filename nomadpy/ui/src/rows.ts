@@ -2,7 +2,7 @@
 
 export type Sortable = string | number | null | undefined;
 
-/** Rows in order of a value; equal ones keep their order. What has no value comes last either way. */
+/** Stable sort by a value. Missing values always come last. */
 export function sorted<T>(rows: readonly T[], value: (row: T) => Sortable, descending: boolean): T[] {
   const order = (a: T, b: T): number => {
     const [left, right] = [value(a), value(b)];
@@ -16,7 +16,7 @@ export function sorted<T>(rows: readonly T[], value: (row: T) => Sortable, desce
 
 const collator = new Intl.Collator("en", { numeric: true, sensitivity: "base" });
 
-/** Rows whose text holds all words, in any case. */
+/** The rows that contain all of the words, ignoring case. */
 export function filtered<T>(rows: readonly T[], words: string, text: (row: T) => string): readonly T[] {
   const wanted = words.toLowerCase().split(/\s+/).filter(Boolean);
   if (!wanted.length) return rows;
@@ -26,7 +26,7 @@ export function filtered<T>(rows: readonly T[], words: string, text: (row: T) =>
   });
 }
 
-/** The rows of a page, and which page that is: the last one where there are fewer. Pages count from 0. */
+/** The rows of a page and its zero-based number, clamped to the last page. */
 export function paged<T>(rows: readonly T[], page: number, size: number): { rows: readonly T[]; page: number; pages: number } {
   const pages = Math.max(1, Math.ceil(rows.length / size));
   const shown = Math.min(Math.max(0, page), pages - 1);

@@ -1,4 +1,4 @@
-/** Hand a file to the browser, which saves it where it saves downloads. */
+/** Download a file through the browser. */
 export function saveFile(blob: Blob, name: string): void {
   const link = document.createElement("a");
   link.href = URL.createObjectURL(blob);

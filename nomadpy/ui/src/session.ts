@@ -1,4 +1,4 @@
-/** Who looks, and at what: the token, the namespace, the colours. The token ends with the browser's tab. */
+/** Session state: the token, namespace and theme. The token lasts until the tab is closed. */
 import { signal } from "@preact/signals";
 
 const TOKEN = "nomadpy.token";

@@ -1,4 +1,4 @@
-/** Takes values that follow each other quickly, and hands on the last one when no other has come for `ms`. */
+/** Debounce: pass on the last value once no other has arrived for `ms`. */
 export function settled<T>(ms: number, run: (value: T) => void): { take: (value: T) => void; flush: () => void } {
   let timer: ReturnType<typeof setTimeout> | undefined;
   let last: { value: T } | undefined;

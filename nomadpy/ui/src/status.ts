@@ -1,4 +1,4 @@
-/** How statuses of the API look: a tone, which decides shape and colour, and a word. Pure. */
+/** Map API statuses to a label and a tone, which determines the shape and color. Pure. */
 
 export type Tone = "good" | "progress" | "warning" | "bad" | "ended" | "unknown";
 

@@ -1,4 +1,4 @@
-/** Whether an address that a user wrote leads to a website. A link to any other, such as javascript:, could run what it says. Pure. */
+/** Whether a user-supplied URL is http or https. Other schemes, such as javascript:, could run code. Pure. */
 export function isWebAddress(text: string): boolean {
   return URL.canParse(text) && ["http:", "https:"].includes(new URL(text).protocol);
 }

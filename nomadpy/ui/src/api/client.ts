@@ -1,10 +1,10 @@
-/** Calls of the HTTP API: the token goes with each, and a refusal is an ApiError with what the server said. */
+/** The HTTP API client. It sends the token with every request and throws ApiError with the server's message. */
 import { whyRefused } from "../refused.ts";
 import { session } from "../session.ts";
 
 export const DEFAULT_WAIT_MS = 30_000;
 
-/** What the server refused. `status` 0: it could not be reached, so a change may or may not have happened. */
+/** A failed request. `status` is 0 if the agent was unreachable, so a write may or may not have happened. */
 export class ApiError extends Error {
   readonly status: number;
 
@@ -16,9 +16,9 @@ export class ApiError extends Error {
 
 export interface Reply<T> {
   data: T;
-  /** The index to wait from in a blocking query; 0 when the route has none. */
+  /** The index for the next blocking query, or 0 if the route does not support one. */
   index: number;
-  /** Where the next page of a list begins; "" on the last one. */
+  /** The token for the next page, or "" on the last page. */
   nextToken: string;
 }
 
@@ -42,16 +42,16 @@ export function withQuery(where: string, query: Record<string, Value>): string {
 export interface Options {
   method?: string;
   body?: unknown;
-  /** Bytes to send as they are, in the place of a body. */
+  /** Raw bytes to send instead of a JSON body. */
   file?: Blob;
   signal?: AbortSignal;
-  /** Another token than that of the session. */
+  /** Overrides the session's token. */
   token?: string;
-  /** How long the answer may take; 0 for streams, which end by their signal. */
+  /** The request timeout. Streams use 0 and are aborted through their signal. */
   waitMs?: number;
 }
 
-/** The response of a route, once its status says that all is well. Raises ApiError. */
+/** Return the response of a successful request. Throws ApiError. */
 export async function fetchRaw(url: string, options: Options = {}): Promise<Response> {
   const waitMs = options.waitMs ?? DEFAULT_WAIT_MS;
   const limits = [options.signal, waitMs ? AbortSignal.timeout(waitMs) : undefined];
@@ -72,7 +72,7 @@ export async function fetchRaw(url: string, options: Options = {}): Promise<Resp
   } catch (cause) {
     if (options.signal?.aborted) throw cause;
     const late = cause instanceof DOMException && cause.name === "TimeoutError";
-    throw new ApiError(0, late ? `no answer within ${waitMs / 1000} seconds` : "this node cannot be reached");
+    throw new ApiError(0, late ? `the request timed out after ${waitMs / 1000} seconds` : "the agent is unreachable");
   }
   if (!response.ok) {
     const said = (await response.text().catch(() => "")).trim();

@@ -1,4 +1,4 @@
-/** What the pages about nodes and servers read of the API's answers. */
+/** The API response fields that the node and server pages use. */
 import type { AllocationStub } from "./types.ts";
 
 export interface DriverInfo {
@@ -61,7 +61,7 @@ export interface TaskAmounts {
   Memory: { MemoryMB: number };
 }
 
-/** What an allocation holds of its node; rows have it with `resources=true`. */
+/** The resources that an allocation reserves. Included with `resources=true`. */
 export interface HeldResources {
   Tasks: Record<string, TaskAmounts> | null;
   TaskLifecycles: Record<string, { Hook: string; Sidecar: boolean } | null> | null;

@@ -1,7 +1,7 @@
-/** Data that stays fresh: `useLive` reads a route, and reads it anew when an event says that it changed.
- *
- * The page has one event stream, for what its parts want to know. Where there is none (no right to it, or none is kept), up to three
- * parts wait by blocking queries, and the others are read again now and then.
+/**
+ * Live data: `useLive` fetches a route, and refetches it when an event reports a change. All components share one event stream.
+ * If the stream is unavailable (no permission, or events are disabled), up to three components use blocking queries and the
+ * rest poll.
  */
 import { signal } from "@preact/signals";
 import { useEffect, useReducer } from "preact/hooks";
@@ -9,20 +9,20 @@ import { session } from "../session.ts";
 import { ApiError, fetchRaw, request, withQuery } from "./client.ts";
 import { type ClusterEvent, isNamespaced, matches, nameOf, pauseMs, startIndex, union } from "./topics.ts";
 
-/** The token that the page has, as the server knows it. */
+/** The current token, as the server describes it. */
 export const WHO = "/v1/acl/token/self";
-/** What a server without events answers. */
+/** The error from a server that has events disabled. */
 const NO_EVENTS = 501;
 const KEPT_MS = 20_000;
 const BLOCKING_AT_ONCE = 3;
 const BLOCKING_S = 45;
 const SLOW_POLL_MS = 15_000;
 const RETRY_MS = 3_000;
-/** A connection of a page that nobody sees is one that its other tabs may need. */
+/** A hidden tab releases its connections, because other tabs may need them. */
 const HIDDEN_MS = 10_000;
 
 export interface Live<T> {
-  /** What was read last; undefined until then. */
+  /** The latest response, or undefined before the first one. */
   data: T | undefined;
   /** Why the last read failed. `data` may still hold what was read before. */
   error: ApiError | undefined;
@@ -30,7 +30,7 @@ export interface Live<T> {
   reload: () => void;
 }
 
-/** How the page learns of changes; shown in the frame. */
+/** How the page is being updated. Shown in the app shell. */
 export const connection = signal<"stream" | "polling" | "offline">("stream");
 
 class Resource {
@@ -53,14 +53,14 @@ class Resource {
     this.topics = topics;
   }
 
-  /** Read soon; calls in between are one. What is refused stays so until somebody asks for it, or has another token. */
+  /** Schedule a refetch, coalescing repeated calls. A denied request is retried only on demand or after the token changes. */
   refresh(asked = false): void {
     if (this.error?.status === 403 && !asked) return;
     if (this.reading) this.again = true;
     else this.timer ??= setTimeout(() => void this.read(), pauseMs(this.readMs, performance.now() - this.endedMs));
   }
 
-  /** Read now. waitS: a blocking query, that returns when the data has changed. */
+  /** Fetch now. With waitS, use a blocking query that returns when the data changes. */
   async read(waitS = 0): Promise<void> {
     clearTimeout(this.timer);
     this.timer = undefined;
@@ -129,7 +129,7 @@ class Feed {
     if (!resource) return;
     resource.listeners.delete(listener);
     this.plan();
-    // Whoever comes back soon sees at once what was there.
+    // Keep the data briefly, so that navigating back shows it immediately.
     setTimeout(() => {
       if (resource.listeners.size === 0 && this.resources.get(url) === resource) {
         resource.stop();
@@ -138,7 +138,7 @@ class Feed {
     }, KEPT_MS);
   }
 
-  /** Another token sees other things: nothing that was read counts any more. */
+  /** Discard all cached data, because a different token has different permissions. */
   reset(): void {
     this.refused.clear();
     this.topics = "";
@@ -173,12 +173,12 @@ class Feed {
     return [...this.resources.values()].filter((resource) => resource.listeners.size > 0);
   }
 
-  /** A browser has six connections to a node, for all its tabs: none may wait for what nobody looks at. */
+  /** Browsers allow six connections per host across all tabs, so do not hold one for data that is not on screen. */
   private endWaits(isOver: (resource: Resource) => boolean): void {
     for (const resource of this.resources.values()) if (resource.isBlocking && isOver(resource)) resource.stop();
   }
 
-  /** Follow what the page shows now, once its parts have said what they need. */
+  /** Subscribe to the topics that the mounted components need. */
   private plan(): void {
     clearTimeout(this.planned);
     this.planned = setTimeout(() => this.follow(), 100);
@@ -225,17 +225,17 @@ class Feed {
         connection.value = "offline";
       }
       await pause(RETRY_MS, control.signal);
-      // What happened meanwhile may no longer be kept as events.
+      // The server may have dropped the events that we missed.
       if (!control.signal.aborted) this.used().forEach((resource) => resource.topics.length && resource.refresh());
     }
   }
 
-  /** Without a right to all topics, first those of the namespaces are asked for, then none. */
-  private refuse(topics: string[], wholly: boolean): void {
-    const special = wholly ? [] : topics.filter((topic) => !isNamespaced(topic));
+  /** If the token cannot read all topics, fall back to the namespaced ones, and then to none. */
+  private refuse(topics: string[], allTopics: boolean): void {
+    const special = allTopics ? [] : topics.filter((topic) => !isNamespaced(topic));
     (special.length ? special : topics).forEach((topic) => this.refused.add(nameOf(topic)));
     if (!special.length) connection.value = "polling";
-    // It may have been revoked, or have ended.
+    // The token may have been revoked or expired.
     this.resources.get(WHO)?.refresh(true);
     this.topics = "";
     this.plan();
@@ -251,7 +251,7 @@ class Feed {
       rest = lines.pop() ?? "";
       for (const line of lines) {
         if (line.startsWith("{")) this.happened(JSON.parse(line));
-        else if (line) this.last = 0; // The stream says why it ends; what it missed is read anew.
+        else if (line) this.last = 0; // A text line means that the stream is closing with a gap, so refetch everything.
       }
     }
   }
@@ -266,7 +266,7 @@ class Feed {
     }
   }
 
-  /** Wait for changes of one part by blocking queries. What changes it may have changed the others too. */
+  /** Watch one route with blocking queries. A change to it may affect the other routes too. */
   private async wait(resource: Resource, others: Resource[], signal: AbortSignal): Promise<void> {
     while (!signal.aborted) {
       const { index, error } = resource;
@@ -291,7 +291,10 @@ class Feed {
 
 const feed = new Feed();
 
-/** Read a route and keep it fresh while the component shows. url null: read nothing. topics: see topics.ts; [] reads once. */
+/**
+ * Fetch a route and keep it up to date while the component is mounted. A null url fetches nothing, and empty topics (see
+ * topics.ts) fetch once.
+ */
 export function useLive<T>(url: string | null, topics: string[]): Live<T> {
   const [, render] = useReducer((count: number) => count + 1, 0);
   const key = topics.join(" ");
@@ -323,7 +326,7 @@ function pause(ms: number, signal: AbortSignal): Promise<void> {
   });
 }
 
-/** Begin to follow; called once by main.tsx. */
+/** Start live updates. Called once by main.tsx. */
 export function startFeed(): void {
   document.addEventListener("visibilitychange", () => feed.visibility(document.hidden));
   let token = session.token.value;

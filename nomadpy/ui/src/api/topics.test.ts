@@ -32,6 +32,6 @@ test("the stream begins before what was read last, but not at the beginning of t
   assert.equal(startIndex([5000, 12], 6000), 6001);
 });
 
-test("a change after quiet shows at once, and a slow list is read less often", () => {
+test("a change after quiet shows immediately, and a slow list is read less often", () => {
   assert.deepEqual([pauseMs(20, 5000), pauseMs(20, 100), pauseMs(500, 0), pauseMs(60_000, 0)], [50, 900, 4500, 30_000]);
 });

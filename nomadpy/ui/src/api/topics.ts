@@ -10,20 +10,20 @@ export interface ClusterEvent {
   Payload: Record<string, unknown> | null;
 }
 
-/** Topics of namespaces. A token that may read jobs may have these; the others need more. */
+/** Namespaced topics, which any token with read-job can subscribe to. */
 const NAMESPACED = new Set(["Job", "Evaluation", "Allocation", "Deployment", "Service", "HostVolume"]);
 
 export const isNamespaced = (topic: string): boolean => NAMESPACED.has(nameOf(topic));
 
 export const nameOf = (topic: string): string => topic.split(":", 1)[0] ?? topic;
 
-/** All wanted topics once, without those that another one covers: ["Job", "Job:web"] is ["Job"]. */
+/** Deduplicate topics and drop those covered by a broader one: ["Job", "Job:web"] becomes ["Job"]. */
 export function union(wanted: Iterable<string>): string[] {
   const all = new Set(wanted);
   return [...all].filter((topic) => topic === nameOf(topic) || !all.has(nameOf(topic))).sort();
 }
 
-/** Whether the event is one of a topic. */
+/** Whether the event matches a topic. */
 export function matches(event: ClusterEvent, topic: string): boolean {
   const name = nameOf(topic);
   if (event.Topic !== name) return false;
@@ -31,10 +31,9 @@ export function matches(event: ClusterEvent, topic: string): boolean {
   return key === "" || event.Key === key || (event.FilterKeys ?? []).includes(key);
 }
 
-/** Index to ask the stream from, so that what was read before it began is not missed.
- *
- * A list's index is that of its last change, which may be long ago: events from there on would be thousands. What changed while
- * the page was read is among the last few.
+/**
+ * The index to start the stream from, so that changes made during the initial fetch are not missed. A list's own index can be
+ * very old, and replaying from there could return thousands of events, so only the most recent ones are requested.
  */
 export function startIndex(read: number[], last: number): number {
   if (last) return last + 1;
@@ -44,10 +43,10 @@ export function startIndex(read: number[], last: number): number {
 
 export const RECENT = 100;
 
-/** How long to wait before a changed list is read anew.
- *
- * A change after a while of quiet shows at once. While much changes, reading takes a tenth of the time at most, however slow it is.
- * readMs: how long the last read took; quietMs: how long ago it ended.
+/**
+ * The delay before refetching a changed list. The first change after a quiet period shows immediately. Under constant change,
+ * fetching takes at most a tenth of the time. readMs is the duration of the last fetch, and quietMs is the time since it
+ * finished.
  */
 export function pauseMs(readMs: number, quietMs: number): number {
   const least = Math.min(30_000, Math.max(1000, readMs * 9));

@@ -1,4 +1,4 @@
-/** What the pages read of the API's answers. The names are the API's; docs/openapi.json has all of them. */
+/** The API response fields that the pages use. docs/openapi.json has the full schemas. */
 
 export interface GroupSummary {
   Queued: number;
@@ -93,7 +93,7 @@ export interface Deployment {
   StatusDescription: string;
   CreateTime: number;
   ModifyTime: number;
-  /** By group, in words. */
+  /** A description for each group. */
   WaitsFor?: Record<string, string> | null;
 }
 

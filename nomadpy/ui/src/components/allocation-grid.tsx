@@ -1,4 +1,4 @@
-/** One mark for each allocation, which leads to it: many are seen at a glance. */
+/** A compact grid with one linked marker per allocation. */
 import { allocationState } from "../allocation-state.ts";
 import type { AllocationStub } from "../api/types.ts";
 import { allocationLink } from "../router.ts";

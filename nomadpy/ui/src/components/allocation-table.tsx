@@ -1,4 +1,4 @@
-/** Rows of allocations, as jobs and nodes show them. */
+/** The allocation table on the job and node pages. */
 import { allocationState } from "../allocation-state.ts";
 import type { AllocationStub } from "../api/types.ts";
 import { shortId } from "../format.ts";
@@ -32,7 +32,7 @@ const COLUMNS: Column<AllocationStub>[] = [
     minor: true,
   },
   { title: "Version", cell: (alloc) => alloc.JobVersion, sort: (alloc) => alloc.JobVersion, right: true, minor: true },
-  { title: "Changed", cell: (alloc) => <Time ns={alloc.ModifyTime} />, sort: (alloc) => alloc.ModifyTime, minor: true },
+  { title: "Modified", cell: (alloc) => <Time ns={alloc.ModifyTime} />, sort: (alloc) => alloc.ModifyTime, minor: true },
 ];
 
 const JOB: Column<AllocationStub> = {

@@ -1,4 +1,4 @@
-/** Short news about what the user did: shown for a while, and read out by screen readers. */
+/** Toast notifications, which screen readers also announce. */
 import { signal } from "@preact/signals";
 
 interface News {

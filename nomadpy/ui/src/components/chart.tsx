@@ -1,4 +1,4 @@
-/** A figure over the last minutes, as a line. The text above it says the newest value. */
+/** A line chart of a metric's recent values, with the latest value above it. */
 import { useEffect, useRef } from "preact/hooks";
 import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
@@ -9,19 +9,19 @@ interface ChartProps {
   title: string;
   times: number[];
   values: (number | null)[];
-  /** The amount that is whole, and its word: what was asked for, what there is. Without it only the newest figure is said. */
+  /** The upper limit and its label, such as "reserved". Without it, only the latest value is shown. */
   limit?: number;
   limitWord?: string;
   show: (value: number) => string;
 }
 
-export function Chart({ title, times, values, limit, limitWord = "asked", show }: ChartProps) {
+export function Chart({ title, times, values, limit, limitWord = "reserved", show }: ChartProps) {
   const place = useRef<HTMLDivElement>(null);
   const chart = useRef<uPlot>();
   useEffect(() => {
     const element = place.current!;
-    const colour = (name: string) => () => getComputedStyle(element).getPropertyValue(name);
-    const axis = { stroke: colour("--chart-text"), grid: { stroke: colour("--chart-line"), width: 1 }, ticks: { show: false } };
+    const color = (name: string) => () => getComputedStyle(element).getPropertyValue(name);
+    const axis = { stroke: color("--chart-text"), grid: { stroke: color("--chart-line"), width: 1 }, ticks: { show: false } };
     chart.current = new uPlot(
       {
         width: element.clientWidth || 300,
@@ -36,7 +36,7 @@ export function Chart({ title, times, values, limit, limitWord = "asked", show }
           { ...axis, size: 24, values: (_, splits) => splits.map((at) => new Date(at * 1000).toLocaleTimeString()), space: 90 },
           { ...axis, size: 62, values: (_, splits) => splits.map(show) },
         ],
-        series: [{}, { stroke: colour("--chart-stroke"), fill: colour("--chart-fill"), width: 1.5, points: { show: false } }],
+        series: [{}, { stroke: color("--chart-stroke"), fill: color("--chart-fill"), width: 1.5, points: { show: false } }],
       },
       [[], []],
       element,

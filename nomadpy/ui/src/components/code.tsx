@@ -1,11 +1,11 @@
-/** Text of fixed width, with a button that copies it. */
+/** Monospace text with a copy button. */
 import { announce } from "./announce.tsx";
 
 export function Code({ text, label }: { text: string; label: string }) {
   const copy = () =>
     navigator.clipboard.writeText(text).then(
       () => announce("Copied"),
-      () => announce("The browser does not permit copying here: select the text instead", "bad"),
+      () => announce("The browser blocked clipboard access. Select and copy the text instead", "bad"),
     );
   return (
     <div class="code">

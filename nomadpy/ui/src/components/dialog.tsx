@@ -1,4 +1,4 @@
-/** Ask before something is changed. The dialog keeps the keyboard, and Escape leaves it. */
+/** Confirmation dialogs. They trap keyboard focus and close on Escape. */
 import { useSignal } from "@preact/signals";
 import type { ComponentChildren } from "preact";
 import { useEffect, useId, useRef } from "preact/hooks";
@@ -32,13 +32,16 @@ export function Dialog({ title, children, close }: DialogProps) {
 
 interface ActionProps {
   label: string;
-  /** What screen readers say, where the label alone does not tell what it is about. */
+  /** The accessible name, for when the label alone is ambiguous. */
   name?: string;
-  /** Does it; the signal says that the user has cancelled. What it returns is shown as news. Its error is shown in the dialog, or as news without one. */
+  /**
+   * Perform the action. The signal fires if the user cancels. The result appears as a toast, and an error appears in the
+   * dialog, or as a toast if there is none.
+   */
   run: (signal: AbortSignal) => Promise<string | void>;
-  /** What happens, in a question: with it, the user is asked first. */
+  /** A confirmation question to ask first. */
   ask?: string;
-  /** The label of the button that does it then, where it is not the same. */
+  /** The confirm button's label, if it differs. */
   confirm?: string;
   children?: ComponentChildren;
   danger?: boolean;
@@ -46,7 +49,7 @@ interface ActionProps {
   disabled?: boolean;
 }
 
-/** A button that changes the cluster. While it works it cannot be pressed again. */
+/** A button that changes the cluster. It is disabled while the request is in progress. */
 export function Action({ label, name, run, ask, confirm = label, children, danger, primary, disabled }: ActionProps) {
   const open = useSignal(false);
   const busy = useSignal(false);

@@ -1,4 +1,4 @@
-/** What the scheduler says of each group: where it fits, what is in the way, and what to do. */
+/** The scheduler's explanation for each group: where it fits, what blocks it, and suggested fixes. */
 import type { Explanation } from "../api/types.ts";
 import { plural } from "../format.ts";
 import { nodeLink } from "../router.ts";
@@ -36,7 +36,7 @@ export function Explained({ explanation }: { explanation: Explanation }) {
               columns={[
                 { title: "Node", cell: (node) => <a href={nodeLink(node.NodeID)}>{node.NodeName}</a>, sort: (node) => node.NodeName },
                 {
-                  title: "Verdict",
+                  title: "Result",
                   cell: (node) =>
                     node.Fits ? (
                       <span class="status">

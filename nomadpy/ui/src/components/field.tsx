@@ -1,4 +1,4 @@
-/** Inputs of forms, bound to a signal. */
+/** Form inputs that are bound to a signal. */
 import type { Signal } from "@preact/signals";
 import type { ComponentChildren } from "preact";
 
@@ -7,7 +7,7 @@ interface FieldProps {
   value: Signal<string>;
   hint?: ComponentChildren;
   type?: "text" | "number" | "password";
-  /** With it, a text of several lines. */
+  /** If set, the input is multiline. */
   rows?: number;
   required?: boolean;
   disabled?: boolean;

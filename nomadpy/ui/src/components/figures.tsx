@@ -1,8 +1,8 @@
-/** Times and amounts. */
+/** Components for times and quantities. */
 import { now } from "../clock.ts";
 import { ago, percent } from "../format.ts";
 
-/** A time in nanoseconds since 1970: how long ago, and the whole of it when pointed at. */
+/** A Unix time in nanoseconds, shown as a relative time with the full timestamp on hover. */
 export function Time({ ns }: { ns: number | null | undefined }) {
   if (!ns || ns < 0) return <span class="quiet">–</span>;
   const date = new Date(ns / 1e6);
@@ -21,7 +21,7 @@ interface MeterProps {
   show: (amount: number) => string;
 }
 
-/** A part of a whole: a bar, and the figures beside it. */
+/** A usage bar with its values. */
 export function Meter({ label, used, total, show }: MeterProps) {
   const part = total > 0 ? used / total : 0;
   return (

@@ -1,4 +1,4 @@
-/** What differs between two versions of a job. */
+/** The diff between two job versions. */
 import { diffLines, type JobDiff } from "../job-diff.ts";
 
 const KINDS = { "+": "added", "-": "removed", "±": "changed", " ": undefined } as const;

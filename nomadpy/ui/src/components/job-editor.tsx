@@ -1,4 +1,4 @@
-/** A job file that can be changed. What would happen is shown before it is run, and only that is run. */
+/** A job file editor. It shows the plan first, and submits exactly what was planned. */
 import { useSignal } from "@preact/signals";
 import { useRef } from "preact/hooks";
 import { ApiError, path, put, withQuery } from "../api/client.ts";
@@ -14,7 +14,7 @@ import { Mark } from "./status.tsx";
 interface EditorProps {
   source: string;
   variables?: string;
-  /** For jobs whose file names none. */
+  /** The namespace for job files that do not set one. */
   namespace: string;
   cancel?: () => void;
 }
@@ -64,7 +64,7 @@ export function JobEditor({ source, variables = "", namespace, cancel }: EditorP
       const submission = { Source: text.value, Format: json ? "json" : "hcl2", Variables: values.value };
       const body = { Job: job, EnforceIndex: true, JobModifyIndex: seen.JobModifyIndex, Submission: submission };
       await put(withQuery("/v1/jobs", { namespace: place }), body);
-      announce(`${String(job["Name"] ?? job["ID"])} is registered`);
+      announce(`Submitted ${String(job["Name"] ?? job["ID"])}`);
       go(jobLink(String(job["ID"]), place));
       cancel?.();
     });
@@ -83,7 +83,7 @@ export function JobEditor({ source, variables = "", namespace, cancel }: EditorP
   return (
     <div class="editor">
       <label class="field">
-        <span>Job file, in HCL or JSON</span>
+        <span>Job file (HCL or JSON)</span>
         <textarea
           ref={area}
           rows={Math.min(36, Math.max(16, text.value.split("\n").length + 1))}
@@ -97,7 +97,7 @@ export function JobEditor({ source, variables = "", namespace, cancel }: EditorP
       </label>
       {(values.value || /^\s*variable\s/m.test(text.value)) && (
         <label class="field">
-          <span>Values of its variables</span>
+          <span>Variable values</span>
           <textarea
             rows={4}
             spellcheck={false}
@@ -121,7 +121,7 @@ export function JobEditor({ source, variables = "", namespace, cancel }: EditorP
         </button>
         {found && (
           <button type="button" class="primary" disabled={busy.value} onClick={() => void run(found)}>
-            {busy.value ? "Registering…" : "Run this"}
+            {busy.value ? "Registering…" : "Run job"}
           </button>
         )}
         {cancel && (
@@ -129,7 +129,7 @@ export function JobEditor({ source, variables = "", namespace, cancel }: EditorP
             Cancel
           </button>
         )}
-        {!found && <span class="hint">A plan shows what would happen. Nothing changes by it.</span>}
+        {!found && <span class="hint">Planning is a dry run that shows what would change.</span>}
       </div>
       {found && <Shown planned={found} />}
     </div>
@@ -141,7 +141,7 @@ async function planOf(source: string, variables: string, fallback: string): Prom
   const job = isJson(source)
     ? jobOfJson(source)
     : await put<Record<string, unknown>>(withQuery("/v1/jobs/parse", { namespace: fallback }), body);
-  if (typeof job["ID"] !== "string" || !job["ID"]) throw new Error('The job has no ID: give it one, such as job "web" { ... }');
+  if (typeof job["ID"] !== "string" || !job["ID"]) throw new Error('The job has no ID. Add one, such as job "web" { ... }');
   const said = job["Namespace"];
   const namespace = typeof said === "string" && said ? said : fallback;
   const asked = { Job: { ...job, Namespace: namespace }, Diff: true };
@@ -151,7 +151,7 @@ async function planOf(source: string, variables: string, fallback: string): Prom
     try {
       explanation = await put<Explanation>(withQuery(path`/v1/job/${job["ID"]}/explain`, { namespace }), asked);
     } catch (cause) {
-      // The plan itself says enough where the token may not see nodes.
+      // The plan is still useful if the token cannot read nodes.
       if (!(cause instanceof ApiError)) throw cause;
     }
   }
@@ -163,7 +163,7 @@ function Shown({ planned }: { planned: Planned }) {
   const unplaced = Object.keys(plan.FailedTGAllocs ?? {});
   return (
     <div class="plan" role="region" aria-label="Plan">
-      <Box title="What would happen">
+      <Box title="Planned changes">
         <dl class="effects">
           {effects(plan).map(([group, text]) => (
             <div key={group}>
@@ -172,7 +172,7 @@ function Shown({ planned }: { planned: Planned }) {
             </div>
           ))}
         </dl>
-        {plan.NextPeriodicLaunch && <p>It would run next at {new Date(plan.NextPeriodicLaunch).toLocaleString()}.</p>}
+        {plan.NextPeriodicLaunch && <p>The next launch would be at {new Date(plan.NextPeriodicLaunch).toLocaleString()}.</p>}
         {[plan.WillFail, plan.Warnings].filter(Boolean).map((text) => (
           <p class="notice" key={text}>
             <Mark tone="warning" />
@@ -182,17 +182,17 @@ function Shown({ planned }: { planned: Planned }) {
         {unplaced.length > 0 && (
           <p class="notice">
             <Mark tone="warning" />
-            <span>Not all of {unplaced.join(", ")} could be placed now. It would wait for room.</span>
+            <span>Some allocations in {unplaced.join(", ")} cannot be placed now, and would wait for capacity.</span>
           </p>
         )}
       </Box>
       {explanation && <Explained explanation={explanation} />}
       {plan.Diff && (
-        <Box title="What changes in the job">
+        <Box title="Job diff">
           {plan.Diff.Type === "Added" ? (
-            <p>All of it: there is no job of this name yet.</p>
+            <p>This is a new job.</p>
           ) : (
-            <Diff diff={plan.Diff} same="Nothing: the job is registered as it is here" />
+            <Diff diff={plan.Diff} same="No changes" />
           )}
         </Box>
       )}

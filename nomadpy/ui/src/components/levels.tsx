@@ -1,4 +1,4 @@
-/** The choice from which level on an agent's log is shown; it is in the address. */
+/** The log level selector, whose value is stored in the URL. */
 import { currentQuery, setQuery } from "../router.ts";
 
 const LEVELS = ["ERROR", "WARN", "INFO", "DEBUG"];
@@ -11,7 +11,7 @@ export const chosenLevel = (): string => {
 export function Levels() {
   return (
     <label>
-      <span class="hidden">From which level on</span>
+      <span class="hidden">Log level</span>
       <select value={chosenLevel()} onChange={(event) => setQuery({ level: event.currentTarget.value })}>
         {LEVELS.map((level) => (
           <option key={level} value={level}>

@@ -1,4 +1,4 @@
-/** Text that a route sends as it grows: the log of a task or an agent. */
+/** A streaming view of a task or agent log. */
 import { useSignal } from "@preact/signals";
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef } from "preact/hooks";
@@ -7,18 +7,18 @@ import { LogLines } from "../log-lines.ts";
 import { Refusal } from "./states.tsx";
 
 const LINES = 10_000;
-/** How often at most the text is drawn: a busy log must not keep the browser busy. */
+/** The minimum time between renders, so that a busy log does not saturate the browser. */
 const DRAW_MS = 150;
-/** Nearer to its end than this, the text stays at its end when it grows. */
+/** Keep following the log while it is scrolled to within this distance of the end. */
 const END_PX = 40;
 
 interface LogViewProps {
   url: string;
-  /** What screen readers call the text. */
+  /** The accessible name. */
   label: string;
-  /** Choices before the filter. */
+  /** Controls to show before the filter. */
   tools?: ComponentChildren;
-  /** Stands after the sentence on how fresh the text is. */
+  /** Content to show after the status line. */
   children?: ComponentChildren;
 }
 
@@ -58,7 +58,7 @@ export function LogView({ url, label, tools, children }: LogViewProps) {
       ended.value = true;
     };
     follow().catch((cause: unknown) => {
-      if (!control.signal.aborted) failure.value = cause instanceof ApiError ? cause : new ApiError(0, "the connection broke");
+      if (!control.signal.aborted) failure.value = cause instanceof ApiError ? cause : new ApiError(0, "the connection was lost");
     });
     return () => {
       control.abort();
@@ -73,19 +73,19 @@ export function LogView({ url, label, tools, children }: LogViewProps) {
         {tools}
         <input
           type="search"
-          placeholder="Lines with…"
-          aria-label="Show only lines with this text"
+          placeholder="Filter lines"
+          aria-label="Show only lines that contain this text"
           value={words.value}
           onInput={(event) => (words.value = event.currentTarget.value)}
         />
         <button type="button" onClick={() => element.current?.scrollTo({ top: element.current.scrollHeight })}>
-          To the end
+          Jump to end
         </button>
       </div>
       {failure.value && <Refusal error={failure.value} />}
       <pre ref={element} class="block log" tabIndex={0} role="region" aria-label={label} />
       <p class="hint">
-        {ended.value ? "The log is complete." : "The newest lines are added as they come."} {children}
+        {ended.value ? "End of log." : "Following new output."} {children}
       </p>
     </>
   );

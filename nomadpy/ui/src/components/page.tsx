@@ -1,14 +1,14 @@
-/** The parts that pages are made of: their head, tabs, and boxes. */
+/** Page layout components: the header, tabs and panels. */
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef } from "preact/hooks";
 
 interface HeadProps {
   title: ComponentChildren;
-  /** Where the page belongs to: link and name of the page above it. */
+  /** The link to the parent page. */
   above?: [string, string];
-  /** Facts beside the title, such as the status. */
+  /** Details next to the title, such as the status. */
   children?: ComponentChildren;
-  /** What can be done. */
+  /** Action buttons. */
   actions?: ComponentChildren;
 }
 
@@ -29,15 +29,15 @@ export function Head({ title, above, children, actions }: HeadProps) {
   );
 }
 
-/** Parts of a page, each with an address of its own. tabs: address, label. */
+/** Tabs, each with its own URL. tabs: pairs of URL and label. */
 export function Tabs({ tabs, current }: { tabs: [string, string][]; current: string }) {
   const element = useRef<HTMLElement>(null);
   useEffect(() => {
-    // On narrow screens not all of them are seen at once.
+    // On narrow screens, some tabs are scrolled out of view.
     element.current?.querySelector("[aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
   }, [current]);
   return (
-    <nav ref={element} class="tabs" aria-label="Parts of this page">
+    <nav ref={element} class="tabs" aria-label="Page sections">
       {tabs.map(([address, label]) => (
         <a key={address} href={address} aria-current={address === current ? "page" : undefined}>
           {label}
@@ -59,7 +59,7 @@ export function Box({ title, tools, children }: { title: string; tools?: Compone
   );
 }
 
-/** Names and values. What has no value is left out. */
+/** A list of names and values. Empty values are omitted. */
 export function Facts({ facts }: { facts: [string, ComponentChildren][] }) {
   return (
     <dl class="pairs">

@@ -1,4 +1,4 @@
-/** The button that opens the search, and its key, Ctrl-K. The search itself is loaded then. */
+/** The search button and its Ctrl-K shortcut. The search code is loaded on first use. */
 import { useSignal } from "@preact/signals";
 import type { ComponentType } from "preact";
 import { useEffect } from "preact/hooks";
@@ -19,7 +19,7 @@ export function Search() {
   useEffect(() => {
     const pressed = (event: KeyboardEvent) => {
       if (event.key.toLowerCase() !== "k" || !(isMac ? event.metaKey : event.ctrlKey) || event.shiftKey || event.altKey) return;
-      // In a terminal the key belongs to the task.
+      // In a terminal, the key press goes to the task.
       if (event.target instanceof Element && event.target.closest(".xterm")) return;
       event.preventDefault();
       if (!document.querySelector("dialog[open]")) void open();

@@ -1,4 +1,4 @@
-/** Lists that the server hands out page by page, for what may have more rows than a browser should hold. */
+/** Server-side pagination, for lists that may be too large for the browser. */
 import { useSignal } from "@preact/signals";
 import type { ComponentChildren } from "preact";
 import { useEffect } from "preact/hooks";
@@ -7,9 +7,9 @@ import { withQuery } from "../api/client.ts";
 const SERVER_PAGE = 100;
 
 interface Pages {
-  /** What to read now. */
+  /** The query for the current page. */
   url: string;
-  /** The buttons; nextToken is that of the answer. */
+  /** The paging buttons. nextToken comes from the response. */
   bar: (nextToken: string) => ComponentChildren;
 }
 

@@ -1,4 +1,4 @@
-/** What stands where data is missing: still loading, nothing there, refused. Each says what to do next. */
+/** Loading, empty and error states. Each one suggests a next step. */
 import type { ComponentChildren } from "preact";
 import type { ApiError } from "../api/client.ts";
 import type { Live } from "../api/live.ts";
@@ -25,7 +25,7 @@ export function Problem({ title, children, action }: ProblemProps) {
   );
 }
 
-/** A list without rows. children: how to get some. */
+/** An empty list. The children explain how to add an item. */
 export function Empty({ title, children }: { title: string; children?: ComponentChildren }) {
   return (
     <div class="empty">
@@ -35,24 +35,24 @@ export function Empty({ title, children }: { title: string; children?: Component
   );
 }
 
-/** Why a read or a change failed, and what helps. */
+/** An error message with a suggested fix. */
 export function Refusal({ error, retry }: { error: ApiError; retry?: () => void }) {
   const action = retry && { label: "Try again", run: retry };
   if (error.status === 403) {
     return (
-      <Problem title={session.token.value ? "Your token does not permit this" : "Sign in to see this"}>
+      <Problem title={session.token.value ? "Permission denied" : "Sign in to view this"}>
         {error.message}. <a href={`${BASE}/settings/tokens`}>Sign in with {session.token.value ? "another" : "a"} token</a>.
       </Problem>
     );
   }
   if (error.status === 404) {
     return (
-      <Problem title="This does not exist" action={action}>
-        {error.message}. It may have been removed, or be in another namespace.
+      <Problem title="Not found" action={action}>
+        {error.message}. It may have been deleted, or it may be in another namespace.
       </Problem>
     );
   }
-  const title = error.status ? "The server refused this" : "No answer";
+  const title = error.status ? "The request failed" : "No response";
   return (
     <Problem title={title} action={action}>
       {error.message}
@@ -60,12 +60,12 @@ export function Refusal({ error, retry }: { error: ApiError; retry?: () => void 
   );
 }
 
-/** Shows data once it is there; until then that it loads, or why it does not. */
+/** Render the data, or a loading or error state until it is available. */
 export function Loaded<T>({ live, children }: { live: Live<T>; children: (data: T) => ComponentChildren }) {
   if (live.data !== undefined && live.error?.status !== 404 && live.error?.status !== 403) {
     return (
       <>
-        {live.error && <p class="stale">Not up to date: {live.error.message}</p>}
+        {live.error && <p class="stale">This data may be stale: {live.error.message}</p>}
         {children(live.data)}
       </>
     );

@@ -1,4 +1,4 @@
-/** A status as shape, colour and word: no one of them is needed to read it. */
+/** A status shown as a shape, a color and a word, any one of which is enough to read it. */
 import type { ComponentChildren } from "preact";
 import { type Tone, toneOf } from "../status.ts";
 
@@ -21,7 +21,7 @@ export function Mark({ tone }: { tone: Tone }) {
 
 interface StatusProps {
   status: string;
-  /** Where the word alone would mislead, such as a job that is dead because it is done. */
+  /** Overrides a misleading status, such as "dead" for a job that completed. */
   tone?: Tone;
 }
 

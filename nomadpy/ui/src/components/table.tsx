@@ -10,29 +10,29 @@ const PAGE_ROWS = 50;
 export interface Column<T> {
   title: string;
   cell: (row: T) => ComponentChildren;
-  /** By what the column is sorted; without it, it is not. */
+  /** The sort key. Columns without one are not sortable. */
   sort?: (row: T) => Sortable;
-  /** Figures stand at the right. */
+  /** Right-align a numeric column. */
   right?: boolean;
   /** Left out on narrow screens. */
   minor?: boolean;
-  /** A title that only screen readers say, such as that of buttons. */
+  /** A title for screen readers only, such as for a column of buttons. */
   silent?: boolean;
 }
 
 interface TableProps<T> {
-  /** What the rows are, for screen readers and counts: "job". */
+  /** The singular noun for a row, such as "job". */
   what: string;
   rows: readonly T[];
   columns: Column<T>[];
   rowKey: (row: T) => string;
-  /** The text that the filter looks in; without it there is no filter. */
+  /** The text to match the filter against. Without it, the table has no filter. */
   text?: (row: T) => string;
-  /** Column and direction at first: "-Changed" is the newest first. */
+  /** The initial sort: "-Modified" shows the newest rows first. */
   order?: string;
-  /** Beside the filter: buttons, choices. */
+  /** Controls to show next to the filter. */
   tools?: ComponentChildren;
-  /** What stands in a table without rows. */
+  /** The empty state. */
   empty?: ComponentChildren;
   pageRows?: number;
 }
@@ -73,7 +73,7 @@ export function Table<T>(props: TableProps<T>) {
       {rows.length === 0 ? (
         (props.empty ?? <Empty title={`No ${what}s`} />)
       ) : found.length === 0 ? (
-        <Empty title={`No ${what} fits "${words.value}"`}>
+        <Empty title={`No ${what}s match "${words.value}"`}>
           <button type="button" onClick={() => (words.value = "")}>
             Show all {rows.length}
           </button>

@@ -1,26 +1,26 @@
-/** What the search shows: objects that the servers found, pages, and things to do. Pure. */
+/** Build search results from objects, pages and actions. Pure. */
 
-/** An answer of /v1/search/fuzzy. Scope: namespace, job, group, task; of allocations namespace and ID; of nodes the ID. */
+/** A /v1/search/fuzzy response. Scope is namespace, job, group and task; for allocations, namespace and ID; for nodes, the ID. */
 export interface Matches {
   Matches: Record<string, { ID: string; Scope?: string[] | null }[]> | null;
 }
 
 export interface Target {
   kind: "job" | "allocation" | "node" | "service" | "variable" | "page";
-  /** What the functions of router.ts make an address of; of a page it is the address below /ui. */
+  /** Arguments for the functions in router.ts. For a page, its path under /ui. */
   id: string;
   namespace: string;
 }
 
 export interface Result {
   label: string;
-  /** What it is, and where. */
+  /** The result's type and location. */
   about: string;
   target: Target;
 }
 
 const PER_KIND = 6;
-/** In the order in which they are shown. */
+/** In display order. */
 const KINDS = ["jobs", "services", "nodes", "allocs", "groups", "tasks", "images", "commands", "classes", "namespaces", "node_pools"];
 const ONE: Record<string, string> = { images: "image", commands: "command", classes: "class", groups: "group", tasks: "task" };
 
@@ -52,7 +52,7 @@ function resultOf(kind: string, name: string, scope: string[]): Result | undefin
   return id ? { label: name, about: `${ONE[kind]} of job ${id}${place}`, target: { kind: "job", id, namespace } } : undefined;
 }
 
-/** Those whose text has all words; the ones that begin with them come first. */
+/** The entries that contain all of the words, with prefix matches first. */
 export function fitting<T extends { label: string }>(all: readonly T[], words: string): T[] {
   const wanted = words.toLowerCase().split(/\s+/).filter(Boolean);
   const fits = all.filter((one) => wanted.every((word) => one.label.toLowerCase().includes(word)));

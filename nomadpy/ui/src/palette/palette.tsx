@@ -1,4 +1,4 @@
-/** Search and do: pages, actions, and whatever the servers find, all by keyboard. */
+/** The command palette: keyboard search for pages, actions and cluster objects. */
 import { useSignal } from "@preact/signals";
 import { useEffect, useId, useRef } from "preact/hooks";
 import { ApiError, get, put, withQuery } from "../api/client.ts";
@@ -28,7 +28,7 @@ function known(): Row[] {
     { label: "New job", about: "action", run: to("/jobs/run") },
     { label: "New variable", about: "action", run: to("/variables/new") },
     { label: "Save a snapshot", about: "page", run: to("/servers/snapshots") },
-    { label: dark ? "Light colours" : "Dark colours", about: "action", run: () => chooseTheme(dark ? "light" : "dark") },
+    { label: dark ? "Light theme" : "Dark theme", about: "action", run: () => chooseTheme(dark ? "light" : "dark") },
     session.token.value
       ? {
           label: "Sign out",
@@ -78,7 +78,7 @@ export function Palette({ close }: { close: () => void }) {
         (cause: unknown) => {
           if (signal.aborted) return;
           found.value = [];
-          state.value = cause instanceof ApiError ? `No objects: ${cause.message}` : String(cause);
+          state.value = cause instanceof ApiError ? `Search failed: ${cause.message}` : String(cause);
         },
       );
     }, WAIT_MS);
@@ -139,13 +139,13 @@ export function Palette({ close }: { close: () => void }) {
         ))}
       </ul>
       <p class="hint" role="status">
-        {state.value || (rows.length ? "" : `Nothing fits "${text}"`)}
+        {state.value || (rows.length ? "" : `No results for "${text}"`)}
       </p>
     </Dialog>
   );
 }
 
-/** Names that have the text, and variables whose paths begin with it. */
+/** Search for names that contain the text, and variable paths that start with it. */
 async function search(text: string, signal: AbortSignal): Promise<Result[]> {
   const namespace = session.namespace.value;
   const [names, variables] = await Promise.all([

@@ -1,4 +1,4 @@
-/** Ways to log in with an identity provider, and what a login gets. */
+/** Auth methods and binding rules. */
 import { useSignal } from "@preact/signals";
 import { path, put, remove } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
@@ -56,10 +56,10 @@ export function AuthMethods() {
             rowKey={(method) => method.Name}
             order="Name"
             tools={<NewMethod done={methods.reload} />}
-            empty={<Empty title="No auth methods">With one, people sign in at your identity provider and need no token of their own.</Empty>}
+            empty={<Empty title="No auth methods">Add one to let people sign in with your identity provider instead of a token.</Empty>}
             columns={[
               { title: "Name", cell: (method) => <b class="wrap">{method.Name}</b>, sort: (method) => method.Name },
-              { title: "Type", cell: (method) => method.Type + (method.Default ? ", the default" : ""), sort: (method) => method.Type },
+              { title: "Type", cell: (method) => method.Type + (method.Default ? ", default" : ""), sort: (method) => method.Type },
               {
                 title: "Actions",
                 silent: true,
@@ -70,7 +70,7 @@ export function AuthMethods() {
                       <Details url={path`/v1/acl/auth-method/${method.Name}`} label={method.Name} />
                     </Action>
                     <Delete what={method.Name} url={path`/v1/acl/auth-method/${method.Name}`} done={methods.reload}>
-                      Nobody can log in by it any more, and its binding rules are deleted. Tokens that it gave stay until they end.
+                      This also deletes its binding rules. Tokens that it issued stay valid until they expire.
                     </Delete>
                   </div>
                 ),
@@ -80,7 +80,7 @@ export function AuthMethods() {
         )}
       </Loaded>
       <div class="after">
-        <Box title="What a login gets">
+        <Box title="Binding rules">
           <Loaded live={rules}>
             {(found) => (
               <Table
@@ -88,7 +88,7 @@ export function AuthMethods() {
                 rows={found}
                 rowKey={(rule) => rule.ID}
                 tools={names.length > 0 && <NewRule methods={names} done={rules.reload} />}
-                empty={<Empty title="No binding rules">Without one that fits, a login is refused.</Empty>}
+                empty={<Empty title="No binding rules">Logins that match no rule are rejected.</Empty>}
                 columns={[
                   { title: "Description", cell: (rule) => <b class="wrap">{rule.Description || rule.ID.slice(0, 8)}</b> },
                   { title: "Auth method", cell: (rule) => rule.AuthMethod, sort: (rule) => rule.AuthMethod },
@@ -102,7 +102,7 @@ export function AuthMethods() {
                           <Details url={path`/v1/acl/binding-rule/${rule.ID}`} label="Binding rule" />
                         </Action>
                         <Delete what={rule.Description || rule.ID.slice(0, 8)} url={path`/v1/acl/binding-rule/${rule.ID}`} done={rules.reload}>
-                          New logins do not get this any more.
+                          New logins will no longer get this access.
                         </Delete>
                       </div>
                     ),
@@ -125,7 +125,7 @@ function Delete({ what, url, done, children }: { what: string; url: string; done
   const run = async () => {
     await remove(url);
     done();
-    return `${what} is deleted`;
+    return `Deleted ${what}`;
   };
   return (
     <Action label="Delete" name={`Delete ${what}`} danger ask={`Delete ${what}?`} run={run}>
@@ -141,16 +141,16 @@ function NewMethod({ done }: { done: () => void }) {
     try {
       method = JSON.parse(text.value) as { Name?: string };
     } catch (cause) {
-      throw new Error(`This is no JSON: ${cause instanceof Error ? cause.message : String(cause)}`);
+      throw new Error(`Invalid JSON: ${cause instanceof Error ? cause.message : String(cause)}`);
     }
     await put("/v1/acl/auth-method", method);
     done();
-    return `${method.Name} is saved`;
+    return `Saved ${method.Name}`;
   };
   return (
     <Action label="New auth method" primary ask="New auth method" confirm="Save" run={run}>
       <div class="form">
-        <Field label="Specification" value={text} rows={18} required hint="As nomadpy acl auth-method takes it, in JSON" />
+        <Field label="Specification" value={text} rows={18} required hint="JSON, in the format that nomadpy acl auth-method accepts" />
       </div>
     </Action>
   );
@@ -166,24 +166,24 @@ function NewRule({ methods, done }: { methods: string[]; done: () => void }) {
     const rule = { AuthMethod: method.value, Description: description.value, Selector: selector.value, BindType: type.value, BindName: name.value };
     await put("/v1/acl/binding-rule", rule);
     done();
-    return "The rule is saved";
+    return "Saved the binding rule";
   };
   return (
     <Action label="New binding rule" ask="New binding rule" confirm="Save" run={run}>
       <div class="form">
-        <Choice label="Logins by" value={method} options={methods.map((one) => [one, one] as const)} />
+        <Choice label="Auth method" value={method} options={methods.map((one) => [one, one] as const)} />
         <Field label="Description" value={description} />
-        <Field label="Of whom" value={selector} hint={'Such as "ops" in list.groups; nothing is everybody'} />
+        <Field label="Selector" value={selector} hint={'For example, "ops" in list.groups. Leave it empty to match everyone'} />
         <Choice
-          label="Get"
+          label="Grants"
           value={type}
           options={[
             ["role", "a role"],
             ["policy", "a policy"],
-            ["management", "everything"],
+            ["management", "management (full access)"],
           ]}
         />
-        {type.value !== "management" && <Field label="Its name" value={name} required />}
+        {type.value !== "management" && <Field label="Role or policy name" value={name} required />}
       </div>
     </Action>
   );

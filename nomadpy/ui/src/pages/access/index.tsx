@@ -1,4 +1,4 @@
-/** Who may do what: tokens, policies, roles, and ways to log in. */
+/** ACL administration: tokens, policies, roles and auth methods. */
 import type { ComponentType } from "preact";
 import { useAccess } from "../../access.ts";
 import { Head, Tabs } from "../../components/page.tsx";
@@ -25,8 +25,8 @@ export default function Access({ params }: PageProps) {
     <>
       <Head title="Access" />
       {access === "open" ? (
-        <Empty title="This cluster has no access control">
-          Whoever reaches it may do everything. <code>acl {"{ enabled = true }"}</code> in the configuration of every server changes that.
+        <Empty title="ACLs are disabled">
+          Anyone who can reach this cluster has full access. Set <code>acl {"{ enabled = true }"}</code> in every server's configuration to restrict it.
         </Empty>
       ) : (
         <>

@@ -1,4 +1,4 @@
-/** Policies: rules under a name. */
+/** ACL policies. */
 import { type Signal, useSignal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import { get, path, put, remove } from "../../api/client.ts";
@@ -35,11 +35,11 @@ export function Policies() {
           rowKey={(row) => row.Name}
           order="Name"
           tools={<Edit done={live.reload} />}
-          empty={<Empty title="No policies">A policy says what tokens may do. You see those of your own token, and management sees all.</Empty>}
+          empty={<Empty title="No policies">Policies define what tokens can do. Without a management token, you see only your own.</Empty>}
           columns={[
             { title: "Name", cell: (row) => <b class="wrap">{row.Name}</b>, sort: (row) => row.Name },
             { title: "Description", cell: (row) => <span class="wrap">{row.Description}</span>, minor: true },
-            { title: "Of tasks of", cell: (row) => (row.JobACL?.JobID ? `${row.JobACL.Namespace}/${row.JobACL.JobID}` : "–"), minor: true },
+            { title: "Bound to", cell: (row) => (row.JobACL?.JobID ? `${row.JobACL.Namespace}/${row.JobACL.JobID}` : "–"), minor: true },
             {
               title: "Actions",
               silent: true,
@@ -55,10 +55,10 @@ export function Policies() {
                     run={async () => {
                       await remove(path`/v1/acl/policy/${row.Name}`);
                       live.reload();
-                      return `${row.Name} is deleted`;
+                      return `Deleted ${row.Name}`;
                     }}
                   >
-                    <p>Tokens that have it lose these rights at once.</p>
+                    <p>Tokens with this policy lose its permissions immediately.</p>
                   </Action>
                 </div>
               ),
@@ -78,7 +78,7 @@ function Edit({ policy, done }: { policy?: Row; done: () => void }) {
     const id = policy?.Name ?? name.value.trim();
     await put(path`/v1/acl/policy/${id}`, { Name: id, Description: description.value, Rules: rules.value, JobACL: policy?.JobACL ?? null });
     done();
-    return `${id} is saved`;
+    return `Saved ${id}`;
   };
   return (
     <Action
@@ -99,7 +99,7 @@ function Edit({ policy, done }: { policy?: Row; done: () => void }) {
   );
 }
 
-/** Reads the rules when the dialog opens: lists do not have them. */
+/** Fetch the rules when the dialog opens, because the list omits them. */
 function Rules({ name, rules }: { name: string; rules: Signal<string> }) {
   const failure = useSignal("");
   useEffect(() => {

@@ -1,4 +1,4 @@
-/** Roles: policies under one name, for people with the same work. */
+/** ACL roles. */
 import { useSignal } from "@preact/signals";
 import { path, put, remove } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
@@ -27,7 +27,7 @@ export function Roles() {
           rowKey={(role) => role.ID}
           order="Name"
           tools={<Edit done={live.reload} />}
-          empty={<Empty title="No roles">A change of a role changes what all its tokens may do. You see those of your own token.</Empty>}
+          empty={<Empty title="No roles">A role groups policies for many tokens. Without a management token, you see only your own.</Empty>}
           columns={[
             { title: "Name", cell: (role) => <b class="wrap">{role.Name}</b>, sort: (role) => role.Name },
             { title: "Policies", cell: (role) => <span class="wrap">{policiesOf(role).join(", ")}</span> },
@@ -47,10 +47,10 @@ export function Roles() {
                     run={async () => {
                       await remove(path`/v1/acl/role/${role.ID}`);
                       live.reload();
-                      return `${role.Name} is deleted`;
+                      return `Deleted ${role.Name}`;
                     }}
                   >
-                    <p>Tokens that have it lose its policies at once.</p>
+                    <p>Tokens with this role lose its policies immediately.</p>
                   </Action>
                 </div>
               ),
@@ -71,7 +71,7 @@ function Edit({ role, done }: { role?: Role; done: () => void }) {
     const wanted = { ID: role?.ID, Name: name.value.trim(), Description: description.value, Policies: chosen.value.map((Name) => ({ Name })) };
     await put(role ? path`/v1/acl/role/${role.ID}` : "/v1/acl/role", wanted);
     done();
-    return `${wanted.Name} is saved`;
+    return `Saved ${wanted.Name}`;
   };
   return (
     <Action

@@ -1,4 +1,4 @@
-/** Tokens: make one, whose secret is shown once, and revoke others. */
+/** Create and revoke ACL tokens. */
 import { useSignal } from "@preact/signals";
 import { path, put, remove } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
@@ -20,8 +20,8 @@ export function Tokens() {
   return (
     <>
       {made.value && (
-        <Dialog title={`The secret of ${made.value.Name || "the new token"}`} close={() => (made.value = undefined)}>
-          <p>Copy it now: this page does not show it again. Whoever has it may do what the token may.</p>
+        <Dialog title={`Secret for ${made.value.Name || "the new token"}`} close={() => (made.value = undefined)}>
+          <p>Copy it now, because it will not be shown again. Keep it as safe as a password.</p>
           <Code text={made.value.SecretID} label="Secret ID" />
           <div class="buttons">
             <button type="button" class="primary" onClick={() => (made.value = undefined)}>
@@ -51,14 +51,14 @@ export function Tokens() {
                 title: "Name",
                 cell: (token) => (
                   <>
-                    <b class="wrap">{token.Name || "without a name"}</b> <code class="quiet">{token.AccessorID.slice(0, 8)}</code>
+                    <b class="wrap">{token.Name || "unnamed"}</b> <code class="quiet">{token.AccessorID.slice(0, 8)}</code>
                   </>
                 ),
                 sort: (token) => token.Name,
               },
-              { title: "May do", cell: (token) => <span class="wrap">{rightsOf(token)}</span>, sort: rightsOf },
-              { title: "Ends", cell: (token) => (token.ExpirationTime ? <Time ns={ns(token.ExpirationTime)} /> : "never"), sort: (token) => ns(token.ExpirationTime) || Infinity, minor: true },
-              { title: "Made", cell: (token) => <Time ns={ns(token.CreateTime)} />, sort: (token) => ns(token.CreateTime), minor: true },
+              { title: "Permissions", cell: (token) => <span class="wrap">{rightsOf(token)}</span>, sort: rightsOf },
+              { title: "Expires", cell: (token) => (token.ExpirationTime ? <Time ns={ns(token.ExpirationTime)} /> : "never"), sort: (token) => ns(token.ExpirationTime) || Infinity, minor: true },
+              { title: "Created", cell: (token) => <Time ns={ns(token.CreateTime)} />, sort: (token) => ns(token.CreateTime), minor: true },
               {
                 title: "Actions",
                 silent: true,
@@ -73,13 +73,13 @@ export function Tokens() {
                       run={async () => {
                         await remove(path`/v1/acl/token/${token.AccessorID}`);
                         live.reload();
-                        return `${token.Name || "The token"} is revoked`;
+                        return `Revoked ${token.Name || "the token"}`;
                       }}
                     >
                       <p>
                         {token.AccessorID === self.data?.AccessorID
-                          ? "This is the token that you are signed in with: you are signed out then."
-                          : "Whoever uses it is refused from now on."}
+                          ? "You are signed in with this token, so you will be signed out."
+                          : "Requests that use this token will be denied."}
                       </p>
                     </Action>
                   </div>
@@ -94,9 +94,9 @@ export function Tokens() {
 }
 
 function rightsOf(token: Row): string {
-  if (token.Type === "management") return "everything";
+  if (token.Type === "management") return "management (full access)";
   const names = [...(token.Policies ?? []), ...(token.Roles ?? []).map((role) => `role ${role.Name}`)];
-  return names.join(", ") || "nothing";
+  return names.join(", ") || "none";
 }
 
 function NewToken({ done }: { done: (token: Token) => void }) {
@@ -120,15 +120,15 @@ function NewToken({ done }: { done: (token: Token) => void }) {
     name.value = "";
   };
   return (
-    <Action label="New token" primary ask="New token" confirm="Make it" run={run}>
+    <Action label="New token" primary ask="New token" confirm="Create token" run={run}>
       <div class="form">
         <Field label="Name" value={name} required />
         <Choice
-          label="May do"
+          label="Permissions"
           value={type}
           options={[
-            ["client", "what its policies permit"],
-            ["management", "everything"],
+            ["client", "limited by its policies"],
+            ["management", "management (full access)"],
           ]}
         />
         {type.value === "client" && (
@@ -138,7 +138,7 @@ function NewToken({ done }: { done: (token: Token) => void }) {
           </>
         )}
         <Choice
-          label="Ends"
+          label="Expires"
           value={ends}
           options={[
             ["1h", "after an hour"],

@@ -1,4 +1,4 @@
-/** The directories and files of an allocation. */
+/** The allocation file browser. */
 import { useSignal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import { ApiError, fetchRaw, path, withQuery } from "../../api/client.ts";
@@ -85,7 +85,7 @@ function Directory({ id, place }: { id: string; place: string }) {
             },
             { title: "Size", cell: (entry) => (entry.IsDir ? "–" : bytes(entry.Size)), sort: (entry) => entry.Size, right: true },
             {
-              title: "Changed",
+              title: "Modified",
               cell: (entry) => <Time ns={Date.parse(entry.ModTime) * 1e6} />,
               sort: (entry) => Date.parse(entry.ModTime),
             },
@@ -109,7 +109,7 @@ function File({ id, place, entry }: { id: string; place: string; entry: Entry })
       const response = await fetchRaw(url, { signal: control.signal });
       const isText = response.headers.get("Content-Type")?.startsWith("text/");
       text.value = isText || entry.Size === 0 ? await response.text() : undefined;
-      if (!isText && entry.Size > 0) failure.value = new ApiError(0, "This file holds no text: download it to look at it");
+      if (!isText && entry.Size > 0) failure.value = new ApiError(0, "This is a binary file. Download it to view it");
     };
     [text.value, failure.value] = [undefined, undefined];
     read().catch((cause: unknown) => {
@@ -133,8 +133,8 @@ function File({ id, place, entry }: { id: string; place: string; entry: Entry })
         )}
         <span class="hint">
           {bytes(entry.Size)}
-          {entry.Size > SHOWN_BYTES && `; ${bytes(SHOWN_BYTES)} are shown, ${fromStart.value ? "the first" : "the last"}`}
-          {entry.Size > DOWNLOAD_BYTES && ". It is too large for a browser: read it with nomadpy alloc fs"}
+          {entry.Size > SHOWN_BYTES && `; showing the ${fromStart.value ? "first" : "last"} ${bytes(SHOWN_BYTES)}`}
+          {entry.Size > DOWNLOAD_BYTES && ". It is too large for the browser. Use nomadpy alloc fs"}
         </span>
       </div>
       {failure.value &&

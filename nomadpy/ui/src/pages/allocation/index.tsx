@@ -21,7 +21,7 @@ import { Terminal } from "./terminal.tsx";
 
 export interface AllocationPartProps {
   alloc: Allocation;
-  /** The task that is chosen in the address, or the first one. */
+  /** The task selected in the URL, or the first one. */
   task: string;
 }
 
@@ -39,7 +39,7 @@ export default function AllocationPage({ params }: PageProps) {
   const [part, , Part] = PARTS.find(([name]) => name === said) ?? PARTS[0]!;
   const alloc = live.data;
   const tasks = Object.keys(alloc?.TaskStates ?? alloc?.AllocatedResources?.Tasks ?? {}).sort(mainFirst(alloc));
-  // Links of Nomad name a task in the place of a part.
+  // Nomad's links have a task name where we have a tab.
   const wanted = currentQuery.value.get("task") ?? said;
   const task = tasks.includes(wanted) ? wanted : (tasks[0] ?? "");
   const base = allocationLink(id);
@@ -67,11 +67,11 @@ export default function AllocationPage({ params }: PageProps) {
   );
 }
 
-/** Tasks that only prepare or accompany come after the others. */
+/** List lifecycle tasks after the main ones. */
 function mainFirst(alloc: Allocation | undefined): (a: string, b: string) => number {
   const group = alloc?.Job?.TaskGroups?.find((one) => one.Name === alloc.TaskGroup);
-  const beside = new Set((group?.Tasks ?? []).filter((task) => task.Lifecycle).map((task) => task.Name));
-  return (a, b) => Number(beside.has(a)) - Number(beside.has(b)) || a.localeCompare(b);
+  const lifecycle = new Set((group?.Tasks ?? []).filter((task) => task.Lifecycle).map((task) => task.Name));
+  return (a, b) => Number(lifecycle.has(a)) - Number(lifecycle.has(b)) || a.localeCompare(b);
 }
 
 function Summary({ alloc }: { alloc: Allocation }) {
@@ -111,15 +111,14 @@ function Actions({ alloc }: { alloc: Allocation }) {
     <>
       <Action
         label="Restart"
-        ask={`Restart the tasks of ${alloc.Name}?`}
+        ask={`Restart the tasks in ${alloc.Name}?`}
         run={async () => {
           await put(path`/v1/client/allocation/${alloc.ID}/restart`, { AllTasks: all.value });
-          return `${alloc.Name} restarts`;
+          return `Restarting ${alloc.Name}`;
         }}
       >
         <label>
-          <input type="checkbox" checked={all.value} onChange={(event) => (all.value = event.currentTarget.checked)} /> also
-          tasks that have ended
+          <input type="checkbox" checked={all.value} onChange={(event) => (all.value = event.currentTarget.checked)} /> include tasks that have exited
         </label>
       </Action>
       <Action
@@ -128,10 +127,10 @@ function Actions({ alloc }: { alloc: Allocation }) {
         ask={`Stop ${alloc.Name}?`}
         run={async () => {
           await put(path`/v1/allocation/${alloc.ID}/stop`);
-          return `${alloc.Name} stops`;
+          return `Stopping ${alloc.Name}`;
         }}
       >
-        <p>Another allocation takes its place, maybe on another node.</p>
+        <p>A new allocation will replace it, possibly on another node.</p>
       </Action>
     </>
   );

@@ -1,4 +1,4 @@
-/** The log of a task, as it grows. */
+/** A task's live log. */
 import { path, withQuery } from "../../api/client.ts";
 import { LogView } from "../../components/log-view.tsx";
 import { currentQuery, setQuery } from "../../router.ts";
@@ -20,7 +20,7 @@ export function Logs({ alloc, task }: AllocationPartProps) {
   );
   return (
     <LogView url={withQuery(path`/v1/client/fs/logs/${alloc.ID}`, query)} label={`${kind} of ${task}`} tools={choice}>
-      All of it, on the command line:{" "}
+      For the full log, run{" "}
       <code>
         nomadpy alloc logs {kind === "stderr" ? "-stderr " : ""}
         {alloc.ID.slice(0, 8)} {task}

@@ -1,4 +1,4 @@
-/** What an allocation uses and has, and what happened to its tasks. */
+/** An allocation's resource usage, details and task events. */
 import type { Allocation, TaskState } from "../../api/types.ts";
 import { Time } from "../../components/figures.tsx";
 import { Box, Facts } from "../../components/page.tsx";
@@ -19,27 +19,27 @@ export function Overview({ alloc }: AllocationPartProps) {
         <p class="notice">
           <Mark tone="bad" />
           <span>
-            {alloc.ClientDescription || "A task has failed"}. Its <a href={`${allocationLink(alloc.ID)}/logs`}>logs</a> may say why.
+            {alloc.ClientDescription || "A task has failed"}. Check its <a href={`${allocationLink(alloc.ID)}/logs`}>logs</a> for the cause.
           </span>
         </p>
       )}
       {alloc.ClientStatus === "running" && <Usage alloc={alloc} />}
       {states.length === 0 && (
-        <Empty title="No task has begun">The node has not reported anything yet. {alloc.ClientDescription}</Empty>
+        <Empty title="No tasks have started">The node has not reported anything yet. {alloc.ClientDescription}</Empty>
       )}
       {states.map(([name, state]) => (
         <TaskBox key={name} name={name} state={state} alloc={alloc} />
       ))}
-      <Box title="About this allocation">
+      <Box title="Allocation details">
         <Facts
           facts={[
             ["ID", <code>{alloc.ID}</code>],
             ["Group", alloc.TaskGroup],
             ["Disk", mebibytes(alloc.AllocatedResources?.Shared?.DiskMB ?? 0)],
             ...ports.map((port): [string, string] => [`Port ${port.Label}`, `${port.HostIP}:${port.Value}`]),
-            ["Wanted", alloc.DesiredDescription || alloc.DesiredStatus],
+            ["Desired", alloc.DesiredDescription || alloc.DesiredStatus],
             [
-              "Before it",
+              "Previous allocation",
               alloc.PreviousAllocation && (
                 <a href={allocationLink(alloc.PreviousAllocation)}>{shortId(alloc.PreviousAllocation)}</a>
               ),

@@ -1,4 +1,4 @@
-/** A terminal whose other end is a process in a task: xterm.js over the websocket of `exec`. */
+/** A terminal connected to a process in a task, using xterm.js and the `exec` WebSocket. */
 import { FitAddon } from "@xterm/addon-fit";
 import { Terminal } from "@xterm/xterm";
 import "@xterm/xterm/css/xterm.css";
@@ -7,7 +7,7 @@ interface ShellOptions {
   element: HTMLElement;
   url: string;
   token: string;
-  /** How often the node is told that somebody is there. */
+  /** The keepalive interval. */
   aliveMs: number;
   ended: (why: string) => void;
 }
@@ -19,7 +19,7 @@ interface Frame {
   result?: { exit_code?: number };
 }
 
-/** Open it, and return what ends it. */
+/** Open the terminal, and return a function that closes it. */
 export function openShell({ element, url, token, aliveMs, ended }: ShellOptions): () => void {
   const terminal = new Terminal({ cursorBlink: true, fontSize: 13, screenReaderMode: true, theme: { background: "#10131a" } });
   const fit = new FitAddon();
@@ -43,15 +43,15 @@ export function openShell({ element, url, token, aliveMs, ended }: ShellOptions)
     for (const part of [frame.stdout, frame.stderr]) {
       if (part?.data) terminal.write(Uint8Array.from(atob(part.data), (letter) => letter.charCodeAt(0)));
     }
-    if (frame.exited) exit = `The command has ended with code ${frame.result?.exit_code ?? 0}.`;
+    if (frame.exited) exit = `The command exited with code ${frame.result?.exit_code ?? 0}.`;
   };
   socket.onclose = (event) => {
-    ended(exit || event.reason || "The connection to the task has ended.");
+    ended(exit || event.reason || "The connection to the task was closed.");
     terminal.options.disableStdin = true;
   };
   terminal.onData((text) => send({ stdin: { data: encoded(text) } }));
   terminal.onResize(size);
-  // Keyboard users can leave the terminal again.
+  // Let keyboard users move focus out of the terminal.
   terminal.attachCustomKeyEventHandler((event) => !(event.key === "Tab" && event.shiftKey));
   const alive = setInterval(() => send({}), aliveMs);
   const sized = new ResizeObserver(() => fit.fit());

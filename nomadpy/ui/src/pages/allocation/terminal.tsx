@@ -1,4 +1,4 @@
-/** A shell in a task. The library of the terminal is loaded when one is opened. */
+/** The terminal tab. xterm.js is loaded on first use. */
 import { useSignal } from "@preact/signals";
 import { useEffect, useRef } from "preact/hooks";
 import { path, withQuery } from "../../api/client.ts";
@@ -13,7 +13,7 @@ export function Terminal({ alloc, task }: AllocationPartProps) {
   const command = useSignal(SHELLS[0]!);
   const opened = useSignal("");
   if (alloc.TaskStates?.[task]?.State !== "running") {
-    return <Empty title={`${task || "This task"} does not run`}>A terminal can be opened in a running task only.</Empty>;
+    return <Empty title={`${task || "This task"} is not running`}>You can open a terminal only in a running task.</Empty>;
   }
   if (opened.value) {
     return <Shell key={task} id={alloc.ID} task={task} command={opened.value} close={() => (opened.value = "")} />;
@@ -79,10 +79,10 @@ function Shell({ id, task, command, close }: ShellProps) {
     <>
       <div ref={place} class="shell" />
       <p class="hint" role="status">
-        {ended.value || "The session ends when you leave this page. Shift-Tab leaves the terminal."}
+        {ended.value || "The session ends when you leave this page. Press Shift-Tab to move focus out of the terminal."}
       </p>
       <button type="button" onClick={close}>
-        {ended.value ? "Open another" : "End the session"}
+        {ended.value ? "Reconnect" : "End session"}
       </button>
     </>
   );

@@ -1,4 +1,4 @@
-/** What an allocation uses of CPU and memory, measured while the page is open. */
+/** An allocation's CPU and memory usage, sampled while the page is open. */
 import { useSignal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import { get, path } from "../../api/client.ts";
@@ -45,7 +45,7 @@ export function Usage({ alloc }: { alloc: Allocation }) {
       control.abort();
     };
   }, [alloc.ID]);
-  if (failure.value && !series.value[0].length) return <p class="hint">No figures of its use: {failure.value}</p>;
+  if (failure.value && !series.value[0].length) return <p class="hint">Usage data is unavailable: {failure.value}</p>;
   const tasks = Object.values(alloc.AllocatedResources?.Tasks ?? {});
   const [times, cpu, memory] = series.value;
   return (

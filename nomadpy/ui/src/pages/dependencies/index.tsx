@@ -1,4 +1,4 @@
-/** Which jobs wait for which. */
+/** The job dependency graph. */
 import { withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { Box, Head } from "../../components/page.tsx";
@@ -13,7 +13,7 @@ import "./dependencies.css";
 import { type Graph, type GraphEdge, keyOf, layersOf, type Place, wayOf } from "./layers.ts";
 
 const [WIDTH, HEIGHT, ACROSS, DOWN, EDGE] = [170, 44, 70, 14, 8];
-/** A larger picture helps nobody; the table has them all. */
+/** A larger graph is unreadable, and the table lists every dependency. */
 const MOST_DRAWN = 150;
 const EDGES: Record<string, Tone> = { holds: "good", waits: "progress", failed: "bad" };
 
@@ -30,13 +30,12 @@ export default function Dependencies() {
               {(graph.Nodes ?? []).length <= MOST_DRAWN && <Picture graph={graph} />}
               <Box title="Conditions">
                 <Conditions edges={graph.Edges} />
-                {graph.LeftOut > 0 && <p class="hint">{plural(graph.LeftOut, "job")} more are left out: choose a namespace.</p>}
+                {graph.LeftOut > 0 && <p class="hint">{plural(graph.LeftOut, "job")} more are not shown. Select a namespace to narrow the list.</p>}
               </Box>
             </>
           ) : (
-            <Empty title="No job waits for another one">
-              A <code>depends_on</code> block in a job or a group makes it wait until another job is complete, healthy or running. You see
-              jobs of namespaces where your token has <code>read-job</code>.
+            <Empty title="No job dependencies">
+              A <code>depends_on</code> block makes a job or group wait until another job is complete, healthy or running. You can see jobs in namespaces where your token has <code>read-job</code>.
             </Empty>
           )
         }
@@ -92,7 +91,7 @@ function Picture({ graph }: { graph: Graph }) {
   const width = Math.max(...all.map(x)) + WIDTH + EDGE;
   const height = Math.max(...all.map(y)) + HEIGHT + EDGE;
   return (
-    <div class="graph" tabIndex={0} role="region" aria-label="Picture of the dependencies; the table below says the same">
+    <div class="graph" tabIndex={0} role="region" aria-label="Dependency graph. The table below has the same information">
       <svg width={width} height={height} viewBox={`0 0 ${width} ${height}`}>
         {(graph.Edges ?? []).map((edge) => {
           const way = wayOf(places, edge);

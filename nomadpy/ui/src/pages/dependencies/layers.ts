@@ -1,4 +1,4 @@
-/** Where the jobs of a dependency graph stand: what others wait for comes first. Pure. */
+/** Lay out a dependency graph in layers, with dependencies first. Pure. */
 export interface GraphNode {
   Namespace: string;
   JobID: string;
@@ -29,26 +29,26 @@ export interface Graph {
 export const keyOf = (namespace: string, job: string): string => `${namespace}/${job}`;
 
 export interface Place {
-  /** Without one it is a free place, through which an arrow passes between jobs. */
+  /** An empty slot leaves space for an arrow to pass between jobs. */
   node?: GraphNode;
   layer: number;
   row: number;
 }
 
-/** The layer of a job is one more than the last of those it waits for. Within a layer jobs stand near to those. */
+/** A job's layer is one more than that of its deepest dependency. Within a layer, jobs are placed near their dependencies. */
 export function layersOf(graph: Graph): Map<string, Place> {
   const nodes = new Map((graph.Nodes ?? []).map((node) => [keyOf(node.Namespace, node.JobID), node]));
   const before = new Map<string, string[]>();
   for (const edge of graph.Edges ?? []) {
     const [from, to] = [keyOf(edge.OnNamespace, edge.DependsOn), keyOf(edge.Namespace, edge.JobID)];
-    // Groups of one job wait for each other within it.
+    // Ignore dependencies between groups of the same job.
     if (from !== to && nodes.has(from)) before.set(to, [...(before.get(to) ?? []), from]);
   }
   const layers = new Map<string, number>();
   const layer = (key: string, above: Set<string>): number => {
     const known = layers.get(key);
     if (known !== undefined) return known;
-    // The servers refuse circles; one must not end the page all the same.
+    // The servers reject cycles, but one must not crash the page.
     if (above.has(key)) return 0;
     above.add(key);
     const found = Math.max(-1, ...(before.get(key) ?? []).map((other) => layer(other, above))) + 1;
@@ -85,7 +85,7 @@ export function layersOf(graph: Graph): Map<string, Place> {
 
 const passOf = (from: string, to: string, layer: number): string => `${from} > ${to} @${layer}`;
 
-/** The places that the arrow of an edge joins; undefined when it has none. */
+/** The slots that an edge connects, or undefined if it is not drawn. */
 export function wayOf(places: Map<string, Place>, edge: GraphEdge): Place[] | undefined {
   const [from, to] = [keyOf(edge.OnNamespace, edge.DependsOn), keyOf(edge.Namespace, edge.JobID)];
   const [first, last] = [places.get(from), places.get(to)];

@@ -1,7 +1,7 @@
-/** Events as lines for people: what they are about, and where that is shown. Pure. */
+/** Format events for display, with a link to the affected object. Pure. */
 import type { ClusterEvent } from "../../api/topics.ts";
 
-/** What is most worth knowing of an object, by topic. */
+/** The most useful fields of an object, by topic. */
 const ABOUT: Record<string, string[]> = {
   Job: ["Type", "Status", "Version"],
   Evaluation: ["JobID", "TriggeredBy", "Status"],
@@ -19,21 +19,21 @@ const objectOf = (event: ClusterEvent): Record<string, unknown> => {
   return typeof object === "object" && object !== null ? (object as Record<string, unknown>) : {};
 };
 
-/** What the object is called. */
+/** The object's display name. */
 export function nameOf(event: ClusterEvent): string {
   const name = event.Topic === "Service" ? objectOf(event)["ServiceName"] : undefined;
   if (typeof name === "string") return name;
   return /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/.test(event.Key) ? event.Key.slice(0, 8) : event.Key;
 }
 
-/** When one entry of the log was written, in nanoseconds since 1970, if one of its objects tells; else 0. */
+/** The time of a log entry in Unix nanoseconds, taken from one of its objects, or 0 if none has one. */
 export function happened(events: readonly ClusterEvent[]): number {
   return Math.max(0, ...events.map(told));
 }
 
 function told(event: ClusterEvent): number {
   const object = objectOf(event);
-  // What is gone tells of an earlier change.
+  // A deleted object's timestamp is from an earlier change.
   if (object["ModifyIndex"] !== event.Index) return 0;
   let when = object["ModifyTime"];
   if (event.Topic === "Job") when = object["JobModifyIndex"] === event.Index ? object["SubmitTime"] : 0;
@@ -50,7 +50,7 @@ export function summary(event: ClusterEvent): string {
     .join(", ");
 }
 
-/** The page of what changed: its kind and names, as the functions of router.ts want them. */
+/** The page of the changed object, as arguments for the functions in router.ts. */
 export function subject(event: ClusterEvent): { kind: "job" | "allocation" | "node" | "service"; id: string } | undefined {
   const object = objectOf(event);
   const job = event.Topic === "Job" ? event.Key : object["JobID"];
@@ -60,7 +60,7 @@ export function subject(event: ClusterEvent): { kind: "job" | "allocation" | "no
   return typeof job === "string" && job ? { kind: "job", id: job } : undefined;
 }
 
-/** Whether an event has all words, in any case. */
+/** Whether an event contains all of the words, ignoring case. */
 export function fits(event: ClusterEvent, words: string): boolean {
   const wanted = words.toLowerCase().split(/\s+/).filter(Boolean);
   if (!wanted.length) return true;

@@ -1,4 +1,4 @@
-/** The newest events, as they happen. */
+/** A live feed of the newest events. */
 import { type Signal, useSignal } from "@preact/signals";
 import { useEffect, useRef } from "preact/hooks";
 import { ApiError, fetchRaw, request, withQuery } from "../../api/client.ts";
@@ -6,25 +6,25 @@ import { type ClusterEvent, isNamespaced, RECENT } from "../../api/topics.ts";
 import { happened } from "./event-text.ts";
 
 export const MOST = 500;
-/** Those of namespaces, for tokens that may not have all. */
+/** Namespaced topics, for tokens that cannot read all of them. */
 const OF_JOBS = ["Job", "Evaluation", "Allocation", "Deployment", "Service"];
 const RETRY_MS = 3000;
-/** How often at most the page changes. */
+/** The minimum time between renders. */
 const SHOW_MS = 250;
 
 export interface SeenEvent extends ClusterEvent {
-  /** When it happened, in nanoseconds since 1970; 0 when nobody tells. */
+  /** The event time in Unix nanoseconds, or 0 if unknown. */
   When: number;
 }
 
 export interface EventFeed {
   events: SeenEvent[];
   error: ApiError | undefined;
-  /** Everything was asked for, and the token may have only what is of namespaces: why. */
+  /** Why the feed fell back to namespaced topics. */
   partly: string;
 }
 
-/** topic "": all that the token may have. While paused, events are kept and come afterwards. */
+/** An empty topic means everything that the token can read. Events are buffered while paused. */
 export function useEvents(topic: string, namespace: string, paused: Signal<boolean>): EventFeed {
   const shown = useSignal<EventFeed>({ events: [], error: undefined, partly: "" });
   const kept = useRef<SeenEvent[]>([]);
@@ -62,7 +62,7 @@ export function useEvents(topic: string, namespace: string, paused: Signal<boole
           await follow();
         } catch (cause) {
           if (signal.aborted) return;
-          const error = cause instanceof ApiError ? cause : new ApiError(0, "the connection broke");
+          const error = cause instanceof ApiError ? cause : new ApiError(0, "the connection was lost");
           if (error.status === 403 && topics[0] === "*") {
             topics = OF_JOBS;
             shown.value = { ...shown.peek(), partly: error.message };
@@ -83,7 +83,7 @@ export function useEvents(topic: string, namespace: string, paused: Signal<boole
   return shown.value;
 }
 
-/** The index of the newest change of jobs and allocations, as far as the token may read them. */
+/** The index of the latest job or allocation change that the token can read. */
 async function newestIndex(signal: AbortSignal): Promise<number> {
   const urls = ["/v1/evaluations", "/v1/allocations"].map((url) => withQuery(url, { namespace: "*", per_page: 1 }));
   const indexes = await Promise.all(urls.map((url) => request(url, { signal }).then((reply) => reply.index, () => 0)));

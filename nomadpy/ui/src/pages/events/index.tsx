@@ -1,4 +1,4 @@
-/** What happens in the cluster, as it happens. */
+/** The live events page. */
 import { useSignal } from "@preact/signals";
 import type { ClusterEvent } from "../../api/topics.ts";
 import { Time } from "../../components/figures.tsx";
@@ -30,9 +30,9 @@ export default function Events() {
       <Head title="Events" />
       <div class="table-tools">
         <label>
-          <span class="hidden">Kind</span>
+          <span class="hidden">Topic</span>
           <select value={topic} onChange={(event) => setQuery({ topic: event.currentTarget.value })}>
-            <option value="">All kinds</option>
+            <option value="">All topics</option>
             {TOPICS.map((name) => (
               <option key={name} value={name}>
                 {name}
@@ -48,18 +48,18 @@ export default function Events() {
           onInput={(event) => setQuery({ filter: event.currentTarget.value })}
         />
         <button type="button" aria-pressed={paused.value} onClick={() => (paused.value = !paused.value)}>
-          {paused.value ? "Go on" : "Pause"}
+          {paused.value ? "Resume" : "Pause"}
         </button>
       </div>
       {partly && (
         <p class="notice">
-          You see events of jobs and services only. {partly} for all of them; choose a kind to see why it is missing.
+          Showing only job and service events. {partly} for the other topics. Select a topic to see which permission it requires.
         </p>
       )}
       {error && <Refusal error={error} />}
       {!error && !found.length && (
-        <Empty title={events.length ? `Of the newest ${plural(events.length, "event")} none fits` : "Nothing has happened lately"}>
-          New ones show here as they happen.
+        <Empty title={events.length ? `No matches in the last ${plural(events.length, "event")}` : "No recent events"}>
+          New events will appear here.
         </Empty>
       )}
       <ol class="stream">
@@ -69,7 +69,7 @@ export default function Events() {
       </ol>
       {found.length > 0 && (
         <p class="hint">
-          {found.length > SHOWN ? `The newest ${SHOWN} are shown. ` : ""}The page keeps {MOST}. All that the servers still have:{" "}
+          {found.length > SHOWN ? `Showing the newest ${SHOWN}. ` : ""}This page keeps {MOST}. For everything that the servers have retained, run{" "}
           <code>nomadpy event stream{topic && ` ${topic}`}</code>
         </p>
       )}

@@ -1,4 +1,4 @@
-/** The faults that nodes carry out on purpose, and a button that stops each. */
+/** The list of active injected faults, each with a stop button. */
 import { path, remove } from "../../api/client.ts";
 import { Action } from "../../components/dialog.tsx";
 import { Head } from "../../components/page.tsx";
@@ -14,7 +14,7 @@ export default function Faults() {
   const stop = async (fault: Fault) => {
     await remove(path`/v1/agent/faults/${fault.ID}`);
     live.reload();
-    return `${named(fault)} is undone.`;
+    return `Stopped ${named(fault)}.`;
   };
   return (
     <>
@@ -29,14 +29,14 @@ export default function Faults() {
               columns={[
                 { title: "Node", cell: (fault) => <b>{fault.Node}</b>, sort: (fault) => fault.Node },
                 { title: "Fault", cell: (fault) => `${fault.Fault} ${fault.Amount}`, sort: (fault) => fault.Fault },
-                { title: "Lasts", cell: (fault) => duration(fault.Duration / 1e9), right: true, minor: true },
+                { title: "Duration", cell: (fault) => duration(fault.Duration / 1e9), right: true, minor: true },
                 { title: "Ends in", cell: (fault) => duration(fault.Remaining / 1e9), sort: (fault) => fault.Remaining, right: true, minor: true },
                 { title: "Action", cell: (fault) => <Action label="Stop" name={`Stop ${named(fault)}`} run={() => stop(fault)} />, right: true },
               ]}
             />
           ) : (
-            <Empty title="No faults run">
-              <code>nomadpy chaos</code> has nodes break themselves for a time, and measures how your service stands it.
+            <Empty title="No active faults">
+              <code>nomadpy chaos</code> injects temporary faults into nodes and measures how your service handles them.
             </Empty>
           )
         }

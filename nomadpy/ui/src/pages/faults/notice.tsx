@@ -1,4 +1,4 @@
-/** Tell whoever looks for the cause of trouble that some of it is on purpose. */
+/** A banner that warns anyone who is troubleshooting that faults are being injected. */
 import { Mark } from "../../components/status.tsx";
 import { plural } from "../../format.ts";
 import { BASE } from "../../router.ts";
@@ -11,7 +11,7 @@ export function FaultNotice() {
     <p class="notice">
       <Mark tone="warning" />
       <span>
-        Nodes are broken on purpose: <a href={`${BASE}/faults`}>{plural(count, "running fault")}</a>.
+        Fault injection is in progress: <a href={`${BASE}/faults`}>{plural(count, "active fault")}</a>.
       </span>
     </p>
   );

@@ -1,4 +1,4 @@
-/** The faults that nodes carry out now. They have no events, so the list is read again and again. */
+/** The active faults. They produce no events, so the list is polled. */
 import { type Live, useLive } from "../../api/live.ts";
 import { useEvery } from "../servers/every.ts";
 

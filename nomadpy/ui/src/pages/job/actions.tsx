@@ -1,4 +1,4 @@
-/** What can be done with a whole job. */
+/** Job-level actions. */
 import { useSignal } from "@preact/signals";
 import { get, path, put, remove, request, withQuery } from "../../api/client.ts";
 import type { Allocation, AllocationStub, Job } from "../../api/types.ts";
@@ -20,22 +20,22 @@ export function JobActions({ job }: { job: Job }) {
           ask={`Start ${job.Name} again?`}
           run={async () => {
             await put(withQuery("/v1/jobs", { namespace }), { Job: { ...job, Stop: false } });
-            return `${job.Name} starts`;
+            return `Starting ${job.Name}`;
           }}
         >
-          <p>Its newest version is registered again.</p>
+          <p>Its latest version will be submitted again.</p>
         </Action>
         <Action
-          label="Remove"
+          label="Purge"
           danger
-          ask={`Remove ${job.Name}?`}
+          ask={`Purge ${job.Name}?`}
           run={async () => {
             await remove(withQuery(path`/v1/job/${id}`, { namespace, purge: true }));
             go("/ui/jobs");
-            return `${job.Name} is removed`;
+            return `Purged ${job.Name}`;
           }}
         >
-          <p>Its versions and its history are gone then.</p>
+          <p>This permanently deletes its versions and history.</p>
         </Action>
       </>
     );
@@ -48,7 +48,7 @@ export function JobActions({ job }: { job: Job }) {
           label="Run now"
           run={async () => {
             await put(withQuery(path`/v1/job/${id}/periodic/force`, { namespace }));
-            return `${job.Name} runs once more`;
+            return `Launched ${job.Name}`;
           }}
         />
       )}
@@ -60,10 +60,10 @@ export function JobActions({ job }: { job: Job }) {
         ask={`Stop ${job.Name}?`}
         run={async () => {
           await remove(withQuery(path`/v1/job/${id}`, { namespace }));
-          return `${job.Name} stops`;
+          return `Stopping ${job.Name}`;
         }}
       >
-        <p>{isTemplate ? "It starts nothing more. What runs already goes on." : "All its allocations end. It can be started again."}</p>
+        <p>{isTemplate ? "It will not launch new runs. Runs in progress will continue." : "All of its allocations will stop. You can start it again later."}</p>
       </Action>
     </>
   );
@@ -80,19 +80,19 @@ function Restart({ job }: { job: Job }) {
       await restartAndWait(alloc.ID, signal);
     }
     progress.value = "";
-    return allocs.length ? `${job.Name} is restarted` : `Nothing of ${job.Name} runs`;
+    return allocs.length ? `Restarted ${job.Name}` : `${job.Name} has no running allocations`;
   };
   return (
     <Action label="Restart" ask={`Restart ${job.Name}?`} run={run}>
       <p>
-        Its running tasks are restarted where they are, one allocation after the other. Leave this page open until it is done; Cancel leaves the others as they are.
+        Its tasks will restart in place, one allocation at a time. Keep this page open until it finishes. Canceling skips the remaining allocations.
       </p>
       <p role="status">{progress.value}</p>
     </Action>
   );
 }
 
-/** Restart the tasks that run, and return when all run again. Raises when they do not, or when the signal says so. */
+/** Restart the running tasks and wait until they are running again. Throws if they fail or the signal is aborted. */
 async function restartAndWait(id: string, signal: AbortSignal): Promise<void> {
   const where = path`/v1/allocation/${id}`;
   let { data: alloc, index } = await request<Allocation>(where, { signal });
@@ -105,7 +105,7 @@ async function restartAndWait(id: string, signal: AbortSignal): Promise<void> {
     if (state === "runs" || state === "gone") return;
     if (state === "failed") break;
   }
-  throw new Error(`${alloc.Name} does not run again: it is ${alloc.ClientStatus}. The others were left as they are.`);
+  throw new Error(`${alloc.Name} is ${alloc.ClientStatus} after the restart. The remaining allocations were skipped.`);
 }
 
 function Dispatch({ job }: { job: Job }) {

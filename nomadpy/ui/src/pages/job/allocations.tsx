@@ -1,4 +1,4 @@
-/** All allocations of a job, page by page as the server hands them out: a job may have tens of thousands. */
+/** A job's allocations, paginated by the server because there can be tens of thousands. */
 import { withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";
@@ -23,8 +23,8 @@ export function Allocations({ job }: JobPartProps) {
   return (
     <>
       <div class="table-tools">
-        <Choice label="Status" name="status" all="Every status" values={STATUSES} value={status} />
-        {groups.length > 1 && <Choice label="Group" name="group" all="Every group" values={groups} value={group} />}
+        <Choice label="Status" name="status" all="All statuses" values={STATUSES} value={status} />
+        {groups.length > 1 && <Choice label="Group" name="group" all="All groups" values={groups} value={group} />}
       </div>
       <Loaded live={live}>{(allocs) => <AllocationTable allocs={allocs} />}</Loaded>
       {pages.bar(live.nextToken)}

@@ -12,7 +12,7 @@ import { jobState } from "../../job-state.ts";
 import { jobLink } from "../../router.ts";
 
 export function Children({ job }: { job: Job }) {
-  // Their names hold the time of their start, so the last ones by name are the newest.
+  // Child names contain their launch time, so reverse name order is newest first.
   const query = { namespace: job.Namespace, prefix: `${job.ID}/`, reverse: true };
   const pages = usePages(withQuery("/v1/jobs", query));
   const live = useLive<JobStub[]>(pages.url, ["Job"]);
@@ -28,8 +28,8 @@ export function Children({ job }: { job: Job }) {
             order="-Started"
             text={(one) => one.ID}
             empty={
-              <Empty title="It has not run yet">
-                {job.Periodic ? "It runs when its time has come, or now by the button above." : "Start a run by the button Dispatch above."}
+              <Empty title="No runs yet">
+                {job.Periodic ? "It will run on schedule, or you can select Run now." : "Select Dispatch to start a run."}
               </Empty>
             }
             columns={[

@@ -1,4 +1,4 @@
-/** The job file of a job, and its change: plan, then run. */
+/** View and edit a job's source. */
 import { useSignal } from "@preact/signals";
 import { path, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
@@ -15,7 +15,7 @@ interface Submission {
   VariableFlags: Record<string, string> | null;
 }
 
-/** The variables that the job was made with, as a file. Those of the command line are text, unless they are lists or maps. */
+/** The job's input variables, as a variable file. Command-line values are strings unless they are lists or maps. */
 function variablesOf(submission: Submission | undefined): string {
   const flags = Object.entries(submission?.VariableFlags ?? {});
   const lines = flags.map(([name, value]) => `${name} = ${/^[[{]/.test(value) ? value : JSON.stringify(value)}`);
@@ -27,7 +27,7 @@ export function Definition({ job }: JobPartProps) {
   const query = { namespace: job.Namespace, version: job.Version };
   const live = useLive<Submission>(withQuery(path`/v1/job/${job.ID}/submission`, query), [topicOf("Job", job.ID)]);
   if (!live.data && !live.error) return <p class="quiet loading">Loading…</p>;
-  // A job that a program has registered has no file: its fields are shown instead.
+  // A job submitted through the API has no source, so show its JSON instead.
   const source = live.data?.Source || fileOf(job);
   if (editing.value) {
     return (
@@ -45,7 +45,7 @@ export function Definition({ job }: JobPartProps) {
         <button type="button" class="primary" onClick={() => (editing.value = true)}>
           Edit
         </button>
-        {!live.data?.Source && <span class="hint">This job was registered without a job file, so its fields are shown.</span>}
+        {!live.data?.Source && <span class="hint">This job was submitted without a job file, so its JSON is shown instead.</span>}
       </div>
       <Code text={source} label="Job file" />
     </>

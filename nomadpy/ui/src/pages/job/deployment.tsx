@@ -1,4 +1,4 @@
-/** How far a new version has come, what it waits for, and what can be decided. */
+/** A deployment's progress, what it is waiting for, and its actions. */
 import { path, put } from "../../api/client.ts";
 import type { Deployment, DeploymentGroup } from "../../api/types.ts";
 import { Action } from "../../components/dialog.tsx";
@@ -19,14 +19,14 @@ export function DeploymentBox({ deployment }: { deployment: Deployment }) {
   const active = isActive(deployment);
   return (
     <Box
-      title={active ? `Version ${deployment.JobVersion} is being deployed` : `Deployment of version ${deployment.JobVersion}`}
+      title={active ? `Deploying version ${deployment.JobVersion}` : `Deployment of version ${deployment.JobVersion}`}
       tools={active && <Decisions deployment={deployment} />}
     >
       <p class="facts">
         <Status status={deployment.Status} />
         <span>{deployment.StatusDescription}</span>
         <span>
-          changed <Time ns={deployment.ModifyTime} />
+          updated <Time ns={deployment.ModifyTime} />
         </span>
       </p>
       {active && (
@@ -58,7 +58,7 @@ function Decisions({ deployment }: { deployment: Deployment }) {
           disabled={!groups.some(waitsForPromotion)}
           run={async () => {
             await put(path`/v1/deployment/promote/${id}`, { DeploymentID: id, All: true });
-            return "Promoted: the other allocations follow";
+            return "Promoted the canaries. Updating the remaining allocations";
           }}
         />
       )}
@@ -74,13 +74,13 @@ function Decisions({ deployment }: { deployment: Deployment }) {
         ask={`Fail deployment ${shortId(id)}?`}
         run={async () => {
           await put(path`/v1/deployment/fail/${id}`, {});
-          return "The deployment has failed";
+          return "Marked the deployment as failed";
         }}
       >
         <p>
           {groups.some((group) => group.AutoRevert)
-            ? "The job goes back to its last stable version."
-            : "Nothing more is changed. Allocations of the new version that run go on, but for canaries."}
+            ? "The job will roll back to its last stable version."
+            : "The rollout will stop. Canaries will be stopped, and other new allocations will keep running."}
         </p>
       </Action>
     </div>

@@ -1,4 +1,4 @@
-/** A job: what it does now, and its parts. The address names it as Nomad does, NAME@NAMESPACE. */
+/** The job page. Its URL uses Nomad's NAME@NAMESPACE form. */
 import type { ComponentType } from "preact";
 import { path, withQuery } from "../../api/client.ts";
 import { type Live, useLive } from "../../api/live.ts";

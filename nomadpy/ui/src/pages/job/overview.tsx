@@ -1,4 +1,4 @@
-/** What a job does now: its deployment, its groups with their allocations, and the jobs that it started. */
+/** A job's current state: its deployment, groups, allocations and child jobs. */
 import { useSignal } from "@preact/signals";
 import { useEffect, useMemo } from "preact/hooks";
 import { isCurrent } from "../../allocation-state.ts";
@@ -28,7 +28,7 @@ export function Overview({ job, summary }: JobPartProps) {
   const deployment = useLive<Deployment | null>(withQuery(path`/v1/job/${id}/deployment`, { namespace }), [
     topicOf("Deployment", id),
   ]);
-  // What a batch has completed is its result; of a service it is the past.
+  // Completed allocations are a batch job's result, but only history for a service.
   const past = job.Type.includes("batch") ? ["complete"] : [];
   const filter = where({ JobID: id, ClientStatus: ["running", "pending", "failed", "lost", "unknown", ...past] });
   const query = { namespace, filter, task_states: false, reverse: true, per_page: SHOWN };
@@ -74,7 +74,7 @@ export function Overview({ job, summary }: JobPartProps) {
           </Loaded>
         </Box>
       )}
-      <Box title="About this job">
+      <Box title="Job details">
         {job.UI?.Description && <p class="lines after-text">{job.UI.Description}</p>}
         {links.length > 0 && (
           <p class="facts after-text">
@@ -133,14 +133,14 @@ function Group({ job, group, summary, allocs }: GroupProps) {
     <section class="group">
       <header>
         <h3>{group.Name}</h3>
-        <span class="quiet">{counts.join(", ") || "nothing yet"}</span>
+        <span class="quiet">{counts.join(", ") || "no allocations yet"}</span>
         {!fixed && !job.Stop && job.Status !== "dead" && <Scale job={job} group={group} />}
       </header>
       <AllocationGrid allocs={[...allocs].reverse()} />
       {failed && (
         <p>
-          {failed.Name} {failed.ClientStatus === "lost" ? "was lost with its node" : "has failed"}.{" "}
-          <a href={`${allocationLink(failed.ID)}/logs`}>See its logs</a>
+          {failed.Name} {failed.ClientStatus === "lost" ? "was lost with its node" : "failed"}.{" "}
+          <a href={`${allocationLink(failed.ID)}/logs`}>View logs</a>
         </p>
       )}
       <p class="hint">
@@ -150,22 +150,22 @@ function Group({ job, group, summary, allocs }: GroupProps) {
   );
 }
 
-/** Several presses are one change: each change is a version of the job, and is deployed before the next one is taken. */
+/** Combine rapid clicks into one request, because each change creates a job version and a deployment. */
 function Scale({ job, group }: { job: Job; group: TaskGroup }) {
   const wanted = useSignal<number | undefined>(undefined);
   const count = wanted.value ?? group.Count;
   const send = async (target: number) => {
     const url = withQuery(path`/v1/job/${job.ID}/scale`, { namespace: job.Namespace });
     try {
-      await put(url, { Count: target, Target: { Group: group.Name }, Message: "submitted using the web interface" });
-      announce(`${group.Name} is scaled to ${target}`);
+      await put(url, { Count: target, Target: { Group: group.Name }, Message: "submitted using the web UI" });
+      announce(`Scaled ${group.Name} to ${target}`);
     } catch (cause) {
       wanted.value = undefined;
-      announce(`${group.Name} keeps its count: ${cause instanceof Error ? cause.message : String(cause)}`, "bad");
+      announce(`Could not scale ${group.Name}: ${cause instanceof Error ? cause.message : String(cause)}`, "bad");
     }
   };
   const changes = useMemo(() => settled(TOGETHER_MS, send), [job.ID, job.Namespace, group.Name]);
-  // Whoever leaves the page at once has decided, too.
+  // Send a pending change even if the user leaves the page.
   useEffect(() => changes.flush, [changes]);
   useEffect(() => {
     wanted.value = undefined;
@@ -185,9 +185,9 @@ function Scale({ job, group }: { job: Job; group: TaskGroup }) {
   );
   return (
     <span class="scale" role="group" aria-label={`Count of ${group.Name}`}>
-      {step(-1, "−", `One less of ${group.Name}`, count <= (group.Scaling?.Min ?? 0))}
+      {step(-1, "−", `Scale down ${group.Name}`, count <= (group.Scaling?.Min ?? 0))}
       <output>{count}</output>
-      {step(1, "+", `One more of ${group.Name}`, count >= (group.Scaling?.Max || Infinity))}
+      {step(1, "+", `Scale up ${group.Name}`, count >= (group.Scaling?.Max || Infinity))}
     </span>
   );
 }

@@ -1,4 +1,4 @@
-/** Why a job's allocations are where they are, or nowhere. */
+/** Explain where a job's allocations were placed, or why they were not. */
 import { path, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";

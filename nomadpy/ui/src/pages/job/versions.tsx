@@ -1,4 +1,4 @@
-/** The versions of a job, what each changed, and the way back to one. */
+/** A job's version history, with diffs and a revert button. */
 import { path, put, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";
@@ -20,11 +20,11 @@ export function Versions({ job }: JobPartProps) {
   const { ID: id, Namespace: namespace } = job;
   const url = withQuery(path`/v1/job/${id}/versions`, { namespace, diffs: true });
   const live = useLive<Versions>(url, [topicOf("Job", id)]);
-  // The newest version is the one that the user sees: another change meanwhile is not undone by this.
+  // Enforce the version that the user sees, so that a concurrent change is not overwritten.
   const revert = (version: number, newest: number) => async () => {
     const body = { JobID: id, JobVersion: version, EnforcePriorVersion: newest };
     await put(withQuery(path`/v1/job/${id}/revert`, { namespace }), body);
-    return `${job.Name} goes back to version ${version}`;
+    return `Reverting ${job.Name} to version ${version}`;
   };
   return (
     <Loaded live={live}>
@@ -36,8 +36,8 @@ export function Versions({ job }: JobPartProps) {
               title={`Version ${one.Version}${one.VersionTag ? `: ${one.VersionTag.Name}` : ""}`}
               tools={
                 at > 0 && (
-                  <Action label="Revert" name={`Revert to version ${one.Version}`} ask={`Go back to version ${one.Version}?`} run={revert(one.Version, versions[0]!.Version)}>
-                    <p>A new version is made that equals it, and is deployed as any other.</p>
+                  <Action label="Revert" name={`Revert to version ${one.Version}`} ask={`Revert to version ${one.Version}?`} run={revert(one.Version, versions[0]!.Version)}>
+                    <p>This deploys a copy of it as a new version.</p>
                   </Action>
                 )
               }
@@ -49,7 +49,7 @@ export function Versions({ job }: JobPartProps) {
                 {one.Stable && <span>stable</span>}
                 {one.VersionTag?.Description && <span>{one.VersionTag.Description}</span>}
               </p>
-              {diffs?.[at] ? <Diff diff={diffs[at]} same="Equal to the version before" /> : <p class="quiet">The oldest version that is kept</p>}
+              {diffs?.[at] ? <Diff diff={diffs[at]} same="No changes from the previous version" /> : <p class="quiet">This is the oldest retained version</p>}
             </Box>
           ))}
         </>

@@ -1,4 +1,4 @@
-/** All jobs of the chosen namespace. */
+/** The job list for the selected namespace. */
 import { withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import type { JobStub } from "../../api/types.ts";
@@ -68,7 +68,7 @@ export default function Jobs() {
             order="Name"
             empty={
               <Empty title="No jobs yet">
-                <a href={`${BASE}/jobs/run`}>Write one here</a>, or on the command line: <code>nomadpy job run FILE</code>.
+                <a href={`${BASE}/jobs/run`}>Create a job</a>, or run <code>nomadpy job run FILE</code>.
               </Empty>
             }
           />

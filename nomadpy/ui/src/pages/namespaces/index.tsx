@@ -1,4 +1,4 @@
-/** Namespaces: what keeps the jobs, variables and volumes of teams apart. */
+/** Namespace administration. */
 import { useSignal } from "@preact/signals";
 import { get, path, put, remove } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
@@ -65,10 +65,10 @@ export default function Namespaces() {
                         run={async () => {
                           await remove(path`/v1/namespace/${row.Name}`);
                           live.reload();
-                          return `${row.Name} is deleted`;
+                          return `Deleted ${row.Name}`;
                         }}
                       >
-                        <p>It must be empty: without jobs, volumes and variables.</p>
+                        <p>It must not contain any jobs, volumes or variables.</p>
                       </Action>
                     )}
                   </div>
@@ -84,7 +84,7 @@ export default function Namespaces() {
 
 function drivers({ Capabilities: rules }: Namespace): string {
   if (rules?.EnabledTaskDrivers?.length) return `only ${rules.EnabledTaskDrivers.join(", ")}`;
-  return rules?.DisabledTaskDrivers?.length ? `all but ${rules.DisabledTaskDrivers.join(", ")}` : "all";
+  return rules?.DisabledTaskDrivers?.length ? `all except ${rules.DisabledTaskDrivers.join(", ")}` : "all";
 }
 
 function Edit({ namespace, quotas, done }: { namespace?: Namespace; quotas: string[]; done: () => void }) {
@@ -94,11 +94,11 @@ function Edit({ namespace, quotas, done }: { namespace?: Namespace; quotas: stri
   const known = [...new Set([...quotas, quota.value])].filter(Boolean);
   const run = async () => {
     const id = namespace?.Name ?? name.value.trim();
-    // What this form does not show stays as it is.
+    // Preserve the fields that this form does not show.
     const before = namespace ? await get<object>(path`/v1/namespace/${id}`) : {};
     await put(path`/v1/namespace/${id}`, { ...before, Name: id, Description: description.value, Quota: quota.value });
     done();
-    return `${id} is saved`;
+    return `Saved ${id}`;
   };
   return (
     <Action
@@ -114,7 +114,7 @@ function Edit({ namespace, quotas, done }: { namespace?: Namespace; quotas: stri
         <Field label="Description" value={description} />
         <Choice label="Quota" value={quota} options={[["", "None"], ...known.map((one) => [one, one] as const)]} />
         <p class="hint">
-          Rules for drivers, networks and node pools: <code>nomadpy namespace apply FILE</code>
+          To restrict drivers, networks and node pools, use <code>nomadpy namespace apply FILE</code>
         </p>
       </div>
     </Action>

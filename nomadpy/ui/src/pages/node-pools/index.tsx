@@ -1,4 +1,4 @@
-/** Node pools: which nodes a job may use. */
+/** Node pool administration. */
 import { useSignal } from "@preact/signals";
 import { get, path, put, remove } from "../../api/client.ts";
 import type { NodeRow } from "../../api/cluster-types.ts";
@@ -17,9 +17,9 @@ interface Pool {
 
 const BUILT_IN = ["all", "default"];
 const ALGORITHMS = [
-  ["", "As the cluster"],
-  ["binpack", "binpack: fill nodes one by one"],
-  ["spread", "spread: over all nodes"],
+  ["", "Cluster default"],
+  ["binpack", "binpack: fill one node at a time"],
+  ["spread", "spread: use all nodes evenly"],
   ["balanced", "balanced"],
   ["gpu-aware", "gpu-aware"],
 ] as const;
@@ -39,12 +39,12 @@ export default function NodePools() {
             rowKey={(pool) => pool.Name}
             text={(pool) => `${pool.Name} ${pool.Description}`}
             order="Name"
-            empty={<Empty title="No node pools">You see those for which a policy of your token has a node_pool block.</Empty>}
+            empty={<Empty title="No node pools">You can see only the pools that your token's node_pool rules allow.</Empty>}
             columns={[
               { title: "Name", cell: (pool) => <b class="wrap">{pool.Name}</b>, sort: (pool) => pool.Name },
               { title: "Nodes", cell: (pool) => count(pool.Name) ?? "–", sort: (pool) => count(pool.Name), right: true },
               { title: "Description", cell: (pool) => <span class="wrap">{pool.Description}</span>, minor: true },
-              { title: "Placement", cell: (pool) => pool.SchedulerConfiguration?.SchedulerAlgorithm || "as the cluster", minor: true },
+              { title: "Algorithm", cell: (pool) => pool.SchedulerConfiguration?.SchedulerAlgorithm || "cluster default", minor: true },
               {
                 title: "Actions",
                 silent: true,
@@ -61,10 +61,10 @@ export default function NodePools() {
                         run={async () => {
                           await remove(path`/v1/node/pool/${pool.Name}`);
                           live.reload();
-                          return `${pool.Name} is deleted`;
+                          return `Deleted ${pool.Name}`;
                         }}
                       >
-                        <p>It must have no nodes and no jobs.</p>
+                        <p>It must not contain any nodes or jobs.</p>
                       </Action>
                     </div>
                   ),
@@ -74,7 +74,7 @@ export default function NodePools() {
         )}
       </Loaded>
       <p class="hint after">
-        A node joins a pool by its configuration: <code>client {'{ node_pool = "NAME" }'}</code>
+        To add a node to a pool, configure it with <code>client {'{ node_pool = "NAME" }'}</code>
       </p>
     </>
   );
@@ -90,7 +90,7 @@ function Edit({ pool, done }: { pool?: Pool; done: () => void }) {
     const scheduler = { ...before?.SchedulerConfiguration, SchedulerAlgorithm: algorithm.value };
     await put("/v1/node/pools", { ...before, Name: id, Description: description.value, SchedulerConfiguration: scheduler });
     done();
-    return `${id} is saved`;
+    return `Saved ${id}`;
   };
   return (
     <Action
@@ -104,7 +104,7 @@ function Edit({ pool, done }: { pool?: Pool; done: () => void }) {
       <div class="form">
         {!pool && <Field label="Name" value={name} required />}
         <Field label="Description" value={description} />
-        <Choice label="Placement" value={algorithm} options={[...ALGORITHMS]} />
+        <Choice label="Algorithm" value={algorithm} options={[...ALGORITHMS]} />
       </div>
     </Action>
   );

@@ -1,4 +1,4 @@
-/** What can be done with a node: empty it, close it to what is new, remove it. */
+/** Node actions: drain, change eligibility and purge. */
 import { useSignal } from "@preact/signals";
 import { path, put } from "../../api/client.ts";
 import type { Node } from "../../api/cluster-types.ts";
@@ -15,13 +15,13 @@ export function NodeActions({ node }: { node: Node }) {
       {!node.Drain && (
         <Action
           label={eligible ? "Make ineligible" : "Make eligible"}
-          ask={eligible ? `Give ${node.Name} nothing new?` : `Let ${node.Name} get new allocations again?`}
+          ask={eligible ? `Stop scheduling on ${node.Name}?` : `Resume scheduling on ${node.Name}?`}
           run={async () => {
             await put(path`/v1/node/${node.ID}/eligibility`, { Eligibility: eligible ? "ineligible" : "eligible" });
-            return eligible ? `${node.Name} gets nothing new` : `${node.Name} gets allocations again`;
+            return eligible ? `${node.Name} is now ineligible` : `${node.Name} is now eligible`;
           }}
         >
-          <p>{eligible ? "What runs there goes on." : "The scheduler may place allocations there."}</p>
+          <p>{eligible ? "Its current allocations will keep running." : "The scheduler will be able to place allocations on it."}</p>
         </Action>
       )}
       {node.Drain ? <EndDrain node={node} /> : <Drain node={node} />}
@@ -33,10 +33,10 @@ export function NodeActions({ node }: { node: Node }) {
           run={async () => {
             await put(path`/v1/node/${node.ID}/purge`);
             go(`${BASE}/clients`);
-            return `${node.Name} is removed`;
+            return `Removed ${node.Name}`;
           }}
         >
-          <p>The servers drop all they know of it. If its agent comes back, it registers anew.</p>
+          <p>This deletes the node's record. If its agent comes back, it will register again.</p>
         </Action>
       )}
     </>
@@ -49,25 +49,24 @@ function Drain({ node }: { node: Node }) {
   const run = async () => {
     const deadline = hours.value === "now" ? -1 : Number(hours.value) * HOUR_NS;
     await put(path`/v1/node/${node.ID}/drain`, { DrainSpec: { Deadline: deadline, IgnoreSystemJobs: !system.value } });
-    return `${node.Name} is being drained`;
+    return `Draining ${node.Name}`;
   };
   return (
     <Action label="Drain" danger ask={`Drain ${node.Name}?`} run={run}>
       <div class="form">
-        <p>Its allocations move to other nodes, as fast as the jobs permit, and it gets nothing new.</p>
+        <p>Its allocations will migrate to other nodes, and it will not receive new ones.</p>
         <label>
-          <span>What is left is stopped</span>
+          <span>Force-stop remaining allocations</span>
           <select value={hours.value} onChange={(event) => (hours.value = event.currentTarget.value)}>
             <option value="0.25">after 15 minutes</option>
             <option value="1">after an hour</option>
             <option value="8">after 8 hours</option>
-            <option value="0">never: wait for all</option>
-            <option value="now">at once</option>
+            <option value="0">never</option>
+            <option value="now">immediately</option>
           </select>
         </label>
         <label>
-          <input type="checkbox" checked={system.value} onChange={(event) => (system.value = event.currentTarget.checked)} /> stop
-          allocations of system jobs too, as the last ones
+          <input type="checkbox" checked={system.value} onChange={(event) => (system.value = event.currentTarget.checked)} /> also stop system jobs, after everything else
         </label>
       </div>
     </Action>
@@ -78,13 +77,12 @@ function EndDrain({ node }: { node: Node }) {
   const open = useSignal(true);
   const run = async () => {
     await put(path`/v1/node/${node.ID}/drain`, { DrainSpec: null, MarkEligible: open.value });
-    return `The drain of ${node.Name} has ended`;
+    return `Canceled the drain of ${node.Name}`;
   };
   return (
-    <Action label="End the drain" ask={`End the drain of ${node.Name}?`} run={run}>
+    <Action label="Cancel drain" ask={`Cancel the drain of ${node.Name}?`} run={run}>
       <label>
-        <input type="checkbox" checked={open.value} onChange={(event) => (open.value = event.currentTarget.checked)} /> it gets new
-        allocations again
+        <input type="checkbox" checked={open.value} onChange={(event) => (open.value = event.currentTarget.checked)} /> make the node eligible again
       </label>
     </Action>
   );

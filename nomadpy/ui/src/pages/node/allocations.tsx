@@ -1,4 +1,4 @@
-/** What runs on a node, and what ran there. */
+/** A node's current and past allocations. */
 import { withQuery } from "../../api/client.ts";
 import type { PlacedAllocation } from "../../api/cluster-types.ts";
 import { type Live, useLive } from "../../api/live.ts";
@@ -7,7 +7,7 @@ import { Loaded } from "../../components/states.tsx";
 import { where } from "../../filter.ts";
 import type { NodePartProps } from "./index.tsx";
 
-/** Of the namespaces that the token may read. */
+/** Limited to the namespaces that the token can read. */
 export function useAllocationsOf(node: string): Live<PlacedAllocation[]> {
   const query = { namespace: "*", resources: true, task_states: false, filter: where({ NodeID: node }) };
   return useLive<PlacedAllocation[]>(withQuery("/v1/allocations", query), ["Allocation"]);

@@ -1,4 +1,4 @@
-/** What constraints can ask for: attributes and metadata of a node. */
+/** A node's attributes and metadata, for use in constraints. */
 import { Box } from "../../components/page.tsx";
 import { Empty } from "../../components/states.tsx";
 import { Table } from "../../components/table.tsx";
@@ -14,7 +14,7 @@ export function Attributes({ node }: NodePartProps) {
           values={node.Meta}
           empty={
             <>
-              <code>nomadpy node meta apply -node-id {node.ID.slice(0, 8)} KEY=VALUE</code> sets some.
+              <code>nomadpy node meta apply -node-id {node.ID.slice(0, 8)} KEY=VALUE</code> adds metadata.
             </>
           }
         />
@@ -28,7 +28,7 @@ export function Attributes({ node }: NodePartProps) {
 
 interface PairsProps {
   what: string;
-  /** How constraints write the names: `${attr.NAME}`. */
+  /** The prefix that constraints use, as in `${attr.NAME}`. */
   prefix: string;
   values: Record<string, string> | null;
   empty?: preact.ComponentChildren;
@@ -45,7 +45,7 @@ function Pairs({ what, prefix, values, empty }: PairsProps) {
       pageRows={200}
       empty={<Empty title={`No ${what}s`}>{empty}</Empty>}
       columns={[
-        { title: "In a constraint", cell: ([name]) => <code class="wrap">{`\${${prefix}.${name}}`}</code> },
+        { title: "Constraint attribute", cell: ([name]) => <code class="wrap">{`\${${prefix}.${name}}`}</code> },
         { title: "Value", cell: ([, value]) => <span class="wrap">{value}</span> },
       ]}
     />

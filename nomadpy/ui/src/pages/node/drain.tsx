@@ -1,4 +1,4 @@
-/** What the drain of a node waits for, and until when. */
+/** A drain's progress and deadline. */
 import { path } from "../../api/client.ts";
 import type { DrainProgress, Node } from "../../api/cluster-types.ts";
 import { useLive } from "../../api/live.ts";
@@ -22,14 +22,14 @@ export function DrainState({ node }: { node: Node }) {
           return (
             <>
               <p class="notice">
-                <Status status={plural((progress.Allocations ?? []).length + progress.Hidden, "allocation")} tone="progress" /> to go
-                {left === undefined ? ", without a deadline." : left > 0 ? `; what is left is stopped in ${duration(left)}.` : "; what is left is stopped now."}
+                <Status status={plural((progress.Allocations ?? []).length + progress.Hidden, "allocation")} tone="progress" /> remaining
+                {left === undefined ? ", with no deadline." : left > 0 ? `; they will be force-stopped in ${duration(left)}.` : "; force-stopping them now."}
               </p>
               <Table
                 what="allocation"
                 rows={progress.Allocations ?? []}
                 rowKey={(alloc) => alloc.ID}
-                empty={<p class="quiet">None that you may see.</p>}
+                empty={<p class="quiet">None that your token can read.</p>}
                 columns={[
                   {
                     title: "Allocation",
@@ -39,19 +39,19 @@ export function DrainState({ node }: { node: Node }) {
                       </a>
                     ),
                   },
-                  { title: "Why it is still there", cell: (alloc) => alloc.Description },
+                  { title: "Waiting for", cell: (alloc) => alloc.Description },
                   {
-                    title: "Gone within",
+                    title: "Stops within",
                     cell: (alloc) => {
                       const told = remaining(alloc.ToldBy, now.value);
                       const stops = alloc.StopsWithin / 1e9;
-                      return told === undefined ? `${duration(stops)} of its stop` : duration(Math.max(0, told) + stops);
+                      return told === undefined ? `${duration(stops)} after it is signaled` : duration(Math.max(0, told) + stops);
                     },
                     right: true,
                   },
                 ]}
               />
-              {progress.Hidden > 0 && <p class="hint">{plural(progress.Hidden, "allocation")} more in namespaces that your token may not read.</p>}
+              {progress.Hidden > 0 && <p class="hint">{plural(progress.Hidden, "allocation")} more in namespaces that your token cannot read.</p>}
             </>
           );
         }}

@@ -1,4 +1,4 @@
-/** A node: what it has and holds, what it runs, what is known of it, and the log of its agent. */
+/** The node page: capacity, allocations, attributes and the agent log. */
 import type { ComponentType } from "preact";
 import { path } from "../../api/client.ts";
 import type { Node } from "../../api/cluster-types.ts";
@@ -25,7 +25,7 @@ const PARTS: [string, string, ComponentType<NodePartProps>][] = [
   ["", "Overview", Overview],
   ["allocations", "Allocations", Allocations],
   ["attributes", "Attributes", Attributes],
-  ["monitor", "Agent's log", Monitor],
+  ["monitor", "Agent log", Monitor],
 ];
 
 export default function NodePage({ params }: PageProps) {

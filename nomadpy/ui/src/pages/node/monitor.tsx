@@ -1,4 +1,4 @@
-/** The log of a node's agent, as it grows. */
+/** A client's live log. */
 import { withQuery } from "../../api/client.ts";
 import { chosenLevel, Levels } from "../../components/levels.tsx";
 import { LogView } from "../../components/log-view.tsx";
@@ -7,8 +7,8 @@ import type { NodePartProps } from "./index.tsx";
 export function Monitor({ node }: NodePartProps) {
   const url = withQuery("/v1/agent/monitor", { node_id: node.ID, log_level: chosenLevel(), plain: true });
   return (
-    <LogView url={url} label={`Log of the agent on ${node.Name}`} tools={<Levels />}>
-      On the command line: <code>nomadpy monitor -node-id {node.ID.slice(0, 8)}</code>
+    <LogView url={url} label={`Agent log for ${node.Name}`} tools={<Levels />}>
+      From the CLI, run <code>nomadpy monitor -node-id {node.ID.slice(0, 8)}</code>
     </LogView>
   );
 }

@@ -1,4 +1,4 @@
-/** How full a node is, by plan and as measured; its drain; drivers, devices and events. */
+/** A node's allocated and used resources, drain status, drivers, devices and events. */
 import type { DeviceGroup, DriverInfo, Node } from "../../api/cluster-types.ts";
 import { held, room } from "../../capacity.ts";
 import { Meter, Time } from "../../components/figures.tsx";
@@ -27,7 +27,7 @@ export function Overview({ node }: NodePartProps) {
         <div>
           <Held node={node} />
           {node.Status === "ready" && (
-            <Box title="Measured">
+            <Box title="Usage">
               <NodeUsage node={node} />
             </Box>
           )}
@@ -55,10 +55,10 @@ export function Overview({ node }: NodePartProps) {
 function Held({ node }: { node: Node }) {
   const { data: allocs, error } = useAllocationsOf(node.ID);
   const has = room(node.NodeResources, node.ReservedResources);
-  if (!allocs) return error ? <p class="hint">What is planned here cannot be counted: {error.message}.</p> : null;
+  if (!allocs) return error ? <p class="hint">Allocated resources are unavailable: {error.message}.</p> : null;
   const taken = held(allocs);
   return (
-    <Box title="Held by allocations">
+    <Box title="Allocated">
       <p class="facts">{plural(allocs.filter(holds).length, "allocation")}</p>
       <Meter label="CPU" used={taken.cpu} total={has.cpu} show={megahertz} />
       <Meter label="Memory" used={taken.memory} total={has.memory} show={mebibytes} />
@@ -76,7 +76,7 @@ function Drivers({ drivers }: { drivers: Record<string, DriverInfo> }) {
           <li key={name}>
             <b>{name}</b>
             <Status
-              status={driver.Healthy ? "healthy" : driver.Detected ? "unhealthy" : "not there"}
+              status={driver.Healthy ? "healthy" : driver.Detected ? "unhealthy" : "not detected"}
               tone={driver.Healthy ? "good" : driver.Detected ? "bad" : "ended"}
             />
             {!driver.Healthy && driver.HealthDescription && <span class="hint wrap">{driver.HealthDescription}</span>}

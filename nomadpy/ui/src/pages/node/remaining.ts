@@ -1,6 +1,6 @@
-/** Times that are yet to come. Pure. */
+/** Compute the time until a deadline. Pure. */
 
-/** Seconds until a time of the API; undefined for its zero time, which means never. */
+/** The seconds until an API timestamp, or undefined for the zero time, which means never. */
 export function remaining(time: string, nowMs: number): number | undefined {
   const at = Date.parse(time);
   return Number.isNaN(at) || at < 0 ? undefined : (at - nowMs) / 1000;

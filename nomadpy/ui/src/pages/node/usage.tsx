@@ -1,4 +1,4 @@
-/** What a node uses, measured while the page is open. */
+/** A node's resource usage, sampled while the page is open. */
 import { useSignal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import { get, withQuery } from "../../api/client.ts";
@@ -47,7 +47,7 @@ export function NodeUsage({ node }: { node: Node }) {
     };
   }, [node.ID]);
   const [times, cpu, memory] = series.value;
-  if (failure.value && !times.length) return <p class="hint">No figures: {failure.value}.</p>;
+  if (failure.value && !times.length) return <p class="hint">Usage data is unavailable: {failure.value}.</p>;
   return (
     <div class="columns">
       <Chart title="CPU" times={times} values={cpu} limit={node.NodeResources.Cpu.CpuShares} limitWord="" show={megahertz} />

@@ -1,4 +1,4 @@
-/** All nodes that run allocations. */
+/** The node list. */
 import { withQuery } from "../../api/client.ts";
 import type { NodeRow } from "../../api/cluster-types.ts";
 import { useLive } from "../../api/live.ts";
@@ -69,7 +69,7 @@ export default function Nodes() {
             order="Name"
             empty={
               <Empty title="No nodes yet">
-                A node joins by an agent whose configuration has <code>client {"{ enabled = true }"}</code> and the address of a server.
+                To add a node, start an agent with <code>client {"{ enabled = true }"}</code> and a server address in its configuration.
               </Empty>
             }
           />

@@ -1,4 +1,4 @@
-/** What one looks at first: what needs attention, how full the cluster is, what happened in the last hour. */
+/** The overview page: problems, cluster capacity and recent activity. */
 import { useEffect } from "preact/hooks";
 import { withQuery } from "../../api/client.ts";
 import { type Live, useLive } from "../../api/live.ts";
@@ -61,8 +61,8 @@ export default function Overview() {
                 <Box title="Needs attention">
                   {wrong.length ? <Lines lines={wrong} /> : <AllWell jobs={found.length} />}
                 </Box>
-                <Box title="The last hour">
-                  {happened.length ? <Lines lines={happened} /> : <p class="quiet">Nothing was registered, deployed or lost.</p>}
+                <Box title="Last hour">
+                  {happened.length ? <Lines lines={happened} /> : <p class="quiet">No recent activity.</p>}
                 </Box>
               </div>
               <div>
@@ -79,7 +79,7 @@ export default function Overview() {
   );
 }
 
-/** Servers that are not healthy answer with an error, whose text is their health. */
+/** If a server is unhealthy, the route returns an error whose body is the health report. */
 function healthOf(live: Live<ServerHealth>): ServerHealth | undefined {
   return live.error?.status === 429 ? (JSON.parse(live.error.message) as ServerHealth) : live.data;
 }
@@ -88,14 +88,14 @@ function AllWell({ jobs }: { jobs: number }) {
   if (!jobs) {
     return (
       <Empty title="No jobs yet">
-        <a href={`${BASE}/jobs/run`}>Run the first one</a>
+        <a href={`${BASE}/jobs/run`}>Run your first job</a>
       </Empty>
     );
   }
   return (
     <p class="notice">
       <Mark tone="good" />
-      <span>Nothing: every job has what it asks for.</span>
+      <span>No problems found.</span>
     </p>
   );
 }
@@ -124,7 +124,7 @@ function addressOf(to: NonNullable<News["to"]>): string {
 
 function Room({ capacity }: { capacity: Capacity }) {
   const { Nodes: nodes, Ready: ready, Draining: draining, Eligible: eligible } = capacity;
-  const aside = [draining && `${draining} draining`, ready - eligible && `${ready - eligible} get nothing new`].filter(Boolean);
+  const aside = [draining && `${draining} draining`, ready - eligible && `${ready - eligible} ineligible`].filter(Boolean);
   return (
     <Box title="Capacity">
       <p class="facts">

@@ -20,7 +20,7 @@ test("the worst comes first, and a batch that failed is no lasting trouble", () 
   ];
   const nodes = [{ ID: "n1", Name: "a", Status: "disconnected", SchedulingEligibility: "eligible", Drain: false }];
   const found = attention(jobs, [], nodes, { Healthy: false, FailureTolerance: 0, Servers: [{ Name: "s1", Healthy: false }] });
-  assert.deepEqual(found.map((one) => one.text), ["Not healthy: server s1", "gone has failed", "Node a is disconnected", "big is not wholly placed"]);
+  assert.deepEqual(found.map((one) => one.text), ["Unhealthy servers: s1", "gone failed", "Node a is disconnected", "big has unplaced allocations"]);
 });
 
 test("one server alone is no warning", () => {

@@ -1,4 +1,4 @@
-/** What an operator should look at, and what happened lately. Pure. */
+/** Derive the overview's problem list and recent activity. Pure. */
 import type { AllocationStub, Deployment, JobStub } from "../../api/types.ts";
 import { plural } from "../../format.ts";
 import { jobState } from "../../job-state.ts";
@@ -18,7 +18,7 @@ export interface ServerHealth {
   Servers: { Name: string; Healthy: boolean }[] | null;
 }
 
-/** One line. key: a job, node or allocation that it leads to. */
+/** One list entry. key identifies the job, node or allocation that it links to. */
 export interface News {
   tone: Tone;
   text: string;
@@ -28,7 +28,7 @@ export interface News {
 
 const HOUR_NS = 3600e9;
 
-/** What is wrong now, the worst first. Undefined lists are those that the token may not see. */
+/** Current problems, most severe first. A list is undefined if the token cannot read it. */
 export function attention(
   jobs: readonly JobStub[],
   deployments: readonly Deployment[],
@@ -37,9 +37,9 @@ export function attention(
 ): News[] {
   const found: News[] = [];
   const sick = (servers?.Servers ?? []).filter((one) => !one.Healthy);
-  if (sick.length) found.push({ tone: "bad", text: `Not healthy: server ${sick.map((one) => one.Name).join(", ")}` });
+  if (sick.length) found.push({ tone: "bad", text: `Unhealthy servers: ${sick.map((one) => one.Name).join(", ")}` });
   else if (servers && servers.FailureTolerance < 1 && (servers.Servers ?? []).length > 1) {
-    found.push({ tone: "warning", text: "The loss of one more server would stop the cluster" });
+    found.push({ tone: "warning", text: "Losing one more server would cause a loss of quorum" });
   }
   for (const node of nodes ?? []) {
     const to = { kind: "node", id: node.ID } as const;
@@ -49,22 +49,22 @@ export function attention(
   for (const job of jobs) {
     const to = { kind: "job", id: job.ID, namespace: job.Namespace } as const;
     const state = jobState(job);
-    // A failed run of a batch is over: it is among what happened.
-    if (state.tone === "bad" && !job.Type.includes("batch")) found.push({ tone: "bad", text: `${job.Name} has failed`, to });
-    if (state.tone === "warning") found.push({ tone: "warning", text: `${job.Name} is not wholly placed`, to: { ...to, part: "placement" } });
+    // A failed batch run is finished, so it is listed under recent activity instead.
+    if (state.tone === "bad" && !job.Type.includes("batch")) found.push({ tone: "bad", text: `${job.Name} failed`, to });
+    if (state.tone === "warning") found.push({ tone: "warning", text: `${job.Name} has unplaced allocations`, to: { ...to, part: "placement" } });
   }
   for (const one of deployments) {
     const waits = Object.values(one.TaskGroups ?? {}).some((group) => group.DesiredCanaries > 0 && !group.Promoted);
     if (one.Status === "running" && waits && one.StatusDescription.includes("promotion")) {
       const to = { kind: "job", id: one.JobID, namespace: one.Namespace } as const;
-      found.push({ tone: "progress", text: `${one.JobID} waits for a promotion`, to });
+      found.push({ tone: "progress", text: `${one.JobID} is waiting for promotion`, to });
     }
   }
   const order: Tone[] = ["bad", "warning", "progress"];
   return found.sort((a, b) => order.indexOf(a.tone) - order.indexOf(b.tone));
 }
 
-/** What happened within an hour, the newest first. Failures of one group of a job are one line. */
+/** Activity in the last hour, newest first. Failures in the same group are combined. */
 export function lately(
   jobs: readonly JobStub[],
   deployments: readonly Deployment[],

@@ -1,4 +1,4 @@
-/** Quotas: how much namespaces may take together, and what they take. */
+/** Quota limits and usage. */
 import { useSignal } from "@preact/signals";
 import { get, path, put, remove } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
@@ -37,7 +37,7 @@ export default function Quotas() {
               ))}
             </div>
           ) : (
-            <Empty title="No quotas">A quota limits what the jobs of one or several namespaces may take of the cluster.</Empty>
+            <Empty title="No quotas">A quota limits the resources that one or more namespaces can use.</Empty>
           )
         }
       </Loaded>
@@ -69,20 +69,20 @@ function One({ quota, usage, spaces, done }: OneProps) {
             run={async () => {
               await remove(path`/v1/quota/${quota.Name}`);
               done();
-              return `${quota.Name} is deleted`;
+              return `Deleted ${quota.Name}`;
             }}
           >
-            <p>No namespace may have it any more.</p>
+            <p>It must not be assigned to any namespace.</p>
           </Action>
         </div>
       }
     >
       <p class="facts">
         {quota.Description && <span>{quota.Description}</span>}
-        <span>{spaces.length ? `of ${spaces.join(", ")}` : "no namespace has it"}</span>
+        <span>{spaces.length ? `for ${spaces.join(", ")}` : "not assigned to a namespace"}</span>
       </p>
       {lines.map((line) => line.limit !== undefined && <Meter key={line.label} label={line.label} used={line.used} total={line.limit} show={shows[line.unit]} />)}
-      {free.length > 0 && <p class="hint after">Without a limit: {free.map(said).join(", ")}</p>}
+      {free.length > 0 && <p class="hint after">Unlimited: {free.map(said).join(", ")}</p>}
     </Box>
   );
 }
@@ -91,7 +91,7 @@ const said = (line: Line): string => `${line.label} ${shows[line.unit](line.used
 
 async function ownRegion(): Promise<string> {
   const [only, other] = await get<string[]>("/v1/regions");
-  // The list of members needs a right that the list of regions does not.
+  // Listing members requires a permission that listing regions does not.
   return only && !other ? only : (await get<{ ServerRegion: string }>("/v1/agent/members")).ServerRegion;
 }
 
@@ -108,7 +108,7 @@ function Edit({ quota, done }: { quota?: Quota; done: () => void }) {
     const limits = [{ ...limit, Region: limit?.Region ?? (await ownRegion()), Hash: null, RegionLimit: amounts }, ...(quota?.Limits ?? []).slice(1)];
     await put(path`/v1/quota/${id}`, { Name: id, Description: description.value, Limits: limits });
     done();
-    return `${id} is saved`;
+    return `Saved ${id}`;
   };
   return (
     <Action
@@ -122,11 +122,11 @@ function Edit({ quota, done }: { quota?: Quota; done: () => void }) {
       <div class="form">
         {!quota && <Field label="Name" value={name} required />}
         <Field label="Description" value={description} />
-        <Field label="CPU in MHz" type="number" value={cpu} hint="Nothing or 0 is no limit" />
-        <Field label="Memory in MiB" type="number" value={memory} />
+        <Field label="CPU (MHz)" type="number" value={cpu} hint="Leave it empty or use 0 for no limit" />
+        <Field label="Memory (MiB)" type="number" value={memory} />
         <Field label="Allocations" type="number" value={count} />
         <p class="hint">
-          Cores, devices and storage: <code>nomadpy quota apply FILE</code>. A lower limit stops nothing that runs.
+          To limit cores, devices and storage, use <code>nomadpy quota apply FILE</code>. Lowering a limit does not stop running jobs.
         </p>
       </div>
     </Action>

@@ -1,4 +1,4 @@
-/** Quotas as rows of what is used and allowed. Pure. */
+/** Turn quotas into rows of usage and limits. Pure. */
 export interface Amounts {
   CPU: number | null;
   Cores: number | null;
@@ -38,7 +38,7 @@ const KINDS: [string, Line["unit"], (amounts: Amounts) => number | null | undefi
   ["Host volumes", "MiB", (one) => one.Storage?.HostVolumesMB],
 ];
 
-/** Of a limit, 0 or none is no limit, and a number below 0 allows nothing. */
+/** In the API, 0 or a missing value means unlimited, and a negative value allows nothing. */
 export function linesOf(quota: Quota, usage: QuotaUsage | undefined): Line[] {
   // The first limit is that of this region.
   return (quota.Limits ?? []).slice(0, 1).flatMap((limit) => {

@@ -1,4 +1,4 @@
-/** Job files to begin with. A test checks that each is valid. */
+/** Starter job files. A test validates each one. */
 export const EXAMPLES: [string, string][] = [
   [
     "Service",

@@ -1,4 +1,4 @@
-/** A new job: an example to begin with, a plan, then the run. */
+/** The new job page: pick a template, plan it and run it. */
 import { useSignal } from "@preact/signals";
 import { JobEditor } from "../../components/job-editor.tsx";
 import { Head } from "../../components/page.tsx";
@@ -12,7 +12,7 @@ export default function RunJob() {
   return (
     <>
       <Head title="New job" above={[`${BASE}/jobs`, "Jobs"]} />
-      <div class="table-tools" role="group" aria-label="Begin with">
+      <div class="table-tools" role="group" aria-label="Template">
         {EXAMPLES.map(([label], at) => (
           <button key={label} type="button" aria-pressed={at === chosen.value} onClick={() => (chosen.value = at)}>
             {label}

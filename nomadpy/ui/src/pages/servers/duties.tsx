@@ -1,4 +1,4 @@
-/** What the leader does in the background, and whether it works. */
+/** The leader's background loops and their health. */
 import { useLive } from "../../api/live.ts";
 import { Time } from "../../components/figures.tsx";
 import { Loaded } from "../../components/states.tsx";
@@ -24,8 +24,8 @@ const ns = (time: string): number => Math.max(0, Date.parse(time) * 1e6);
 
 function stateOf(loop: Loop): [string, Tone] {
   if (!loop.Running) return ["stopped", "bad"];
-  if (loop.LastError && ns(loop.LastErrorTime) >= ns(loop.LastStart)) return ["failed last", "bad"];
-  return loop.Working ? ["at work", "progress"] : ["waits", "good"];
+  if (loop.LastError && ns(loop.LastErrorTime) >= ns(loop.LastStart)) return ["last run failed", "bad"];
+  return loop.Working ? ["running", "progress"] : ["waits", "good"];
 }
 
 export function Duties() {
@@ -42,10 +42,10 @@ export function Duties() {
           columns={[
             { title: "Name", cell: (loop) => <b>{loop.Name}</b>, sort: (loop) => loop.Name },
             { title: "Status", cell: (loop) => <Status status={stateOf(loop)[0]} tone={stateOf(loop)[1]} />, sort: (loop) => stateOf(loop)[0] },
-            { title: "Rounds", cell: (loop) => loop.Rounds.toLocaleString("en"), sort: (loop) => loop.Rounds, right: true, minor: true },
+            { title: "Runs", cell: (loop) => loop.Rounds.toLocaleString("en"), sort: (loop) => loop.Rounds, right: true, minor: true },
             { title: "Failures", cell: (loop) => loop.Failures.toLocaleString("en"), sort: (loop) => loop.Failures, right: true },
-            { title: "Last began", cell: (loop) => <Time ns={ns(loop.LastStart)} />, sort: (loop) => ns(loop.LastStart), minor: true },
-            { title: "Took", cell: (loop) => `${(loop.LastDuration / 1e6).toFixed(1)} ms`, sort: (loop) => loop.LastDuration, right: true, minor: true },
+            { title: "Last run", cell: (loop) => <Time ns={ns(loop.LastStart)} />, sort: (loop) => ns(loop.LastStart), minor: true },
+            { title: "Duration", cell: (loop) => `${(loop.LastDuration / 1e6).toFixed(1)} ms`, sort: (loop) => loop.LastDuration, right: true, minor: true },
             { title: "Last error", cell: (loop) => <span class="wrap">{loop.LastError}</span>, minor: true },
           ]}
         />

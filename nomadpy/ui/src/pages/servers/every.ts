@@ -1,4 +1,4 @@
-/** For what has no events: read it again now and then, while somebody looks. */
+/** Poll a route that has no events, while the page is visible. */
 import { useEffect } from "preact/hooks";
 import type { Live } from "../../api/live.ts";
 

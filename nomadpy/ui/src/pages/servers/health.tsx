@@ -1,4 +1,4 @@
-/** The servers of the region, as raft and autopilot see them. */
+/** Raft and Autopilot status for the region's servers. */
 import { put, remove, withQuery } from "../../api/client.ts";
 import { type Live, useLive } from "../../api/live.ts";
 import { Action } from "../../components/dialog.tsx";
@@ -51,13 +51,13 @@ export function Health() {
       <Loaded live={withSick(live)}>{(report) => <Peers report={report} done={live.reload} />}</Loaded>
       <div class="columns">
         {autopilot.data && (
-          <Box title="Failed servers">
+          <Box title="Autopilot">
             <Facts
               facts={[
-                ["Are removed", autopilot.data.CleanupDeadServers ? "when others have taken their place" : "by operators"],
-                ["Unhealthy without contact for", autopilot.data.LastContactThreshold],
-                ["Entries behind, at most", autopilot.data.MaxTrailingLogs],
-                ["New ones vote after", autopilot.data.ServerStabilizationTime],
+                ["Remove dead servers", autopilot.data.CleanupDeadServers ? "automatically, once replaced" : "manually"],
+                ["Last contact threshold", autopilot.data.LastContactThreshold],
+                ["Maximum trailing log entries", autopilot.data.MaxTrailingLogs],
+                ["Stabilization time", autopilot.data.ServerStabilizationTime],
               ]}
             />
           </Box>
@@ -66,10 +66,10 @@ export function Health() {
           <Box title="Scheduler">
             <Facts
               facts={[
-                ["Placement", rules.SchedulerAlgorithm],
-                ["Memory beyond what is asked", rules.MemoryOversubscriptionEnabled ? "may be borrowed" : "may not be borrowed"],
-                ["New jobs", rules.RejectJobRegistration ? "only from management" : "are accepted"],
-                ["Scheduling", rules.PauseEvalBroker ? "is paused" : "runs"],
+                ["Algorithm", rules.SchedulerAlgorithm],
+                ["Memory oversubscription", rules.MemoryOversubscriptionEnabled ? "on" : "off"],
+                ["Job submission", rules.RejectJobRegistration ? "management tokens only" : "open"],
+                ["Scheduling", rules.PauseEvalBroker ? "paused" : "active"],
               ]}
             />
           </Box>
@@ -79,7 +79,7 @@ export function Health() {
   );
 }
 
-/** Where a server is not healthy the answer is an error, whose text is the report. */
+/** If a server is unhealthy, the route returns an error whose body is the health report. */
 function withSick(live: Live<Report>): Live<Report> {
   return live.error?.status === 429 ? { ...live, error: undefined, data: JSON.parse(live.error.message) as Report } : live;
 }
@@ -92,12 +92,12 @@ function Peers({ report, done }: { report: Report; done: () => void }) {
       <p class="notice">
         <Mark tone={report.Healthy ? (spare || servers.length === 1 ? "good" : "warning") : "bad"} />
         <span>
-          {report.Healthy ? "All servers are healthy." : "Not all servers are healthy."}{" "}
+          {report.Healthy ? "All servers are healthy." : "Some servers are unhealthy."}{" "}
           {servers.length === 1
-            ? "There is only one: when it fails, nothing is scheduled until it is back."
+            ? "There is only one server. If it fails, scheduling stops until it is back."
             : spare
-              ? `${spare} more may fail without harm.`
-              : "If one more fails, nothing is scheduled."}
+              ? `The cluster can tolerate ${spare} more failing.`
+              : "If one more fails, scheduling stops."}
         </span>
       </p>
       <Table
@@ -112,11 +112,11 @@ function Peers({ report, done }: { report: Report; done: () => void }) {
             cell: (server) => <Status status={server.Healthy ? "healthy" : server.SerfStatus === "alive" ? "unhealthy" : server.SerfStatus} tone={server.Healthy ? "good" : "bad"} />,
             sort: (server) => Number(server.Healthy),
           },
-          { title: "Role", cell: (server) => (server.Leader ? "leader" : server.Voter ? "follower" : "does not vote"), sort: (server) => Number(server.Leader) },
+          { title: "Role", cell: (server) => (server.Leader ? "leader" : server.Voter ? "follower" : "non-voter"), sort: (server) => Number(server.Leader) },
           { title: "Address", cell: (server) => <code>{server.Address}</code>, minor: true },
           { title: "Version", cell: (server) => server.Version, sort: (server) => server.Version, minor: true },
           { title: "Last contact", cell: (server) => (server.Leader ? "–" : server.LastContact), right: true, minor: true },
-          { title: "Log entry", cell: (server) => server.LastIndex.toLocaleString("en"), sort: (server) => server.LastIndex, right: true, minor: true },
+          { title: "Last index", cell: (server) => server.LastIndex.toLocaleString("en"), sort: (server) => server.LastIndex, right: true, minor: true },
           {
             title: "Actions",
             silent: true,
@@ -141,10 +141,10 @@ function PeerActions({ server, done }: { server: Server; done: () => void }) {
           run={async () => {
             await put(withQuery("/v1/operator/raft/transfer-leadership", { id: server.ID }));
             done();
-            return `${server.Name} becomes the leader`;
+            return `Transferring leadership to ${server.Name}`;
           }}
         >
-          <p>Writes wait for a moment. Nothing that runs is touched.</p>
+          <p>Writes will pause briefly. Running tasks are not affected.</p>
         </Action>
       )}
       {!server.Healthy && (
@@ -156,10 +156,10 @@ function PeerActions({ server, done }: { server: Server; done: () => void }) {
           run={async () => {
             await remove(withQuery("/v1/operator/raft/peer", { id: server.ID }));
             done();
-            return `${server.Name} is removed`;
+            return `Removed ${server.Name}`;
           }}
         >
-          <p>Only for a server that does not come back. It no longer counts for the majority.</p>
+          <p>Remove a server only if it is permanently gone. It will no longer count toward the quorum.</p>
         </Action>
       )}
     </div>

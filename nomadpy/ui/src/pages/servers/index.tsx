@@ -1,4 +1,4 @@
-/** The servers: whether they are healthy, what the leader does, figures, backups, and their logs. */
+/** The servers page: health, leader loops, metrics, snapshots and logs. */
 import type { ComponentType } from "preact";
 import { Head, Tabs } from "../../components/page.tsx";
 import type { PageProps } from "../../pages.ts";
@@ -11,7 +11,7 @@ import { Snapshots } from "./snapshots.tsx";
 
 const PARTS: [string, string, ComponentType][] = [
   ["", "Servers", Health],
-  ["duties", "Leader's duties", Duties],
+  ["duties", "Leader loops", Duties],
   ["metrics", "Metrics", Metrics],
   ["snapshots", "Snapshots", Snapshots],
   ["monitor", "Log", Monitor],

@@ -1,4 +1,4 @@
-/** The figures of the node that serves this page: the most telling as charts, others on demand. */
+/** Metrics of the agent that serves the UI. Key metrics are charted by default, and others on demand. */
 import { useSignal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import { useLive } from "../../api/live.ts";
@@ -14,12 +14,12 @@ import { type Figure, figuresOf, grown, type Metrics as Answer, type Series } fr
 const EVERY_MS = 5000;
 const KEPT = 60;
 const FIRST: [string, string][] = [
-  ["nomad.nomad.broker.total_ready", "Evaluations that wait for a worker"],
-  ["nomad.nomad.plan.queue_depth", "Plans that wait for the leader"],
-  ["nomad.nomad.blocked_evals.total_blocked", "Evaluations that wait for room"],
-  ["nomad.nomad.heartbeat.active", "Nodes that report"],
-  ["nomad.process.resident_bytes", "Memory of the agent"],
-  ["nomad.client.allocations.running", "Allocations that run here"],
+  ["nomad.nomad.broker.total_ready", "Evaluations waiting for a worker"],
+  ["nomad.nomad.plan.queue_depth", "Plans waiting for the leader"],
+  ["nomad.nomad.blocked_evals.total_blocked", "Blocked evaluations"],
+  ["nomad.nomad.heartbeat.active", "Nodes sending heartbeats"],
+  ["nomad.process.resident_bytes", "Agent memory"],
+  ["nomad.client.allocations.running", "Running allocations"],
 ];
 
 const number = (value: number): string => value.toLocaleString("en", { maximumFractionDigits: 2 });
@@ -52,11 +52,10 @@ export function Metrics() {
                 one && <Chart key={one.key} title={title || one.key} times={times} values={values[one.key] ?? []} show={showAs(one.name)} />,
             )}
           </div>
-          <Box title="All figures of this node">
+          <Box title="All metrics for this agent">
             <Figures figures={figures} shown={more.value} show={(keys) => (more.value = keys)} />
             <p class="hint after">
-              The charts grow while this page is open. For more than that, let Prometheus read <code>/v1/metrics?format=prometheus</code> of
-              every node.
+              Charts collect data only while this page is open. For history, have Prometheus scrape <code>/v1/metrics?format=prometheus</code> on every agent.
             </p>
           </Box>
         </>

@@ -1,4 +1,4 @@
-/** The log of a server, as it grows. */
+/** A server's live log. */
 import { withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { chosenLevel, Levels } from "../../components/levels.tsx";
@@ -32,10 +32,10 @@ export function Monitor() {
         return (
           <LogView
             url={withQuery("/v1/agent/monitor", { server_id: name, log_level: chosenLevel(), plain: true })}
-            label={`Log of ${name}`}
+            label={`Agent log for ${name}`}
             tools={choice}
           >
-            On the command line: <code>nomadpy monitor -server-id {name}</code>
+            From the CLI, run <code>nomadpy monitor -server-id {name}</code>
           </LogView>
         );
       }}

@@ -4,7 +4,7 @@ import { figuresOf, grown } from "./series.ts";
 
 const figure = (key: string, value: number) => ({ key, name: key, labels: "", value });
 
-test("figures are told apart by the labels that differ", () => {
+test("series are told apart by the labels that differ", () => {
   const metrics = {
     Timestamp: "",
     Gauges: [{ Name: "jobs", Labels: { host: "a", job: "web" }, Value: 3 }],
@@ -21,7 +21,7 @@ test("figures are told apart by the labels that differ", () => {
   );
 });
 
-test("a series has a gap where a figure was missing, and the same reading counts once", () => {
+test("a series has a gap where a value was missing, and the same reading counts once", () => {
   let series = grown({ times: [], values: {} }, [figure("a", 1)], 10, 2);
   series = grown(series, [figure("b", 2)], 20, 2);
   assert.equal(grown(series, [], 20, 2), series);

@@ -1,10 +1,10 @@
-/** Figures of /v1/metrics as lines over time. Pure. */
+/** Turn /v1/metrics readings into time series. Pure. */
 export interface Metric {
   Name: string;
   Labels: Record<string, string> | null;
-  /** Of gauges. */
+  /** For gauges. */
   Value?: number;
-  /** Of counters and samples: of the last interval. */
+  /** For counters and samples, over the last interval. */
   Mean?: number;
   Rate?: number;
 }
@@ -23,7 +23,7 @@ export interface Figure {
   value: number;
 }
 
-/** On each row of an agent, so that they tell nothing apart. */
+/** Labels that every series of an agent has, and that therefore distinguish nothing. */
 const COMMON = new Set(["host", "datacenter", "node_class", "node_id", "node_pool", "node_scheduling_eligibility", "node_status"]);
 
 export function figuresOf(metrics: Metrics): Figure[] {
@@ -41,11 +41,11 @@ export function figuresOf(metrics: Metrics): Figure[] {
 
 export interface Series {
   times: number[];
-  /** By key; a figure that was not there is a gap. */
+  /** By key. A missing value is a gap. */
   values: Record<string, (number | null)[]>;
 }
 
-/** The series with one more reading. The wanted ones begin when they are first wanted. */
+/** Append a reading. A series starts when it is first selected. */
 export function grown(series: Series, figures: readonly Figure[], timeS: number, most: number): Series {
   if (series.times.at(-1) === timeS) return series;
   const now = new Map(figures.map((one) => [one.key, one.value]));

@@ -1,4 +1,4 @@
-/** Back up the state of the cluster, and put a saved one in its place. */
+/** Save and restore snapshots. */
 import { useSignal } from "@preact/signals";
 import { fetchRaw } from "../../api/client.ts";
 import { Action } from "../../components/dialog.tsx";
@@ -13,29 +13,28 @@ export function Snapshots() {
   const save = async () => {
     const blob = await (await fetchRaw("/v1/operator/snapshot", { waitMs: 0 })).blob();
     saveFile(blob, `nomadpy-${new Date().toISOString().slice(0, 19).replaceAll(":", "")}.snap`);
-    return `${bytes(blob.size)} are saved`;
+    return `Saved the snapshot (${bytes(blob.size)})`;
   };
   const restore = async () => {
     if (!file.value) throw new Error("Choose a file first");
     await fetchRaw("/v1/operator/snapshot", { method: "PUT", file: file.value, waitMs: RESTORE_MS });
-    return "The state is restored";
+    return "Restored the snapshot";
   };
   return (
     <div class="columns">
       <Box title="Save">
         <p>
-          A snapshot holds all jobs, allocations, variables, policies and tokens. Whoever has it may have its secrets: keep it like a
-          password.
+          A snapshot contains all jobs, allocations, variables, policies and tokens, including secrets. Store it securely.
         </p>
         <p class="after">
           <Action label="Save a snapshot" primary run={save} />
         </p>
         <p class="hint after">
-          By a timer: <code>nomadpy operator snapshot save FILE</code>
+          To automate this, run <code>nomadpy operator snapshot save FILE</code>
         </p>
       </Box>
       <Box title="Restore">
-        <p>What happened since the snapshot was saved is undone on all servers. Agents stop what is not in it.</p>
+        <p>Restoring discards every change since the snapshot was taken. Clients stop any allocations that are not in it.</p>
         <div class="form after">
           <label>
             <span>Snapshot</span>
@@ -43,8 +42,8 @@ export function Snapshots() {
           </label>
         </div>
         <p class="after">
-          <Action label="Restore" danger disabled={!file.value} ask={`Replace the state of the cluster by ${file.value?.name}?`} run={restore}>
-            <p>This cannot be undone. Save a snapshot of the present state first.</p>
+          <Action label="Restore" danger disabled={!file.value} ask={`Replace the cluster state with ${file.value?.name}?`} run={restore}>
+            <p>This cannot be undone. Save a snapshot of the current state first.</p>
           </Action>
         </p>
       </Box>

@@ -1,4 +1,4 @@
-/** A service: its instances with their checks, under which addresses it is reached, and who may connect. */
+/** The service page: instances, checks, addresses and allowed callers. */
 import { path, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";
@@ -53,7 +53,7 @@ function Instances({ instances }: { instances: Registration[] }) {
       rowKey={(one) => one.ID}
       text={(one) => `${one.Address}:${one.Port} ${one.AllocID} ${one.JobID} ${(one.Tags ?? []).join(" ")} ${instanceState(one).word}`}
       pageRows={25}
-      empty={<Empty title="No instance runs">The name is known again as soon as an allocation with this service has started.</Empty>}
+      empty={<Empty title="No running instances">Instances appear when an allocation with this service starts.</Empty>}
       columns={[
         {
           title: "Address",
@@ -96,7 +96,7 @@ interface CheckResult {
   Output: string;
 }
 
-/** The last result of each check; its node is asked. */
+/** The latest result of each check, fetched from its client. */
 function Checks({ instance }: { instance: Registration }) {
   const state = instanceState(instance);
   const { data } = useLive<Record<string, CheckResult>>(path`/v1/allocation/${instance.AllocID}/checks`, [
@@ -116,11 +116,11 @@ function Checks({ instance }: { instance: Registration }) {
   );
 }
 
-/** What a job says of the service: how others find it and who may connect. */
+/** A job's definition of the service. */
 function Reach({ job, namespace, service }: { job: string; namespace: string; service: string }) {
   const live = useLive<JobWithServices>(withQuery(path`/v1/job/${job}`, { namespace }), [topicOf("Job", job)]);
   return (
-    <Box title={`As job ${job} defines it`} tools={<a href={jobLink(job, namespace)}>To the job</a>}>
+    <Box title={`Defined by job ${job}`} tools={<a href={jobLink(job, namespace)}>View job</a>}>
       <Loaded live={live}>{(found) => blocksOf(found, service).map((block, at) => <Block key={at} block={block} namespace={namespace} />)}</Loaded>
     </Box>
   );
@@ -133,19 +133,19 @@ function Block({ block, namespace }: { block: ServiceBlock; namespace: string })
     <div class="roomy prose">
       <Facts
         facts={[
-          ["Name for tasks", <code>{dnsName(block.Name, namespace)}</code>],
-          ["Port of every node", proxy?.Port ? `${proxy.Port}${proxy.Protocol === "udp" ? " (UDP)" : ""}` : undefined],
+          ["DNS name", <code>{dnsName(block.Name, namespace)}</code>],
+          ["Proxy port", proxy?.Port ? `${proxy.Port}${proxy.Protocol === "udp" ? " (UDP)" : ""}` : undefined],
           ["Host names", proxy?.HostNames?.join(", ")],
-          ["Reached from", proxy && (proxy.Publish ? "everywhere" : "nodes and their tasks")],
-          ["Waits for an instance", proxy?.Wait ? duration(proxy.Wait / 1e9) : undefined],
-          ["Who may connect", proxy ? <Allowed jobs={proxy.Allow} namespace={namespace} /> : "whoever reaches the instances"],
+          ["Reachable from", proxy && (proxy.Publish ? "everywhere" : "nodes and their tasks")],
+          ["Connection wait time", proxy?.Wait ? duration(proxy.Wait / 1e9) : undefined],
+          ["Allowed callers", proxy ? <Allowed jobs={proxy.Allow} namespace={namespace} /> : "anyone who can reach the instances"],
           [
-            "Its tasks connect to",
+            "Upstreams",
             upstreams.length
               ? upstreams.map((one, at) => (
                   <>
                     {at > 0 && ", "}
-                    <a href={serviceLink(one.DestinationName, namespace)}>{one.DestinationName}</a> at port {one.LocalBindPort}
+                    <a href={serviceLink(one.DestinationName, namespace)}>{one.DestinationName}</a> on port {one.LocalBindPort}
                   </>
                 ))
               : undefined,
@@ -154,7 +154,7 @@ function Block({ block, namespace }: { block: ServiceBlock; namespace: string })
             "Checks",
             (block.Checks ?? [])
               .map((one) => `${[one.Name, one.Type, one.Path].filter(Boolean).join(" ")} every ${duration(one.Interval / 1e9)}`)
-              .join("; ") || "none: an instance is healthy while it runs",
+              .join("; ") || "none, so running instances count as healthy",
           ],
         ]}
       />
@@ -163,11 +163,11 @@ function Block({ block, namespace }: { block: ServiceBlock; namespace: string })
 }
 
 function Allowed({ jobs, namespace }: { jobs: string[] | undefined; namespace: string }) {
-  if (!jobs) return <>everyone who reaches that port</>;
+  if (!jobs) return <>anyone who can reach the port</>;
   if (!jobs.length) return <>nobody</>;
   return (
     <>
-      tasks of{" "}
+      tasks in{" "}
       {jobs.map((text, at) => {
         const one = allowed(text, namespace);
         return (

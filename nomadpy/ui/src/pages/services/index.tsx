@@ -1,4 +1,4 @@
-/** All services, with how many of their instances are healthy. */
+/** The service list, with healthy instance counts. */
 import { path, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";
@@ -17,7 +17,7 @@ interface Row {
   tags: string[];
 }
 
-/** Each shown row asks for its instances. */
+/** Each visible row fetches its own instances. */
 const PAGE_ROWS = 25;
 
 const COLUMNS: Column<Row>[] = [
@@ -60,8 +60,7 @@ export default function Services() {
             pageRows={PAGE_ROWS}
             empty={
               <Empty title="No services">
-                A <code>service</code> block with <code>provider = "nomad"</code> in a group or task of a job makes one. You see those of
-                namespaces where your token has <code>read-job</code>.
+                A <code>service</code> block with <code>provider = "nomad"</code> in a group or task registers one. You can see services in namespaces where your token has <code>read-job</code>.
               </Empty>
             }
           />

@@ -7,7 +7,7 @@ test("a service is as healthy as its instances", () => {
   assert.deepEqual(allState([{}, {}]), { word: "2 healthy", tone: "good" });
   assert.deepEqual(allState([{}, { Status: "pending" }]), { word: "1 of 2 healthy", tone: "warning" });
   assert.deepEqual(allState([{ Status: "failure" }]), { word: "0 of 1 healthy", tone: "bad" });
-  assert.equal(allState([]).word, "no instance");
+  assert.equal(allState([]).word, "no instances");
 });
 
 test("services of groups and of tasks are found", () => {

@@ -1,4 +1,4 @@
-/** What instances of services do, and who may reach them. Pure. */
+/** Summarize service health and access. Pure. */
 import type { Tone } from "../../status.ts";
 import type { JobWithServices, Registration, ServiceBlock } from "./types.ts";
 
@@ -8,27 +8,27 @@ export function instanceState(one: Pick<Registration, "Status">): { word: string
   return { word: "healthy", tone: "good" };
 }
 
-/** All instances in one word: "3 healthy", "1 of 3 healthy". */
+/** A short summary, such as "3 healthy" or "1 of 3 healthy". */
 export function allState(instances: readonly Pick<Registration, "Status">[]): { word: string; tone: Tone } {
   const healthy = instances.filter((one) => !one.Status).length;
-  if (!instances.length) return { word: "no instance", tone: "warning" };
+  if (!instances.length) return { word: "no instances", tone: "warning" };
   if (healthy === instances.length) return { word: `${healthy} healthy`, tone: "good" };
   return { word: `${healthy} of ${instances.length} healthy`, tone: healthy ? "warning" : "bad" };
 }
 
-/** The blocks of a job for a service of this name. */
+/** A job's `service` blocks with this name. */
 export function blocksOf(job: JobWithServices, name: string): ServiceBlock[] {
   const groups = job.TaskGroups ?? [];
   const all = groups.flatMap((group) => [...(group.Services ?? []), ...(group.Tasks ?? []).flatMap((task) => task.Services ?? [])]);
   return all.filter((block) => block.Name === name);
 }
 
-/** A job in a proxy's list, `job` or `namespace/job`; ids may have slashes, namespaces have none. */
+/** Parse an `allow` entry, which is `job` or `namespace/job`. Job IDs can contain slashes, but namespaces cannot. */
 export function allowed(text: string, namespace: string): { job: string; namespace: string } {
   const slash = text.indexOf("/");
   return slash < 0 ? { job: text, namespace } : { job: text.slice(slash + 1), namespace: text.slice(0, slash) };
 }
 
-/** The name under which tasks find it by DNS. */
+/** The service's DNS name. */
 export const dnsName = (name: string, namespace: string): string =>
   `${name}.${namespace === "default" ? "" : `${namespace}.`}service.nomad`.toLowerCase();

@@ -1,4 +1,4 @@
-/** What the API says of services. */
+/** API types for services. */
 export interface Registration {
   ID: string;
   ServiceName: string;
@@ -10,7 +10,7 @@ export interface Registration {
   Tags: string[] | null;
   Address: string;
   Port: number;
-  /** Of its checks: failure, pending; missing when all pass. */
+  /** The check status: failure or pending. Absent if all checks pass. */
   Status?: string;
 }
 

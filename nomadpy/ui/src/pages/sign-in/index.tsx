@@ -1,4 +1,4 @@
-/** Who one is: sign in with a token, or with an identity provider; and out again. */
+/** Sign in with a token or an identity provider, and sign out. */
 import { useSignal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import { useAccess } from "../../access.ts";
@@ -36,7 +36,7 @@ export default function SignIn() {
     }
   };
 
-  // An identity provider sends the browser back to here.
+  // The identity provider redirects back to this page.
   useEffect(() => {
     const query = currentQuery.value;
     if (!query.get("state")) return;
@@ -49,7 +49,7 @@ export default function SignIn() {
     return (
       <>
         <Head title="No sign-in needed" />
-        <p>This cluster has no access control: whoever reaches it may do everything.</p>
+        <p>ACLs are disabled, so anyone who can reach this cluster has full access.</p>
       </>
     );
   }
@@ -71,12 +71,12 @@ function Who({ token }: { token: Token }) {
     <>
       <Facts
           facts={[
-            ["Token", token.Name || "without a name"],
+            ["Token", token.Name || "unnamed"],
             ["Type", token.Type],
             ["Accessor ID", <code>{token.AccessorID}</code>],
             ["Policies", (token.Policies ?? []).join(", ")],
             ["Roles", (token.Roles ?? []).map((role) => role.Name).join(", ")],
-            ["Ends", token.ExpirationTime && new Date(token.ExpirationTime).toLocaleString()],
+            ["Expires", token.ExpirationTime && new Date(token.ExpirationTime).toLocaleString()],
           ]}
       />
       <p class="after">
@@ -101,7 +101,7 @@ function Ways({ attempt, busy }: { attempt: (find: () => Promise<string>) => Pro
     get<Method[] | null>("/v1/acl/auth-methods").then(
       (found) => (methods.value = (found ?? []).filter((one) => one.Type === "OIDC")),
       (cause: unknown) => {
-        // A cluster without access control has no methods.
+        // There are no auth methods if ACLs are disabled.
         if (!(cause instanceof ApiError)) throw cause;
       },
     );
@@ -143,8 +143,7 @@ function Ways({ attempt, busy }: { attempt: (find: () => Promise<string>) => Pro
             </button>
           </div>
           <p class="hint">
-            The token is kept until this tab is closed. From a terminal that has one, <code>nomadpy ui -authenticate</code> signs in
-            without it being typed.
+            The token is kept until you close this tab. If your terminal already has a token, <code>nomadpy ui -authenticate</code> signs you in automatically.
           </p>
         </form>
       </Box>

@@ -1,4 +1,4 @@
-/** The picture: all nodes with their allocations. Only what is in view is drawn, when something has changed. */
+/** The topology canvas. It draws only the visible area, and only after a change. */
 import { useEffect, useRef } from "preact/hooks";
 import { session } from "../../session.ts";
 import { draw, type View } from "./draw.ts";
@@ -45,10 +45,10 @@ export function Canvas({ cells, marked, point, choose }: CanvasProps) {
       element.getContext("2d")?.setTransform(dots, 0, 0, dots, 0, 0);
     }
     const style = getComputedStyle(place);
-    const colour = (name: string) => style.getPropertyValue(`--chart-${name}`);
-    const colours = { text: colour("text"), line: colour("line"), piece: colour("stroke"), ground: colour("fill"), mark: colour("mark") };
-    look.current = { width, height, colours, font: style.fontFamily };
-    // The canvas stays in view within this much room.
+    const color = (name: string) => style.getPropertyValue(`--chart-${name}`);
+    const colors = { text: color("text"), line: color("line"), piece: color("stroke"), ground: color("fill"), mark: color("mark") };
+    look.current = { width, height, colors, font: style.fontFamily };
+    // The sticky canvas scrolls within this height.
     (place.lastElementChild as HTMLElement).style.height = `${Math.max(0, plan.current.height + GAP - height)}px`;
     later();
   };
@@ -72,7 +72,7 @@ export function Canvas({ cells, marked, point, choose }: CanvasProps) {
     return plan.current && at(plan.current, event.clientX - box.left, event.clientY - box.top + scroller.current!.scrollTop);
   };
   return (
-    <div ref={scroller} class="topology" tabIndex={0} role="region" aria-label="Picture of the nodes; the table below says the same" onScroll={later}>
+    <div ref={scroller} class="topology" tabIndex={0} role="region" aria-label="Node topology. The table below has the same information" onScroll={later}>
       <canvas
         ref={canvas}
         onMouseMove={(event) => point(under(event))}

@@ -1,7 +1,7 @@
-/** Draws the part of a plan that is in view. */
+/** Draw the visible part of the layout. */
 import { BAR_HEIGHT, type Cell, CELL_HEIGHT, CPU_Y, GAP, MEMORY_Y, type Piece, type Plan, TITLE_HEIGHT, widthIn } from "./plan.ts";
 
-export interface Colours {
+export interface Colors {
   text: string;
   line: string;
   piece: string;
@@ -13,17 +13,17 @@ export interface View {
   top: number;
   width: number;
   height: number;
-  colours: Colours;
+  colors: Colors;
   font: string;
-  /** Allocations that stand out. */
+  /** Highlighted allocations. */
   marked: (piece: Piece) => boolean;
 }
 
 export function draw(context: CanvasRenderingContext2D, plan: Plan, view: View): void {
-  const { top, width, height, colours, font } = view;
+  const { top, width, height, colors, font } = view;
   context.clearRect(0, 0, width, height);
   context.textBaseline = "middle";
-  context.fillStyle = colours.text;
+  context.fillStyle = colors.text;
   context.font = `600 13px ${font}`;
   for (const title of plan.titles) {
     const y = title.y - top;
@@ -39,20 +39,20 @@ export function draw(context: CanvasRenderingContext2D, plan: Plan, view: View):
 }
 
 function bar(context: CanvasRenderingContext2D, plan: Plan, view: View, cell: Cell, kind: "cpu" | "memory", below: number): void {
-  const { colours, marked } = view;
+  const { colors, marked } = view;
   const y = cell.y - view.top + below;
-  context.fillStyle = colours.ground;
+  context.fillStyle = colors.ground;
   context.fillRect(cell.x, y, plan.cellWidth, BAR_HEIGHT);
   const [held, has] = kind === "cpu" ? [cell.heldCpu, cell.cpu] : [cell.heldMemory, cell.memory];
   let x = cell.x;
   for (const piece of cell.pieces) {
     const width = widthIn(piece[kind], held, has, plan.cellWidth);
     const stands = marked(piece);
-    context.fillStyle = stands ? colours.mark : colours.piece;
-    // A line of the ground keeps neighbours apart, as long as there is room for it. What stands out is higher, too.
+    context.fillStyle = stands ? colors.mark : colors.piece;
+    // Separate neighbors with a background line if there is space. Highlighted allocations are also taller.
     context.fillRect(x, stands ? y - 1 : y, Math.max(width - (width > 2 ? 1 : 0), 0.5), stands ? BAR_HEIGHT + 2 : BAR_HEIGHT);
     x += width;
   }
-  context.strokeStyle = colours.line;
+  context.strokeStyle = colors.line;
   context.strokeRect(cell.x - 0.5, y - 0.5, plan.cellWidth + 1, BAR_HEIGHT + 1);
 }

@@ -1,4 +1,4 @@
-/** Which allocations are on which nodes, and how full these are. */
+/** The topology page: allocations by node, and how full each node is. */
 import { useSignal } from "@preact/signals";
 import { useCallback, useMemo } from "preact/hooks";
 import { withQuery } from "../../api/client.ts";
@@ -17,7 +17,7 @@ import { type Cell, cellsOf, type Found, type Piece } from "./plan.ts";
 
 export default function Topology() {
   const nodes = useLive<NodeRow[]>(withQuery("/v1/nodes", { resources: true }), ["Node"]);
-  // Small, and read anew at each change of an allocation: a sign that the pieces have changed.
+  // A small query that is refetched on every allocation change, to signal that the full list is stale.
   const capacity = useLive<unknown>("/v1/operator/capacity", ["Node", "Allocation"]);
   const { pieces, error } = usePieces(capacity.data);
   return (
@@ -26,7 +26,7 @@ export default function Topology() {
       <Loaded live={nodes}>
         {(rows) => (
           <>
-            {error && <p class="stale">The allocations cannot be read: {error.message}</p>}
+            {error && <p class="stale">Could not load allocations: {error.message}</p>}
             {pieces || error ? <Picture nodes={rows} pieces={pieces ?? NONE} /> : <p class="quiet loading">Loading…</p>}
           </>
         )}
@@ -54,14 +54,14 @@ function Picture({ nodes, pieces }: { nodes: NodeRow[]; pieces: Piece[] }) {
       <div class="table-tools">
         <input
           type="search"
-          placeholder="Mark allocations with…"
-          aria-label="Mark allocations whose name has this text"
+          placeholder="Highlight allocations"
+          aria-label="Highlight allocations whose name contains this text"
           value={words.value}
           onInput={(event) => (words.value = event.currentTarget.value)}
         />
         <span class="facts">
           {plural(pieces.length, "allocation")} on {plural(nodes.length, "node")}
-          {(wanted || job) && `, ${count.toLocaleString("en")} marked`}
+          {(wanted || job) && `, ${count.toLocaleString("en")} highlighted`}
         </span>
       </div>
       <Canvas
@@ -77,7 +77,7 @@ function Picture({ nodes, pieces }: { nodes: NodeRow[]; pieces: Piece[] }) {
         }}
       />
       <Pointed found={pointed.value ?? chosen.value} />
-      <Box title="As a table">
+      <Box title="Table view">
         <Rows cells={cells} />
       </Box>
     </>
@@ -88,8 +88,7 @@ function Pointed({ found }: { found: Found | undefined }) {
   if (!found) {
     return (
       <p class="pointed hint">
-        Each node has two bars: CPU above, memory below. Their parts are allocations: point at one to see which, click to mark all of
-        its job.
+        Each node has a CPU bar and a memory bar, divided into allocations. Hover over one for details, or click it to highlight its job.
       </p>
     );
   }

@@ -1,4 +1,4 @@
-/** What runs in the cluster, read in parts: reading 5,000 allocations at once would hold the page up. */
+/** Fetch all allocations in pages, because parsing 5,000 in one response would freeze the UI. */
 import { useSignal } from "@preact/signals";
 import { useEffect, useRef } from "preact/hooks";
 import { ApiError, request, withQuery } from "../../api/client.ts";
@@ -10,7 +10,7 @@ import { type Piece, pieceOf } from "./plan.ts";
 const PART = 250;
 const FILTER = where({ DesiredStatus: "run", ClientStatus: ["running", "pending", "unknown"] });
 
-/** sign: another value, of whatever kind, makes it read anew, though not all the time. */
+/** sign: changing this value triggers a throttled refetch. */
 export function usePieces(sign: unknown): { pieces: Piece[] | undefined; error: ApiError | undefined } {
   const pieces = useSignal<Piece[] | undefined>(undefined);
   const error = useSignal<ApiError | undefined>(undefined);

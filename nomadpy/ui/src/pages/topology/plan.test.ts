@@ -32,7 +32,7 @@ test("nodes are in lines below their datacenter, in the order of their names", (
   assert.equal(planOf(cells, 50).cells.length, 4);
 });
 
-test("an allocation is found in both bars by its share, and its node beside it", () => {
+test("an allocation is found in both bars by its share, and its node next to it", () => {
   const plan = planOf(cells, 190 + 2 * GAP);
   const look = (share: number, y: number) => at(plan, GAP + 190 * share, TITLE_HEIGHT + y)?.piece?.id;
   assert.equal(look(0.2, CPU_Y), "large");

@@ -1,8 +1,8 @@
-/** Where each node and allocation is drawn, and what is at a point. Pure. */
+/** Topology layout and hit testing. Pure. */
 import type { NodeRow, PlacedAllocation } from "../../api/cluster-types.ts";
 import { amountOf, room } from "../../capacity.ts";
 
-/** An allocation, with no more than is drawn and said of it. */
+/** The allocation fields that are drawn or shown on hover. */
 export interface Piece {
   id: string;
   name: string;
@@ -16,7 +16,7 @@ export interface Piece {
 export interface Cell {
   node: NodeRow;
   pieces: Piece[];
-  /** What it has for allocations, and what they hold: MHz, MiB. */
+  /** The node's capacity and allocated resources, in MHz and MiB. */
   cpu: number;
   memory: number;
   heldCpu: number;
@@ -35,7 +35,7 @@ export interface Plan {
 export const CELL_HEIGHT = 50;
 export const TITLE_HEIGHT = 30;
 export const GAP = 12;
-/** The bars within a cell: where they begin, below its name. */
+/** The offsets of the bars within a cell. */
 export const CPU_Y = 18;
 export const MEMORY_Y = 31;
 export const BAR_HEIGHT = 10;
@@ -56,7 +56,7 @@ export function pieceOf(alloc: PlacedAllocation): Piece {
   };
 }
 
-/** Nodes with what they hold, by datacenter and name. The largest allocations come first. */
+/** Nodes with their allocations, sorted by datacenter and name. The largest allocations come first. */
 export function cellsOf(nodes: readonly NodeRow[], pieces: readonly Piece[]): Cell[] {
   const byNode = new Map<string, Piece[]>(nodes.map((node) => [node.ID, []]));
   for (const piece of pieces) byNode.get(piece.node)?.push(piece);
@@ -80,7 +80,7 @@ export function cellsOf(nodes: readonly NodeRow[], pieces: readonly Piece[]): Ce
 
 const collator = new Intl.Collator("en", { numeric: true });
 
-/** Put the cells, which are in order, into lines of this width below the titles of their datacenters. */
+/** Arrange the sorted cells in rows of this width, under their datacenter headings. */
 export function planOf(cells: readonly Cell[], width: number): Plan {
   const columns = Math.max(1, Math.floor((width - GAP) / (LEAST_WIDTH + GAP)));
   const cellWidth = Math.floor((width - GAP) / columns) - GAP;
@@ -103,7 +103,7 @@ export function planOf(cells: readonly Cell[], width: number): Plan {
   return plan;
 }
 
-/** How wide an allocation is in a bar. Where more is held than there is, all of them together fill it. */
+/** An allocation's width in a bar. On an overcommitted node, the widths are scaled to fit. */
 export const widthIn = (part: number, held: number, has: number, width: number): number =>
   (part / Math.max(held, has, 1)) * width;
 
@@ -124,7 +124,7 @@ export function at(plan: Plan, x: number, y: number): Found | undefined {
     right += widthIn(piece[kind], held, has, plan.cellWidth);
     if (x < right) return { cell, piece };
   }
-  // The last one may be narrower than anybody can point at.
+  // The last one may be too narrow to hover over.
   const last = cell.pieces.at(-1);
   return last && x < right + NEAR ? { cell, piece: last } : { cell };
 }

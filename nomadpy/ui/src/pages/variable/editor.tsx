@@ -1,4 +1,4 @@
-/** Change the items of a variable. It is saved only if nobody else has changed it since it was read. */
+/** The variable editor. It saves with check-and-set, so concurrent changes are never overwritten. */
 import { useSignal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import { ApiError, path, put, withQuery } from "../../api/client.ts";
@@ -19,7 +19,7 @@ interface EditorProps {
   variable: Variable;
   saved: () => void;
   cancel: () => void;
-  /** Begin anew with what is there now. */
+  /** Discard edits and reload. */
   readAgain?: () => Promise<unknown>;
 }
 
@@ -50,7 +50,7 @@ export function Editor({ variable, saved, cancel, readAgain }: EditorProps) {
       saved();
     } catch (cause) {
       conflict.value = cause instanceof ApiError && cause.status === 409;
-      // The body of a conflict is the variable that is there, with its secrets.
+      // A conflict's response body is the current variable, including its secrets.
       failure.value = conflict.value ? "" : cause instanceof Error ? cause.message : String(cause);
     } finally {
       busy.value = false;
@@ -89,7 +89,7 @@ export function Editor({ variable, saved, cancel, readAgain }: EditorProps) {
           type="button"
           onClick={() => (rows.value = [...rows.value, { row: Math.max(0, ...rows.value.map((one) => one.row)) + 1, key: "", value: "" }])}
         >
-          Add an item
+          Add item
         </button>
       </div>
       {failure.value && (
@@ -100,11 +100,11 @@ export function Editor({ variable, saved, cancel, readAgain }: EditorProps) {
       {conflict.value && (
         <p class="failure" role="alert">
           {variable.ModifyIndex
-            ? "Nothing was saved: somebody has changed or locked this variable since you read it."
-            : "Nothing was saved: there is a variable with this path already."}{" "}
+            ? "Not saved: someone changed or locked this variable after you opened it."
+            : "Not saved: a variable with this path already exists."}{" "}
           {readAgain && (
             <button type="button" class="link" onClick={() => void readAgain()}>
-              Read it again, without your changes
+              Discard changes and reload
             </button>
           )}
         </p>

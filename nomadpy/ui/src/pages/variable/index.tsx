@@ -1,4 +1,4 @@
-/** A variable: its items, masked until asked for, and how they are changed without overwriting anybody. */
+/** The variable page. Values are masked until the user reveals them. */
 import { useSignal } from "@preact/signals";
 import { get, path, remove, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
@@ -26,7 +26,7 @@ export default function VariablePage({ params }: PageProps) {
   const delete_ = async () => {
     await remove(withQuery(url, { cas: found!.ModifyIndex }));
     go(`${BASE}/variables`);
-    return `${said.name} is deleted`;
+    return `Deleted ${said.name}`;
   };
   return (
     <>
@@ -41,7 +41,7 @@ export default function VariablePage({ params }: PageProps) {
                 Edit
               </button>
               <Action label="Delete" danger ask={`Delete ${said.name}?`} run={delete_}>
-                <p>Jobs that use it get no value from then on. If it was changed meanwhile, it stays.</p>
+                <p>Jobs will no longer be able to read it. It will not be deleted if someone has changed it since you opened it.</p>
               </Action>
             </>
           )
@@ -50,17 +50,17 @@ export default function VariablePage({ params }: PageProps) {
         <span>namespace {namespace}</span>
         {found && (
           <span>
-            changed <Time ns={found.ModifyTime} />
+            modified <Time ns={found.ModifyTime} />
           </span>
         )}
-        {found?.Lock && <span>locked: only the holder of the lock can change it</span>}
+        {found?.Lock && <span>locked; only the lock holder can change it</span>}
       </Head>
       <Trail path={said.name} />
       {edited.value ? (
         <Editor
           variable={edited.value}
           saved={() => {
-            announce(`${said.name} is saved`);
+            announce(`Saved ${said.name}`);
             edited.value = undefined;
             live.reload();
           }}
@@ -82,7 +82,7 @@ function Items({ items }: { items: Record<string, string> }) {
     <>
       <div class="table-tools">
         <button type="button" aria-pressed={every} onClick={() => (shown.value = every ? [] : all)}>
-          {every ? "Hide the values" : "Show all values"}
+          {every ? "Hide all values" : "Show all values"}
         </button>
       </div>
       <ul class="facts-list">

@@ -1,6 +1,6 @@
-/** The items of a variable while they are edited. Pure. */
+/** The editor's model of a variable's items. Pure. */
 export interface Item {
-  /** Tells rows apart whose keys are being typed. */
+  /** A stable row identity while the key is being edited. */
   row: number;
   key: string;
   value: string;
@@ -11,12 +11,12 @@ export const itemsOf = (items: Record<string, string>): Item[] =>
     .sort(([a], [b]) => a.localeCompare(b))
     .map(([key, value], row) => ({ row, key, value }));
 
-/** What to save, or what is wrong with it. Rows without key and value are left out. */
+/** Return the items to save, or a validation error. Blank rows are ignored. */
 export function toSave(rows: readonly Item[]): { items: Record<string, string> } | { fault: string } {
   const used = rows.filter((one) => one.key || one.value);
-  if (!used.length) return { fault: "A variable has at least one item" };
-  if (used.some((one) => !one.key)) return { fault: "An item has a value and no key" };
+  if (!used.length) return { fault: "Add at least one item" };
+  if (used.some((one) => !one.key)) return { fault: "Every item needs a key" };
   const twice = used.find((one, at) => used.findIndex((other) => other.key === one.key) !== at);
-  if (twice) return { fault: `The key "${twice.key}" is there twice` };
+  if (twice) return { fault: `Duplicate key "${twice.key}"` };
   return { items: Object.fromEntries(used.map((one) => [one.key, one.value])) };
 }

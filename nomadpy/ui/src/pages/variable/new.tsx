@@ -1,4 +1,4 @@
-/** A variable that does not exist yet. */
+/** The new variable page. */
 import { useSignal } from "@preact/signals";
 import { useMemo } from "preact/hooks";
 import { announce } from "../../components/announce.tsx";
@@ -17,13 +17,13 @@ export default function NewVariable() {
     <>
       <Head title="New variable" above={[`${BASE}/variables`, "Variables"]} />
       <div class="form after-form">
-        <Field label="Path" value={place} required hint="Letters, digits, - _ ~ and /. A job reads nomad/jobs/JOB without a policy." />
+        <Field label="Path" value={place} required hint="Use letters, digits and - _ ~ /. A job can read nomad/jobs/JOB without a policy." />
         <Field label="Namespace" value={namespace} required />
       </div>
       <Editor
         variable={{ Namespace: namespace.value.trim(), Path: place.value.trim(), ModifyIndex: 0, ModifyTime: 0, Items: items }}
         saved={() => {
-          announce(`${place.value.trim()} is saved`);
+          announce(`Saved ${place.value.trim()}`);
           go(variableLink(place.value.trim(), namespace.value.trim()));
         }}
         cancel={() => go(`${BASE}/variables`)}

@@ -1,4 +1,4 @@
-/** Variables by their paths, as in folders. Their items are read only when one is opened. */
+/** Browse variables by path. Items are fetched only when a variable is opened. */
 import { withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { Time } from "../../components/figures.tsx";
@@ -30,7 +30,7 @@ const COLUMNS: Column<Row>[] = [
       ),
   },
   {
-    title: "Changed",
+    title: "Modified",
     cell: (row) => ("folder" in row ? <span class="quiet">{plural(row.folder.count, "variable")}</span> : <Time ns={row.variable.ModifyTime} />),
   },
 ];
@@ -66,8 +66,8 @@ export default function Variables() {
               text={(row) => ("folder" in row ? row.folder.name : row.name)}
               columns={namespace === EVERY ? [...COLUMNS.slice(0, 1), NAMESPACE, ...COLUMNS.slice(1)] : COLUMNS}
               empty={
-                <Empty title={folder ? "Nothing is here" : "No variables"}>
-                  Variables hold settings and secrets of jobs. You see those whose paths a policy of your token permits to <code>list</code>.
+                <Empty title={folder ? "No variables under this path" : "No variables"}>
+                  Variables store configuration and secrets for jobs. You can see the paths where your token has <code>list</code>.
                 </Empty>
               }
             />

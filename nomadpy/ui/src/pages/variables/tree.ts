@@ -1,4 +1,4 @@
-/** Paths of variables as folders. Pure. */
+/** Present variable paths as a tree. Pure. */
 export interface VariableRow {
   Namespace: string;
   Path: string;
@@ -11,7 +11,7 @@ export interface Level {
   variables: VariableRow[];
 }
 
-/** What is directly below a folder: "" or "app/". */
+/** The direct children of a prefix such as "" or "app/". */
 export function levelOf(rows: readonly VariableRow[], folder: string): Level {
   const counts = new Map<string, number>();
   const variables: VariableRow[] = [];
@@ -26,6 +26,6 @@ export function levelOf(rows: readonly VariableRow[], folder: string): Level {
   return { folders: folders.sort((a, b) => a.name.localeCompare(b.name)), variables };
 }
 
-/** The folders that lead to a path, from the outermost: "app/db/" has "app/" and "app/db/". */
+/** The prefixes of a path, shortest first: "app/db/" has "app/" and "app/db/". */
 export const foldersTo = (path: string): string[] =>
   [...path.matchAll(/\//g)].map((slash) => path.slice(0, slash.index + 1));

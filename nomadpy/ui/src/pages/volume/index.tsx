@@ -1,4 +1,4 @@
-/** A host volume, and who uses it. */
+/** A host volume and the allocations that use it. */
 import { path, remove, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";
@@ -37,7 +37,7 @@ export default function VolumePage({ params }: PageProps) {
   const delete_ = async () => {
     await remove(withQuery(path`/v1/volume/host/${id}/delete`, { namespace }));
     go(`${BASE}/storage/volumes`);
-    return `${volume!.Name} is deleted`;
+    return `Deleted ${volume!.Name}`;
   };
   return (
     <>
@@ -47,7 +47,7 @@ export default function VolumePage({ params }: PageProps) {
         actions={
           volume && (
             <Action label="Delete" danger ask={`Delete ${volume.Name}?`} run={delete_}>
-              <p>{volume.PluginID ? "All data in it is lost." : "The servers drop it; its directory stays on the node."}</p>
+              <p>{volume.PluginID ? "All of its data will be permanently deleted." : "The volume will be deregistered, but its directory will stay on the node."}</p>
             </Action>
           )
         }
@@ -66,9 +66,9 @@ export default function VolumePage({ params }: PageProps) {
                   ["Node pool", found.NodePool],
                   ["Directory", <code>{found.HostPath}</code>],
                   ["Size", found.CapacityBytes ? bytes(found.CapacityBytes) : ""],
-                  ["Made by", found.PluginID || "an operator"],
-                  ["Made", <Time ns={found.CreateTime} />],
-                  ["May be used as", (found.RequestedCapabilities ?? []).map((one) => `${one.AccessMode}, ${one.AttachmentMode}`).join("; ")],
+                  ["Created by", found.PluginID || "an operator"],
+                  ["Created", <Time ns={found.CreateTime} />],
+                  ["Access modes", (found.RequestedCapabilities ?? []).map((one) => `${one.AccessMode}, ${one.AttachmentMode}`).join("; ")],
                 ]}
               />
             </Box>

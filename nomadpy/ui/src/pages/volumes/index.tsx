@@ -1,4 +1,4 @@
-/** Host volumes: directories of nodes that jobs keep data in. */
+/** The host volume list. */
 import { withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { Time } from "../../components/figures.tsx";
@@ -42,8 +42,8 @@ const COLUMNS: Column<Row>[] = [
     ),
     minor: true,
   },
-  { title: "Made by", cell: (row) => row.PluginID || "registered", sort: (row) => row.PluginID, minor: true },
-  { title: "Changed", cell: (row) => <Time ns={row.ModifyTime} />, sort: (row) => row.ModifyTime, minor: true },
+  { title: "Created by", cell: (row) => row.PluginID || "registered", sort: (row) => row.PluginID, minor: true },
+  { title: "Modified", cell: (row) => <Time ns={row.ModifyTime} />, sort: (row) => row.ModifyTime, minor: true },
 ];
 const NAMESPACE: Column<Row> = { title: "Namespace", cell: (row) => row.Namespace, sort: (row) => row.Namespace, minor: true };
 
@@ -64,8 +64,7 @@ export default function Volumes() {
             order="Name"
             empty={
               <Empty title="No volumes">
-                Make one on the command line: <code>nomadpy volume init</code> writes an example, <code>nomadpy volume create FILE</code> makes
-                it. You see those of namespaces where your token has <code>host-volume-read</code>.
+                Run <code>nomadpy volume init</code> to write a sample specification, then <code>nomadpy volume create FILE</code> to create the volume. You can see volumes in namespaces where your token has <code>host-volume-read</code>.
               </Empty>
             }
           />
