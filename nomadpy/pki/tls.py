@@ -288,7 +288,10 @@ def _name(certificate: x509.Certificate) -> str:
 def _check_validity(leaf: x509.Certificate, path: Path, now_ns: int) -> None:
     now = moment(now_ns)
     if now > leaf.not_valid_after_utc:
-        raise ConfigError(f"{path}: expired at {leaf.not_valid_after_utc:%Y-%m-%dT%H:%M:%SZ}")
+        raise ConfigError(
+            f"{path}: expired at {leaf.not_valid_after_utc:%Y-%m-%dT%H:%M:%SZ}. Run `nomadpy cluster join` with a new "
+            "token, or replace the file if you issue certificates yourself"
+        )
     if now < leaf.not_valid_before_utc:
         raise ConfigError(
             f"{path}: not valid before {leaf.not_valid_before_utc:%Y-%m-%dT%H:%M:%SZ}"

@@ -27,6 +27,7 @@ NOT_RUN = {
     "docs/how-to/data-jobs.md": 1,
     "docs/how-to/troubleshooting.md": 1,
     "docs/how-to/install.md": 5,
+    "docs/how-to/recovery.md": 2,
     "docs/how-to/ui.md": 1,
     "docs/how-to/upgrade.md": 1,
 }
