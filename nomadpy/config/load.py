@@ -8,6 +8,7 @@ from __future__ import annotations
 import copy
 import os
 import posixpath
+import re
 import socket
 import tempfile
 from collections.abc import Mapping, Sequence
@@ -30,6 +31,9 @@ from nomadpy.hcl.text_files import read_text
 __all__ = ["check_tls", "load", "load_text", "network_interfaces", "read_paths", "unused_settings"]
 
 MAX_FILE_BYTES = 4 << 20
+
+_DEFAULT_INTERFACE = re.compile(r"\{\{\s*GetDefaultInterfaces\b.*attr\s+[\"`]name[\"`]\s*\}\}")
+"""A go-sockaddr template that names the interface with the default route, which is also the default."""
 
 DEV: dict[str, Any] = {
     "bind_addr": "127.0.0.1",
@@ -215,6 +219,8 @@ def _complete(config: Config) -> Config:
         name: getattr(client, name) or posixpath.join(data_dir, folder)
         for name, folder in below.items()
     }
+    if _DEFAULT_INTERFACE.fullmatch(client.network_interface):
+        client = msgspec.structs.replace(client, network_interface="")
     server = msgspec.structs.replace(
         config.server,
         authoritative_region=config.server.authoritative_region or config.region,

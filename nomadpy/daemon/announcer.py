@@ -31,7 +31,7 @@ CONCURRENCY = 32
 
 
 class Announcer:
-    """Runs beside a server until canceled."""
+    """Runs alongside a server until canceled."""
 
     def __init__(self, config: Config, process: ServerProcess, clock: Clock) -> None:
         self._config = config

@@ -78,6 +78,12 @@ def test_an_address_template_may_quote_its_interface_with_backticks(capsys, dire
     assert preview(capsys, directory)[0] == 0
 
 
+def test_a_template_for_the_default_interface_selects_the_default(directory):
+    template = "{{GetDefaultInterfaces | include `type` `ipv4` | attr `name`}}"
+    (directory / "client.hcl").write_text(f'client {{ network_interface = "{template}" }}')
+    assert load([str(directory)], {}).client.network_interface == ""
+
+
 @pytest.fixture
 def joined(tmp_path):
     bare = Machine(config_dir=tmp_path, data_dir=tmp_path / "data", server=False, client=True)

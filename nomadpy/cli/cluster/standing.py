@@ -107,7 +107,7 @@ def wait_for_leader(
 ) -> None:
     """Return once the agent's server knows a leader and its client is registered.
 
-    Raises CliError on timeout, and at once if `process` exits or the servers reject the node.
+    Raises CliError on timeout, and immediately if `process` exits or the servers reject the node.
     """
     logs = "`journalctl -u nomadpy`" if as_service else str(service.log_file(node.machine))
 
