@@ -1,1 +1,1 @@
-"""Access control: the rules of policies, and what they permit. Pure."""
+"""Access control: parse ACL policies and evaluate what they allow. Pure."""

@@ -1,7 +1,7 @@
-"""Make rights of the rules of several policies.
+"""Compile the rules of several policies into one set of permissions.
 
-A name is matched by the rule that names it exactly, else by the glob that leaves the fewest characters to its asterisks.
-Rules of all policies for the same name add up, and one `deny` among them takes everything.
+An exact rule takes precedence; otherwise, the glob whose wildcards match the fewest characters applies. Rules for
+the same name are merged across policies, and a single `deny` overrides them all.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def _most_specific_first(glob: str) -> tuple[int, str]:
 
 
 class CompiledRights:
-    """Rights of a client token."""
+    """The permissions of a client token."""
 
     management = False
 

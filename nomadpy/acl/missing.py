@@ -1,6 +1,6 @@
-"""Name the right that a refused caller lacks, as policies are written. Pure.
+"""Describe the permission that a denied caller is missing, in policy terms. Pure.
 
-What it says follows from the request alone, so it never tells whether an object exists.
+The description depends only on the request, so it never reveals whether an object exists.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def variable_refusal(operation: str, namespace: str, path: str) -> PermissionDen
 def _named(needs: Sequence[str], place: str) -> str:
     kinds = [need.partition(":")[::2] for need in needs]
     if not kinds or kinds[0][0] == "management":
-        return "management rights"
+        return "management permissions"
     where = _PLACES.get(kinds[0][0])
     if where is None:
         return " or ".join(_rule(kind, wanted) for kind, wanted in kinds)

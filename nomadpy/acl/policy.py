@@ -1,6 +1,6 @@
-"""Read the rules of a policy, from HCL or JSON, and check every name in them.
+"""Parse and validate a policy's rules, written in HCL or JSON.
 
-The result has the shape that Nomad's API calls RulesJSON; `compiled.py` makes rights of it.
+The result has the shape of RulesJSON in Nomad's API; `compiled.py` compiles it into permissions.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ _POOL = re.compile(r"[a-zA-Z0-9-_*]{1,128}")
 
 
 class VariablePath(Wire, frozen=True, kw_only=True):
-    """Rules for the variables whose path matches."""
+    """Rules for the variables that match a path."""
 
     path_spec: str = ""
     capabilities: list[str] | None = None
@@ -171,7 +171,7 @@ class VariableRules(Wire, frozen=True, kw_only=True):
 
 
 class NamespaceRules(Wire, frozen=True, kw_only=True):
-    """name: a namespace, or a glob. capabilities: with those that the policy stands for."""
+    """Rules for a namespace name or glob. `capabilities` includes those implied by `policy`."""
 
     name: str = ""
     policy: str = ""
@@ -188,20 +188,23 @@ class PlaceRules(Wire, frozen=True, kw_only=True):
 
 
 class LevelRules(Wire, frozen=True, kw_only=True):
-    """Rules for something that a cluster has once."""
+    """Rules for a cluster-wide resource."""
 
     policy: str = ""
 
 
 class OperatorRules(Wire, frozen=True, kw_only=True):
-    """The same with capabilities."""
+    """Operator rules, which accept capabilities as well as a policy level."""
 
     policy: str = ""
     capabilities: list[str] | None = None
 
 
 class Rules(Wire, frozen=True, kw_only=True):
-    """A policy's rules. raw: their text. extra_keys_hcl: unknown names inside of rules, which have no effect."""
+    """A policy's parsed rules.
+
+    `raw` is the source text; `extra_keys_hcl` lists unknown keys inside rules, which are ignored.
+    """
 
     namespaces: list[NamespaceRules] | None = None
     node_pools: list[PlaceRules] | None = None
@@ -245,7 +248,7 @@ def check_rules(text: str, *, name: str = "rules") -> None:
 
 def _read(text: str, name: str) -> _Reader:
     if len(text) > MAX_RULES:
-        raise InvalidRequestError(f"the rules are longer than {MAX_RULES} characters")
+        raise InvalidRequestError(f"the rules exceed the limit of {MAX_RULES} characters")
     reader = _Reader(read_either(text, name=name))
     reader.read()
     # Clients create policies with an empty string as their rules; those grant nothing.
@@ -260,7 +263,7 @@ def _in_order(faults: list[Found]) -> list[Found]:
 
 @dataclass(slots=True)
 class _Said:
-    """What a block says. places: where, by the name of the setting; of capabilities each has its own."""
+    """The settings in a block. `places` maps each setting, and each individual capability, to its source position."""
 
     part: Part
     places: dict[str, Place] = field(default_factory=dict)
@@ -271,9 +274,10 @@ class _Said:
 
 
 class _Reader:
-    """Reads one text, and goes on after a mistake. Every message begins as Nomad's does.
+    """Parses one policy and continues after errors. Every message starts with the same text as Nomad's.
 
-    found: the fields of Rules that the text has. faults: its mistakes. unknown: names inside of rules that have no effect.
+    found: the Rules fields that the policy sets. faults: its errors. unknown: unrecognized keys inside rules, which
+    are ignored.
     """
 
     def __init__(self, document: Document) -> None:
@@ -382,7 +386,9 @@ class _Reader:
                     what = f"Invalid missing variable path in namespace {namespace}"
                     self._fault(entry, what)
                 elif path.startswith("/"):
-                    self._fault(entry, f'Invalid variable path "{path}": it begins with "/"')
+                    self._fault(
+                        entry, f'Invalid variable path "{path}": it must not start with "/"'
+                    )
                 said = self._said(inner, ("capabilities",))
                 self._check_capabilities(said, "variable", VARIABLE_CAPABILITIES)
                 yield VariablePath(path_spec=path, capabilities=_of_variables(said.capabilities))
@@ -394,10 +400,10 @@ class _Reader:
             if name not in known:
                 self.passed_over.append(name)
                 if len(self.unknown) < MAX_SHOWN:
-                    hint = did_you_mean(name, known) or f"Known here: {', '.join(known)}."
+                    hint = did_you_mean(name, known) or f"Valid keys: {', '.join(known)}."
                     self.unknown.append(self._found(entry, f"{INVALID_KEYS}{name}", hint))
             elif entry.labels:
-                self._fault(entry, f"Invalid rule: {name} takes no label")
+                self._fault(entry, f"Invalid rule: {name} does not take a label")
             elif name == "variables":
                 for inner in self._blocks(entry) or ():
                     before = (said.variables or VariableRules()).paths or []
@@ -409,7 +415,7 @@ class _Reader:
                     said.capabilities = [*(said.capabilities or ()), *named]
                     said.capability_places += value.items
                 else:
-                    self._fault(value, "capabilities must be a list of text")
+                    self._fault(value, "capabilities must be a list of strings")
             else:
                 said.policy = self._text(value, "")
                 said.places[name] = value
@@ -419,12 +425,12 @@ class _Reader:
         """otherwise: taken for what is no text, which is a mistake."""
         if isinstance(value, ast.Literal) and isinstance(value.value, str):
             return value.value
-        self._fault(value, "the value must be text in double quotes")
+        self._fault(value, "the value must be a double-quoted string")
         return otherwise
 
     def _check_name(self, allowed: re.Pattern[str], name: str, place: Place, what: str) -> None:
         if allowed.fullmatch(name) is None:
-            hint = f"It must match {allowed.pattern}; * stands for any text."
+            hint = f"It must match {allowed.pattern}; * is a wildcard."
             self._fault(place, f'Invalid {what} name: "{name}"', hint)
 
     def _blocks(self, entry: Entry) -> list[Part] | None:

@@ -1,4 +1,4 @@
-"""Who makes a request, after its credential was checked."""
+"""The authenticated caller of a request."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ from nomadpy.models.acl import ANONYMOUS, Token
 
 
 class Principal(msgspec.Struct, frozen=True, kw_only=True):
-    """kind: how it proved itself; `open`: there is no access control, so the certificate of the connection decided.
+    """An authenticated caller.
 
-    accessor_id: of the token, `anonymous` without one. name: for people and the audit log. expires_ns: 0 never.
-    claims: of a workload's or a node's identity.
+    kind: the authentication method; `open` means ACLs are disabled and the connection's certificate was used.
+    accessor_id: the token's accessor ID, or `anonymous`. name: for display and the audit log. expires_ns: 0 if it
+    never expires. claims: from a workload or node identity.
     """
 
     kind: Literal["open", "anonymous", "token", "workload", "node"]

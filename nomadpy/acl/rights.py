@@ -1,4 +1,4 @@
-"""What somebody may do, as every check asks it."""
+"""The permissions interface that every authorization check uses."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Protocol
 
 
 class Rights(Protocol):
-    """Immutable. A capability is written as methods name it in rpc/methods/, such as `namespace:read-job`."""
+    """An immutable set of permissions. Capabilities are named as in rpc/methods/, such as `namespace:read-job`."""
 
     @property
     def management(self) -> bool:
@@ -35,7 +35,7 @@ class Rights(Protocol):
 
 
 class Everything:
-    """The rights of a management token, and of everybody where there is no access control."""
+    """The permissions of a management token, and of every caller when ACLs are disabled."""
 
     management = True
 
@@ -60,7 +60,7 @@ EVERYTHING = Everything()
 
 
 class Nothing:
-    """No rights at all."""
+    """No permissions."""
 
     management = False
 

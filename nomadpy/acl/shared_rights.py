@@ -1,6 +1,6 @@
-"""Keep the rights that follow from the rules of policies, compiled once for all who have the same.
+"""Cache compiled permissions so that callers with the same policies share one object.
 
-Answers are encoded once for callers with the same rights object (server/reads/query.py).
+Responses are encoded once for all callers that share a permissions object (server/reads/query.py).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ MOST_KEPT = 1000
 
 
 class SharedRights:
-    """Rights by the texts of rules."""
+    """Compiled permissions, keyed by the text of their rules."""
 
     def __init__(self) -> None:
         self._compiled: OrderedDict[tuple[str, ...], Rights] = OrderedDict()
@@ -45,5 +45,5 @@ def _parsed(text: str) -> Rules:
         return parse_rules(text)
     except InvalidRequestError as error:
         # Another version has checked it, and read it otherwise.
-        log.error("a policy cannot be read and grants nothing", error=error.message)
+        log.error("invalid ACL policy grants no permissions", error=error.message)
         return Rules()

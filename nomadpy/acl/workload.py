@@ -1,4 +1,4 @@
-"""What a task may do with its own identity: read its job's variables, and whatever policies give its job besides."""
+"""Workload identity permissions: a task can read its job's variables, plus anything granted by policies attached to the job."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _OPERATIONS = ("list", "read")
 
 
 class Workload(msgspec.Struct, frozen=True):
-    """One task. job_id: of a dispatched or periodic job the one that it came from."""
+    """Identifies a task. For a dispatched or periodic job, `job_id` is the parent's ID."""
 
     namespace: str
     job_id: str
@@ -31,7 +31,7 @@ class Workload(msgspec.Struct, frozen=True):
 
 
 class WorkloadRights:
-    """The rights of a task. No policy that denies takes away its own variables."""
+    """A task's permissions. A deny policy cannot revoke access to the task's own variables."""
 
     management = False
 

@@ -1,1 +1,1 @@
-"""The configuration language: text to a syntax tree with source positions."""
+"""HCL: parse text into a syntax tree with source positions."""

@@ -1,4 +1,4 @@
-"""Strict HCL2 to a body of attributes and blocks, and the JSON form to the same."""
+"""Parse strict HCL2, or its JSON syntax, into a body of attributes and blocks."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def parse_body(text: str, found: list[Fault] | None = None) -> ast.Body:
 
 
 class _BodyParser(ExpressionParser):
-    """Items of bodies; their values are expressions."""
+    """Parses the attributes and blocks of a body. Values are expressions."""
 
     def __init__(self, text: str, found: list[Fault] | None) -> None:
         super().__init__(text)
@@ -32,7 +32,7 @@ class _BodyParser(ExpressionParser):
         found = ast.Body()
         if depth > MAX_NESTING:
             raise self.fault(
-                self.peek(), "Nested too deeply", f"At most {MAX_NESTING} levels are read."
+                self.peek(), "Nested too deeply", f"The maximum nesting depth is {MAX_NESTING}."
             )
         while True:
             token = self.next()

@@ -1,4 +1,4 @@
-"""A bound on the work that one file may cause, so that no input holds a server up."""
+"""Limit the work that evaluating one file can cause, so that no input can stall a server."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _PER_STEP = 64
 
 
 class Budget:
-    """Counts the work of one file."""
+    """Tracks the evaluation work done for one file."""
 
     def __init__(self, steps: int = MAX_STEPS) -> None:
         self._left = steps
@@ -27,7 +27,7 @@ class Budget:
                 node.start,
                 node.end,
                 "Too much work",
-                "The file needs more evaluation steps than allowed.",
+                "Evaluating the file exceeded the step limit.",
             )
 
     @property

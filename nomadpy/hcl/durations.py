@@ -1,4 +1,4 @@
-"""Go's text form of durations: `1h30m` to nanoseconds and back."""
+"""Convert between Go duration strings, such as `1h30m`, and nanoseconds."""
 
 from __future__ import annotations
 

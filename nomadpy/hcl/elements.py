@@ -1,4 +1,4 @@
-"""Elements of collections: one at a key, or all in order."""
+"""Index into collections and iterate over them."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def element_at(value: Any, key: Any, step: ast.Step) -> Any:
     if isinstance(value, dict):
         if key is None or isinstance(key, (tuple, dict)):
             raise FaultError(
-                start, end, "Invalid index", "The given key is no text: string required."
+                start, end, "Invalid index", "The given key is not valid: string required."
             )
         name = to_text(key)
         if name in value:
@@ -56,7 +56,7 @@ def element_at(value: Any, key: Any, step: ast.Step) -> Any:
                 start,
                 end,
                 "Unsupported attribute",
-                "This value is a list. Say which element is meant, as in [0], or use [*] for all.",
+                "This value is a list. Select one element with an index such as [0], or all elements with [*].",
             )
         try:
             number = convert(key, NUMBER)

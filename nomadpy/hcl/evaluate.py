@@ -1,4 +1,4 @@
-"""Evaluate expressions: pure, with a bound on the work of one file."""
+"""Evaluate expressions, with a per-file limit on work. Pure."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from nomadpy.hcl.values import (
 
 
 class Evaluator:
-    """Values of expressions of one text."""
+    """Evaluates the expressions in one source file."""
 
     def __init__(
         self,
@@ -129,7 +129,10 @@ class Evaluator:
             return OPERATORS[sign](left, right)
         except decimal.InvalidOperation as cause:
             raise FaultError(
-                node.start, node.end, "Operation failed", "Error during operation: no such number."
+                node.start,
+                node.end,
+                "Operation failed",
+                "Error during operation: the result is not a number.",
             ) from cause
 
     def _operand(self, node: ast.Node, kind: Any, side: str, whole: ast.Node) -> Any:
@@ -253,7 +256,7 @@ class Evaluator:
                 node.start,
                 node.end,
                 "Ambiguous attribute key",
-                'Write the key in parentheses if it is a reference, or in quotes if it is text: "a.b".',
+                'Put the key in parentheses if it is a reference, or in quotes if it is a literal string: "a.b".',
             )
         return self._key_text(self.value(node), node)
 

@@ -1,4 +1,4 @@
-"""Tokens of strict HCL2 to expressions."""
+"""Parse strict HCL2 tokens into expressions."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _COMMA = "A comma is required to separate each function argument from the next."
 
 
 class ExpressionParser:
-    """Recursive descent over the tokens of one text. Methods raise FaultError."""
+    """A recursive descent parser for one source file. Methods raise FaultError."""
 
     def __init__(self, text: str, *, is_json: bool = False, lenient: bool = False) -> None:
         self.text = text
@@ -94,7 +94,7 @@ class ExpressionParser:
         self._depth += 1
         if self._depth > MAX_NESTING:
             raise self.fault(
-                self.peek(), "Nested too deeply", f"At most {MAX_NESTING} levels are read."
+                self.peek(), "Nested too deeply", f"The maximum nesting depth is {MAX_NESTING}."
             )
         found = self._binary(0)
         if self.peek().kind == "?":
@@ -128,7 +128,9 @@ class ExpressionParser:
         self.next()
         self._depth += 1
         if self._depth > MAX_NESTING:
-            raise self.fault(token, "Nested too deeply", f"At most {MAX_NESTING} levels are read.")
+            raise self.fault(
+                token, "Nested too deeply", f"The maximum nesting depth is {MAX_NESTING}."
+            )
         operand = self._unary()
         self._depth -= 1
         return ast.Unary(token.start, operand.end, token.kind, operand)

@@ -1,6 +1,7 @@
-"""The syntax tree of strict HCL2: expressions, and bodies of attributes and blocks.
+"""The syntax tree for strict HCL2: expressions, and bodies of attributes and blocks.
 
-start and end are offsets in the text. `head` is the end of the part that names an expression in errors about arguments.
+`start` and `end` are offsets into the source. `head` is the end of the range used to identify an expression in
+argument errors.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from typing import Any
 
 @dataclass(slots=True)
 class Node:
-    """A part of an expression."""
+    """The base class for expression nodes."""
 
     start: int
     end: int
@@ -24,21 +25,21 @@ class Node:
 
 @dataclass(slots=True)
 class Literal(Node):
-    """A number, a flag, null, or text without interpolation."""
+    """A number, a bool, null, or a string without interpolation."""
 
     value: Any
 
 
 @dataclass(slots=True)
 class Template(Node):
-    """Text with interpolations and directives."""
+    """A string with interpolations and directives."""
 
     parts: list[Node]
 
 
 @dataclass(slots=True)
 class Wrapped(Node):
-    """`${inner}`. A template that is one interpolation and nothing else is this node alone, and keeps the type."""
+    """`${inner}`. A template that consists of a single interpolation is just this node, and preserves the value's type."""
 
     inner: Node
 
@@ -64,7 +65,7 @@ class TemplateFor(Node):
 
 @dataclass(slots=True)
 class Step:
-    """One `.name` or `[key]` after a name, with a key that is written out."""
+    """One `.name` or `[key]` step after a name, with a literal key."""
 
     key: Any
     start: int
@@ -74,7 +75,7 @@ class Step:
 
 @dataclass(slots=True)
 class Traversal(Node):
-    """A name with its steps: `local.ports[0]`. The root may belong to the runtime."""
+    """A name followed by steps, such as `local.ports[0]`. The root may be a runtime variable."""
 
     root: str
     root_end: int
@@ -83,7 +84,7 @@ class Traversal(Node):
 
 @dataclass(slots=True)
 class Access(Node):
-    """One step from any expression."""
+    """One step applied to an arbitrary expression."""
 
     source: Node
     step: Step
@@ -91,7 +92,7 @@ class Access(Node):
 
 @dataclass(slots=True)
 class Index(Node):
-    """`source[key]` with a computed key. at: where the bracket opens."""
+    """`source[key]` with a computed key. `at` is the offset of the opening bracket."""
 
     source: Node
     key: Node
@@ -100,7 +101,7 @@ class Index(Node):
 
 @dataclass(slots=True)
 class Item(Node):
-    """The element that a splat looks at."""
+    """The current element in a splat expression."""
 
 
 @dataclass(slots=True)
@@ -154,7 +155,10 @@ class Conditional(Node):
 
 @dataclass(slots=True)
 class Call(Node):
-    """`name(arguments)`. opened: after the parenthesis; closed: where the closing one stands."""
+    """`name(arguments)`.
+
+    `opened` is the offset after the opening parenthesis; `closed` is the offset of the closing one.
+    """
 
     name: str
     arguments: list[Node]
@@ -191,7 +195,7 @@ class Fields(Node):
 
 @dataclass(slots=True)
 class For(Node):
-    """`[for ...]` and `{for ...}`. result_key: of the second form."""
+    """`[for ...]` and `{for ...}`. Only the second form has a `result_key`."""
 
     key: str
     value: str
@@ -218,7 +222,7 @@ class Attribute:
 
 @dataclass(slots=True)
 class Label:
-    """A label of a block."""
+    """A block label."""
 
     text: str
     start: int
@@ -227,7 +231,7 @@ class Label:
 
 @dataclass(slots=True)
 class Block:
-    """`type "label" { body }`. opened: where the brace stands."""
+    """`type "label" { body }`. `opened` is the offset of the opening brace."""
 
     type: str
     start: int
@@ -239,7 +243,7 @@ class Block:
 
 @dataclass(slots=True)
 class Body:
-    """Attributes by name, and blocks in the order in which they stand. closed: where the closing brace stands."""
+    """Attributes by name, and blocks in source order. `closed` is the offset of the closing brace."""
 
     attributes: dict[str, Attribute] = field(default_factory=dict)
     blocks: list[Block] = field(default_factory=list)

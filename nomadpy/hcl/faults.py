@@ -1,4 +1,4 @@
-"""Mistakes in a strict HCL text: what is wrong, where, and how it is shown."""
+"""Diagnostics for strict HCL: errors, their source positions, and their formatting."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MAX_WIDTH = 200
 
 
 class Fault(NamedTuple):
-    """One mistake. start, end: offsets in the text, or -1 for a mistake that has no place."""
+    """One error. `start` and `end` are source offsets, or -1 if the error has no position."""
 
     start: int
     end: int
@@ -25,7 +25,7 @@ class Fault(NamedTuple):
 
 
 class NamedText:
-    """A text with its name, which turns offsets into lines and columns. Compared by identity."""
+    """A named source text that converts offsets to lines and columns. Compared by identity."""
 
     def __init__(self, name: str, text: str) -> None:
         self.name = name
@@ -84,7 +84,7 @@ class NamedText:
 
 
 class HclFaultsError(DefiniteError):
-    """A text breaks the language or its schema. The message shows every mistake with its source line."""
+    """The source has syntax or schema errors. The message shows each error with its source line."""
 
     code = "hcl"
     status = 400
@@ -93,7 +93,7 @@ class HclFaultsError(DefiniteError):
         every = list(dict.fromkeys(found))
         shown = [text.shown(fault) for text, fault in every[:MAX_SHOWN]]
         if len(every) > MAX_SHOWN:
-            shown.append(f"{len(every) - MAX_SHOWN} more mistakes are not shown.")
+            shown.append(f"{len(every) - MAX_SHOWN} more errors are not shown.")
         super().__init__("\n".join(shown))
         self.faults = every
 
@@ -103,7 +103,7 @@ class HclFaultsError(DefiniteError):
 
 
 class FaultError(Exception):
-    """One mistake on its way to whoever collects them."""
+    """Carries one error up to the code that collects them."""
 
     def __init__(self, start: int, end: int, summary: str, detail: str) -> None:
         super().__init__(summary)

@@ -1,4 +1,4 @@
-"""Format HCL: indentation, spaces, and `=` and comments of neighbouring lines in one column."""
+"""Format HCL: normalize indentation and spacing, and align `=` signs and comments on adjacent lines."""
 
 from __future__ import annotations
 
@@ -34,7 +34,10 @@ _TIGHT_AFTER = (".", "(", "[", "!", QUOTE, TEXT, SEQUENCE_END, INTERPOLATION, DI
 
 @dataclass(slots=True)
 class _Line:
-    """name: what stands before an aligned `=`. rest: everything else. spans: whether the value goes on in later lines."""
+    """One output line.
+
+    name: the text before an aligned `=`. rest: everything else. spans: whether the value continues on later lines.
+    """
 
     indent: int = 0
     name: str = ""

@@ -1,7 +1,8 @@
-"""The lenient reading of HCL, for configuration, policies, and specifications of variables and volumes.
+"""A lenient HCL parser for agent configuration, ACL policies, and variable and volume specifications.
 
-Expressions are not evaluated: `${...}` stays as it is written. Settings of one block may share a line, names may be quoted,
-a block may be assigned (`server = { ... }`), lists and blocks may end with a comma. JSON is read in the same way.
+Expressions are not evaluated, so `${...}` is kept verbatim. Settings in a block can share a line, names can be
+quoted, a block can be assigned (`server = { ... }`), and lists and blocks can have trailing commas. JSON is parsed
+the same way.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _INTEGERS = ((r"[-+]?0[xX][0-9a-fA-F]+", 16), (r"[-+]?0[0-7]+", 8), (r"[-+]?[0-9
 
 
 class Place(Protocol):
-    """Something that stands in the text."""
+    """Anything that has a position in the source."""
 
     start: int
     end: int
@@ -30,7 +31,7 @@ class Place(Protocol):
 
 @dataclass(slots=True)
 class Entry:
-    """`name = value`, or `name "label" { ... }`, whose value is a Part. start, end: of the name."""
+    """`name = value`, or `name "label" { ... }`, whose value is a Part. `start` and `end` span the name."""
 
     name: str
     start: int
@@ -41,14 +42,14 @@ class Entry:
 
 @dataclass(slots=True)
 class Part(ast.Node):
-    """What stands in braces. is_block: nothing was assigned."""
+    """The contents of a pair of braces. `is_block` is true if it was written without an assignment."""
 
     entries: list[Entry]
     is_block: bool
 
 
 class Document:
-    """A text that was read. Values are a Part, `ast.Items`, `ast.Literal`, or `ast.Traversal` for a word without quotes."""
+    """A parsed document. Each value is a Part, `ast.Items`, `ast.Literal`, or `ast.Traversal` for an unquoted word."""
 
     def __init__(self, text: NamedText, body: Part) -> None:
         self.text = text
@@ -69,7 +70,7 @@ class Document:
     def labelled_blocks(self, entry: Entry) -> list[tuple[str, Part]]:
         """The blocks of an entry that have one label each. In JSON the labels are names one level further in."""
         if len(entry.labels) > 1:
-            raise self.error(entry, f"the block {entry.name!r} takes one label")
+            raise self.error(entry, f"block {entry.name!r} takes exactly one label")
         parts = self.blocks(entry)
         if entry.labels:
             return [(entry.labels[0], part) for part in parts]
@@ -79,7 +80,7 @@ class Document:
             if is_block or inner.labels or not isinstance(inner.value, Part | ast.Items):
                 raise self.error(
                     entry,
-                    f"the block {entry.name!r} needs a label",
+                    f"block {entry.name!r} requires a label",
                     f'Write {entry.name} "name" {{ ... }}.',
                 )
             found += [(inner.name, part) for part in self.blocks(inner)]
@@ -121,7 +122,7 @@ def _read(text: str, name: str, *, as_json: bool) -> Document:
 
 
 class _Parser(ExpressionParser):
-    """Recursive descent over the tokens of one text. Methods raise FaultError."""
+    """A recursive descent parser for one source file. Methods raise FaultError."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text, lenient=True)
@@ -132,7 +133,7 @@ class _Parser(ExpressionParser):
         token = self.peek()
         value = self._value()
         if not isinstance(value, Part):
-            raise self.fault(token, "a configuration is an object: { ... }", "")
+            raise self.fault(token, "the configuration must be an object: { ... }", "")
         if self.peek().kind != END:
             found = self._called(self.peek())
             raise self.fault(self.peek(), f"expected the end of the file, found {found}", "")
@@ -142,7 +143,7 @@ class _Parser(ExpressionParser):
         """Entries up to the closing brace, or to the end of the file when nothing opened the body."""
         self._depth += 1
         if self._depth > MAX_NESTING:
-            raise self.fault(self.peek(), f"nested deeper than {MAX_NESTING} levels", "")
+            raise self.fault(self.peek(), f"nested more than {MAX_NESTING} levels deep", "")
         before = self.over_lines(not is_block)
         part = Part((opening or self.peek()).start, 0, [], is_block)
         while True:
@@ -157,8 +158,8 @@ class _Parser(ExpressionParser):
                 break
             if token.kind == "}":
                 if opening is None:
-                    what = "this brace closes nothing"
-                    raise self.fault(token, what, "Remove it, or open its block.")
+                    what = "unexpected closing brace"
+                    raise self.fault(token, what, "Remove it, or add the matching opening brace.")
                 break
             part.entries.append(self._entry(token))
         part.end = token.end
@@ -184,7 +185,7 @@ class _Parser(ExpressionParser):
             raise self.fault(
                 token,
                 f'expected "=" or "{{" after "{text}", found {self._called(token)}',
-                f"A setting is written {text} = value, a block {text} {{ ... }}.",
+                f"Write a setting as {text} = value, or a block as {text} {{ ... }}.",
             )
         return Entry(text, name.start, end, tuple(labels), self.body(token))
 
@@ -222,7 +223,7 @@ class _Parser(ExpressionParser):
                 number.start,
                 following.end,
                 f"a number cannot be followed by {unit!r}",
-                f'A value with a unit is text: "{whole}".',
+                f'Put values with units in quotes: "{whole}".',
             )
         value = _number(self.word(number))
         return ast.Literal(token.start, number.end, value if number is token else -value)
@@ -236,7 +237,7 @@ class _Parser(ExpressionParser):
     def _list(self, opening: Token) -> ast.Node:
         self._depth += 1
         if self._depth > MAX_NESTING:
-            raise self.fault(opening, f"nested deeper than {MAX_NESTING} levels", "")
+            raise self.fault(opening, f"nested more than {MAX_NESTING} levels deep", "")
         before = self.over_lines(True)
         items: list[ast.Node] = []
         while self.peek().kind != "]":
@@ -268,7 +269,7 @@ class _Parser(ExpressionParser):
         names = {
             NEWLINE: "the end of the line",
             END: "the end of the file",
-            QUOTE: "text in quotes",
+            QUOTE: "a quoted string",
         }
         return names.get(token.kind) or f'"{self.word(token)}"'
 

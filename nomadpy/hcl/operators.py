@@ -1,4 +1,4 @@
-"""Arithmetic, comparison and logic of two values that have the right type already."""
+"""Arithmetic, comparison, and logical operators for operands that have already been type-checked."""
 
 from __future__ import annotations
 

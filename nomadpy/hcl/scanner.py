@@ -1,7 +1,8 @@
-"""Text to the tokens of HCL, templates and comments included.
+"""Tokenize HCL, including templates and comments.
 
-A quoted text is a `quote` token, then `text`, `${` and `%{` with the tokens of their expressions, then `unquote`.
-The lenient reading (lenient.py) has more ways to write numbers, allows dots in names, and keeps interpolations as text: `verbatim`.
+A quoted string becomes a `quote` token; then `text`, `${`, and `%{` tokens, along with the tokens of their
+expressions; then `unquote`. In `verbatim` mode, which lenient.py uses, the scanner accepts more number formats,
+allows dots in names, and keeps interpolations as text.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ VERBATIM = "verbatim"
 
 
 class Token(NamedTuple):
-    """One word. start, end: offsets in the text."""
+    """One token. `start` and `end` are source offsets."""
 
     kind: str
     start: int
@@ -68,7 +69,7 @@ def scan(text: str, *, lenient: bool = False) -> list[Token]:
 
 
 class _Scanner:
-    """One pass over a text. Each method returns the offset after what it read."""
+    """Scans the source in one pass. Each method returns the offset just past what it consumed."""
 
     def __init__(self, text: str, *, lenient: bool) -> None:
         self.tokens: list[Token] = []
@@ -131,8 +132,8 @@ class _Scanner:
                     at,
                     min(at + 1, len(text)),
                     "Invalid multi-line string",
-                    "Quoted strings may not be split over multiple lines. Write \\n for a line break, "
-                    "or text of several lines as <<EOT ... EOT.",
+                    "Quoted strings may not be split over multiple lines. Use \\n for a "
+                    "line break, or a heredoc (<<EOT ... EOT) for multi-line text.",
                 )
             at = self._sequence(at)
 
@@ -150,7 +151,7 @@ class _Scanner:
             opening,
             opening + 2 + len(marker),
             "Unterminated template string",
-            f"End the text with a line that holds only {marker}.",
+            f"End the heredoc with a line that contains only {marker}.",
         )
 
     def _heredoc_line(self, at: int) -> int:
@@ -181,7 +182,7 @@ class _Scanner:
         self._depth += 1
         if self._depth > MAX_NESTING:
             raise FaultError(
-                at, end, "Nested too deeply", f"At most {MAX_NESTING} levels are read."
+                at, end, "Nested too deeply", f"The maximum nesting depth is {MAX_NESTING}."
             )
         end = self.code(end, in_template=True)
         self._depth -= 1
@@ -206,7 +207,7 @@ class _Scanner:
             return FaultError(at, at + 2, "Unterminated comment", 'Close it with "*/".')
         if char in "'`“”":
             return FaultError(
-                at, at + 1, "Invalid character", 'Text is written in double quotes: "...".'
+                at, at + 1, "Invalid character", 'Strings must use double quotes: "...".'
             )
         return FaultError(
             at,

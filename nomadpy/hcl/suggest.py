@@ -1,4 +1,4 @@
-"""The known word that somebody may have meant."""
+"""Suggest the closest known word for a likely typo."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Quoted text and heredocs to templates: escapes, `${...}`, `%{ if }`, `%{ for }`, `~` and indentation."""
+"""Parse quoted strings and heredocs into templates: escapes, `${...}`, `%{ if }`, `%{ for }`, `~`, and indentation."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ HCL1_LETTERS = {
 
 
 class Parser(Protocol):
-    """What templates need of the parser of expressions (expression_parser.py), which calls them."""
+    """The interface that template parsing needs from its caller, the expression parser (expression_parser.py)."""
 
     @property
     def letters(self) -> Mapping[str, str]:
@@ -55,7 +55,7 @@ class Parser(Protocol):
 
 
 class _Directive(NamedTuple):
-    """A `%{ word ... }` whose end is still to come, or that ends or divides another."""
+    """A `%{ word ... }` directive that opens, divides, or closes a section."""
 
     word: str
     start: int
@@ -147,12 +147,12 @@ def _directive(parser: Parser, opening: Token) -> _Directive:
     raise parser.fault(
         token,
         "Invalid template directive",
-        f'"{word}" is not a valid template directive. Known are if, else, endif, for and endfor.',
+        f'"{word}" is not a valid template directive. Use if, else, endif, for, or endfor.',
     )
 
 
 class _Tree:
-    """Flat parts to nested ones."""
+    """Builds a nested tree from a flat list of template parts."""
 
     def __init__(self, parts: list[_Part], end: int) -> None:
         self._parts = parts
@@ -167,7 +167,7 @@ class _Tree:
                 stop.start,
                 stop.end,
                 "Unexpected template directive",
-                f'"{stop.word}" stands here without its beginning.',
+                f'"{stop.word}" has no matching opening directive.',
             )
         return found
 

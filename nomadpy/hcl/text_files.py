@@ -1,6 +1,6 @@
-"""Text files as people save them: with a byte-order mark, in UTF-16, with any line ends.
+"""Decode text files, handling byte order marks, UTF-16, and any line endings.
 
-Job files, configuration and specifications are all read through here.
+Job files, configuration files, and specifications are all read through this module.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def read_text(data: bytes) -> str:
         raise ValueError(_undecodable(rest, cause)) from cause
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
-        raise ValueError(f"is not text: line {line} holds a null character")
+        raise ValueError(f"is not a text file: line {line} contains a null character")
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
@@ -49,9 +49,9 @@ def _encoding(data: bytes) -> tuple[str, bytes]:
 def _undecodable(data: bytes, cause: UnicodeDecodeError) -> str:
     if cause.encoding != "utf-8":
         said = cause.encoding.upper()
-        return f"is not UTF-8 text, and not {said} as its first bytes say; save it as UTF-8"
+        return f"is neither valid UTF-8 nor the {said} that its byte order mark indicates; save it as UTF-8"
     line = data.count(b"\n", 0, cause.start) + 1
     # Only the place is named: what stands there may be a secret.
     column = len(data[data.rfind(b"\n", 0, cause.start) + 1 : cause.start].decode()) + 1
-    found = f"the byte 0x{data[cause.start]:02x} in line {line}, column {column}"
-    return f"is not UTF-8 text: there is {found}; save it as UTF-8"
+    found = f"byte 0x{data[cause.start]:02x} at line {line}, column {column}"
+    return f"is not valid UTF-8: found {found}; save it as UTF-8"

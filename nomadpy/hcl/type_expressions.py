@@ -1,4 +1,4 @@
-"""Types as files write them: `string`, `list(number)`, `object({ name = string })`."""
+"""Parse type constraints such as `string`, `list(number)`, and `object({ name = string })`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def type_of_expression(node: ast.Node) -> Type:
         )
     argument = node.arguments[0] if len(node.arguments) == 1 else None
     if argument is None:
-        raise _fault(node, f"{node.name} needs one argument: the type of what it holds.")
+        raise _fault(node, f"{node.name} requires one argument: the element type.")
     if node.name in ("list", "set", "map"):
         return Type(node.name, type_of_expression(argument))
     if node.name == "tuple" and isinstance(argument, ast.Items):
@@ -43,7 +43,7 @@ def _object(node: ast.Fields) -> Type:
         elif isinstance(key, ast.Literal) and isinstance(key.value, str):
             name = key.value
         else:
-            raise _fault(key, "The names of an object's attributes are written out.")
+            raise _fault(key, "Object attribute names must be literal names, not expressions.")
         if isinstance(value, ast.Call) and value.name == "optional" and value.arguments:
             optional.add(name)
             value = value.arguments[0]

@@ -1,7 +1,8 @@
-"""Values of expressions, their types, and conversions between them.
+"""HCL values, their types, and conversions between them.
 
-null is None; flags, text and maps of one type are Python's; a number is a Decimal of up to 154 digits.
-A tuple ([1, "a"]) is a `tuple`, an object ({a = 1}) a `dict`; functions and conversions make lists, sets and maps.
+null is None; bools, strings, and maps of one type use Python's types; a number is a Decimal with up to 154 digits.
+A tuple ([1, "a"]) is a `tuple` and an object ({a = 1}) is a `dict`. Functions and conversions produce lists, sets,
+and maps.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ class ListOf(tuple[Any, ...]):
 
 
 class SetOf(tuple[Any, ...]):
-    """A set: sorted, each element once."""
+    """A set: sorted, with no duplicates."""
 
     __slots__ = ()
 
@@ -56,7 +57,7 @@ _ARTICLES = {"any": "any type", "bool": "a bool", "number": "a number", "string"
 
 
 class ConversionError(ValueError):
-    """A value does not fit a type; the message ends a sentence."""
+    """A value cannot be converted to a type. The message is a clause that completes a sentence."""
 
 
 def kind_of(value: Any) -> str:

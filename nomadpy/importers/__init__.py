@@ -1,5 +1,6 @@
-"""Turn the files of other orchestrators into job files, and back. Pure: the command line reads and writes.
+"""Convert between other orchestrators' files and job files. Pure: the CLI does all I/O.
 
-files -> source.py (fields that record being read) -> a format of registry.py -> model.py -> jobs/ -> HCL
-What no format has read is in the report (report.py).
+files -> source.py (fields that track reads) -> a format in registry.py -> model.py -> jobs/ -> HCL
+
+Any field that the format does not read is listed in the report (report.py).
 """

@@ -1,6 +1,6 @@
-"""Read Chronos jobs: a scheduled job becomes a periodic one, and those that depend on it further groups of it.
+"""Import Chronos jobs. A scheduled job becomes a periodic job, and its dependents become additional groups in that job.
 
-So each launch runs the whole graph in order, as each run of a parent starts its children in Chronos.
+Each launch therefore runs the whole graph in order, just as each parent run triggers its children in Chronos.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from nomadpy.jobspec.cron import SECOND_NS, known_zone, next_launch
 from nomadpy.jobspec.repeats import parse_repeats
 
 REASONS = {
-    "epsilon": "a launch that was missed is made up once, however late",
-    "async": "a job is complete when its command ends",
-    "softError": "jobs that depend on a failed one do not run",
+    "epsilon": "a missed launch runs once, no matter how late",
+    "async": "a job is complete when its command exits",
+    "softError": "jobs that depend on a failed job do not run",
     "executor executorFlags taskInfoData": "the command runs without an executor",
 }
 START_DELAY_S = 15
@@ -40,14 +40,14 @@ def read(inputs: Inputs) -> list[Workload]:
     for name, spec in _in_order(inputs.documents()):
         parents = spec["parents"].texts()
         if parents and spec["schedule"].text():
-            raise spec.error("has both schedule and parents: keep one of them")
+            raise spec.error("has both schedule and parents; remove one")
         if not parents:
             homes[name] = Workload(
                 slug(name), spec, [_group(spec)], "batch", schedule=_schedule(spec, inputs.now_ns)
             )
             homes[name].priority = _HIGH_PRIORITY * spec["highPriority"].flag()
         elif spec["disabled"].flag() or not all(one in homes for one in parents):
-            spec.skip("it is disabled, or depends on a job that is")
+            spec.skip("the job is disabled or depends on a disabled job")
         else:
             homes[name] = _join(spec, parents, homes)
     return list({id(one): one for one in homes.values()}.values())
@@ -59,11 +59,11 @@ def _in_order(documents: list[Field]) -> list[tuple[str, Field]]:
     for spec in documents:
         first = specs.setdefault(spec["name"].required(), spec)
         if first is not spec:
-            raise spec["name"].error(f"is also that of the job at {first.place}")
+            raise spec["name"].error(f"is already used by the job at {first.place}")
     for parent in (one for spec in documents for one in spec["parents"].each()):
         if parent.text() not in specs:
             raise parent.error(
-                f'names "{parent.text()}", which is not in the files: import them together'
+                f'refers to "{parent.text()}", which is not in the imported files; import both jobs together'
             )
     order = TopologicalSorter({name: spec["parents"].texts() for name, spec in specs.items()})
     try:
@@ -88,7 +88,7 @@ def _join(spec: Field, parents: list[str], homes: dict[str, Workload]) -> Worklo
             _rename(homes, other.id, home)
         elif other is not home:
             spec["parents"].differs(
-                f'it runs with each launch of "{home.id}", after the newest one of "{other.id}"'
+                f'the job runs with each launch of "{home.id}", after the latest launch of "{other.id}"'
             )
         group.waits.append(
             Wait("" if homes[parent] is home else other.id, "complete", slug(parent))
@@ -119,15 +119,19 @@ def _schedule(spec: Field, now_ns: int) -> Schedule:
     try:
         start = parse_repeats(text).start
     except ValueError as cause:
-        raise said.error(f"is not an ISO 8601 repeat: {cause}") from cause
+        raise said.error(f"is not a valid ISO 8601 repeating interval: {cause}") from cause
     if "//" in said.text():
-        said.differs(f"it has no start, so it starts {START_DELAY_S} seconds after each import")
+        said.differs(
+            f"the schedule has no start time, so it starts {START_DELAY_S} seconds after each import"
+        )
     elif zone:
         # The zone wins over the offset of the start.
         count, _, period = text.split("/")
         text = f"{count}/{start.replace(tzinfo=None).isoformat()}/{period}"
     if next_launch(text, now_ns, zone or "UTC") is None:
-        said.differs("no launch is left; `nomadpy job periodic force` runs the job")
+        said.differs(
+            "the schedule has no launches left; run the job with `nomadpy job periodic force`"
+        )
     return Schedule(text, zone, spec["concurrent"].flag(), enabled=not spec["disabled"].flag())
 
 
@@ -157,7 +161,7 @@ def _group(spec: Field) -> Group:
         },
     )
     if spec["owner"].text():
-        spec["owner"].differs("it is kept as meta, and no mail is sent")
+        spec["owner"].differs("it is stored as metadata, and no email is sent")
     mesos.add_constraints(spec["constraints"], group)
     return group
 

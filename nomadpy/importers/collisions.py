@@ -1,4 +1,4 @@
-"""Refuse different things whose names become the same when they are normalized."""
+"""Reject distinct objects whose names collide after normalization."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from nomadpy.importers.source import Field
 
 
 class TakenNames:
-    """The names that are given out, each with what it stands for."""
+    """The names assigned so far, each with the original name it came from."""
 
     def __init__(self) -> None:
         self._originals: dict[tuple[str, str, object], str] = {}

@@ -1,4 +1,4 @@
-"""Settings of Docker that several formats hold in the same way."""
+"""Docker settings that several formats express the same way."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ import shlex
 from nomadpy.importers.source import Field
 
 SHELL = ["/bin/sh", "-c"]
-NEEDS_VOLUMES = "it is a path of the node, whose docker plugin needs volumes { enabled = true }"
+NEEDS_VOLUMES = (
+    "this is a host path, so the client's docker plugin needs volumes { enabled = true }"
+)
 MAX_KILL_TIMEOUT_S = 30
 """The default of a node's `client.max_kill_timeout`."""
 
@@ -17,7 +19,7 @@ def words(command: Field) -> list[str]:
     try:
         return shlex.split(command.text()) if command.is_text else command.texts()
     except ValueError as cause:
-        raise command.error("has a quote that is not closed") from cause
+        raise command.error("has an unterminated quote") from cause
 
 
 def health_command(test: Field) -> list[str]:
@@ -38,7 +40,7 @@ def health_grace_s(start_period_s: float, interval_s: float) -> float:
 def privileged(field: Field) -> bool:
     """The flag, with a remark on what it needs."""
     if field.flag():
-        field.differs("the node's docker plugin needs allow_privileged = true")
+        field.differs("the client's docker plugin needs allow_privileged = true")
     return field.flag()
 
 
@@ -47,6 +49,6 @@ def grace_period(field: Field, usual_s: float, *, with_unit: bool = False) -> fl
     wait_s = field.seconds(usual_s) if with_unit else field.number(usual_s)
     if wait_s > MAX_KILL_TIMEOUT_S:
         field.differs(
-            f"nodes kill the task after {MAX_KILL_TIMEOUT_S} s unless their client.max_kill_timeout is raised"
+            f"clients kill the task after {MAX_KILL_TIMEOUT_S}s unless you raise client.max_kill_timeout"
         )
     return wait_s

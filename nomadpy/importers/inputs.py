@@ -1,4 +1,4 @@
-"""What an import may read: the files that the user named, those that they refer to, the environment and the time."""
+"""The inputs available to an import: the user's files, the files they reference, the environment, and the current time."""
 
 from __future__ import annotations
 
@@ -18,7 +18,11 @@ MAX_FILES = 2000
 
 @dataclass
 class Inputs:
-    """load: the first MAX_FILE_BYTES + 1 bytes of a file; raises OSError. name: of the stack, "" leaves it to the files."""
+    """The inputs to one import.
+
+    load: returns the first MAX_FILE_BYTES + 1 bytes of a file, or raises OSError. name: the stack name, or "" to
+    derive it from the files.
+    """
 
     paths: list[str]
     load: Callable[[str], bytes]
@@ -34,16 +38,16 @@ class Inputs:
         """The bytes of a file. Raises InvalidRequestError."""
         self._opened += 1
         if self._opened > MAX_FILES:
-            raise InvalidRequestError(f"{path}: an import reads at most {MAX_FILES} files")
+            raise InvalidRequestError(f"{path}: cannot import more than {MAX_FILES} files")
         try:
             found = self.load(path)
         except OSError as cause:
             what = f"cannot be read: {cause.strerror}"
             if named_by is not None:
-                raise named_by.error(f"names {path}, which {what}") from cause
+                raise named_by.error(f"refers to {path}, which {what}") from cause
             raise InvalidRequestError(f"{path} {what}") from cause
         if len(found) > MAX_FILE_BYTES:
-            raise InvalidRequestError(f"{path} is larger than 4 MiB: split it")
+            raise InvalidRequestError(f"{path} is larger than 4 MiB; split it into smaller files")
         return found
 
     def size(self, path: str) -> int | None:
@@ -69,7 +73,9 @@ class Inputs:
         if _is_json(text) or (text.strip() and path.lower().endswith(".json")):
             nodes = [checked_json(text, name)]
             if not _is_json(text):
-                raise InvalidRequestError(f"{name} is not one JSON value: put several in a list")
+                raise InvalidRequestError(
+                    f"{name} is not a single JSON value; wrap multiple values in a list"
+                )
         else:
             nodes = read_yaml_documents(text, name)
         if not nodes:

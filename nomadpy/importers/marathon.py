@@ -1,4 +1,4 @@
-"""Read Marathon's apps and groups: the app /shop/web becomes the job shop-web."""
+"""Import Marathon apps and groups. The app /shop/web becomes the job shop-web."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ from nomadpy.importers.model import (
 from nomadpy.importers.source import Field
 
 REASONS = {
-    "acceptedResourceRoles role": "jobs have no role of Mesos; use a node pool or a namespace",
-    "backoffFactor maxLaunchDelaySeconds": "restarts have a constant delay",
-    "unreachableStrategy": "give the group a disconnect block",
+    "acceptedResourceRoles role": "jobs have no Mesos role; use a node pool or a namespace",
+    "backoffFactor maxLaunchDelaySeconds": "restarts use a constant delay",
+    "unreachableStrategy": "add a disconnect block to the group",
     "killSelection": "the instances with the highest indexes stop first",
-    "pods": "pods are not read: write their containers as tasks of one group",
-    "size": "the size of a volume is not limited",
+    "pods": "pods are not imported; define their containers as tasks in one group",
+    "size": "volumes have no size limit",
 }
 _STATUS = "version versionInfo tasks tasksStaged tasksRunning tasksHealthy tasksUnhealthy deployments lastTaskFailure".split()
 _NETWORKS = {
@@ -50,7 +50,7 @@ _PROTOCOLS = {"COMMAND": "script"} | {
 
 
 class _App(NamedTuple):
-    """needs: the paths that it and its groups depend on, with the fields that say so."""
+    """A Marathon app. `needs` holds the paths that it and its groups depend on, with the fields that declare them."""
 
     path: str
     spec: Field
@@ -95,7 +95,9 @@ def _workload(app: _App, paths: list[str]) -> Workload:
     for needed, said in app.needs.items():
         within = [one for one in paths if f"{one}/".startswith(f"{needed}/") and one != app.path]
         if not within:
-            said.differs(f'it is not in the files: the job waits for a job "{slug(needed)}"')
+            said.differs(
+                f'the dependency is not in the imported files, so the job waits for a job named "{slug(needed)}"'
+            )
         group.waits += [Wait(slug(one), "healthy") for one in within or [needed]]
     strategy = spec["upgradeStrategy"]
     kept = math.ceil(round(group.count * strategy["minimumHealthCapacity"].number(1, most=1), 6))
@@ -113,7 +115,7 @@ def _workload(app: _App, paths: list[str]) -> Workload:
 def _container(app: _App) -> Container:
     spec, docker = app.spec, app.spec["container"]["docker"]
     if spec["containers"]:
-        raise spec.error("is a pod, and only apps and groups are read")
+        raise spec.error("is a pod; only apps and groups can be imported")
     spec["container"].ignore("type")
     name = slug(posixpath.basename(app.path))
     container = mesos.sandboxed(spec, name, docker["image"].text(), cores=1)
@@ -212,7 +214,7 @@ def _port(app: _App, entry: Field, group: Group, index: int, *, fixed: bool) -> 
         {"tcp": False, "udp": True, "tcp,udp": False, "udp,tcp": False}, False
     )
     if "," in entry["protocol"].text() and published:
-        entry["protocol"].differs("the service port is for TCP only")
+        entry["protocol"].differs("the service port supports only TCP")
     dns_name = "-".join(reversed(app.path.strip("/").split("/"))) + ".marathon.mesos"
     hosts = [dns_name] if static or inside else []
     web_names = group.meta.get(f"HAPROXY_{index}_VHOST", "").replace(",", " ").split()
@@ -228,9 +230,9 @@ def _port(app: _App, entry: Field, group: Group, index: int, *, fixed: bool) -> 
 def _add_address(address: Field, endpoint: Endpoint, group: Group) -> None:
     name, _, port = address.text().rpartition(":")
     if not port.isdecimal() or len(port) > 5 or name.replace(".", "").isdecimal():
-        address.skip("only an address of the form /NAME:PORT is taken")
+        address.skip("only addresses of the form /NAME:PORT are imported")
         return
-    address.differs("only containers in a bridge network find this name")
+    address.differs("only containers on a bridge network can resolve this name")
     endpoint.port = int(port)
     endpoint.hosts = [f"{name.replace('/', '')}.marathon.l4lb.thisdcos.directory"]
     group.endpoints.append(endpoint)
@@ -258,7 +260,7 @@ def _health(spec: Field, group: Group, labels: list[str]) -> Check:
         check.port = labels[spec["portIndex"].integer()]
     else:
         raise spec["portIndex"].error(
-            f"names a port that the app does not have: it has {len(labels)}"
+            f"refers to a port that does not exist; the app has {len(labels)}"
         )
     if check.kind == "http":
         check.path = spec["path"].text("/")

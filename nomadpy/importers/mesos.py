@@ -1,4 +1,4 @@
-"""What the frameworks of Mesos have in common: the sandbox, the fetcher, constraints and Docker's parameters."""
+"""Features shared by Mesos frameworks: the sandbox, the fetcher, constraints, and Docker parameters."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def add_host_volume(
         container.mounts.append(Mount("host", source, target, is_read_only(volume)))
     else:
         volume.skip(
-            "only a container of an image mounts an absolute path of the node; use a host volume"
+            "only image-based containers can mount an absolute host path; use a host volume"
         )
 
 
@@ -94,7 +94,7 @@ def add_parameters(parameters: Field, container: Container) -> None:
         elif key == "workdir":
             container.work_dir = value
         else:
-            one.skip("this option of Docker is not translated: set it in the task's config")
+            one.skip("this Docker option is not converted; set it in the task's config block")
 
 
 def add_constraints(constraints: Field, group: Group) -> None:
@@ -105,13 +105,13 @@ def add_constraints(constraints: Field, group: Group) -> None:
             raise one.error('must be a list such as ["rack", "LIKE", "a.*"]')
         name, operator, value = attribute(parts[0]), parts[1].upper(), "".join(parts[2:])
         if parts[0] == "@region":
-            one.skip("a job runs in the region that it is sent to: choose that with -region")
+            one.skip("a job runs in the region it is submitted to; select one with -region")
         elif operator == "GROUP_BY":
             group.spreads.append(name)
         elif rules := _rules(name, operator, value):
             group.rules += rules
         else:
-            one.skip("no constraint says the same")
+            one.skip("there is no equivalent constraint")
 
 
 def _rules(name: str, operator: str, value: str) -> list[Rule]:

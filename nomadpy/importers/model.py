@@ -1,6 +1,7 @@
-"""The intermediate form: what every format is read into, and job files are written from.
+"""The intermediate representation: every format is parsed into it, and job files are generated from it.
 
-Every text is literal. What a node fills in is marked by `reference`, so a `${...}` in a foreign value keeps its meaning.
+All strings are literal. Runtime references are marked with `reference`, so a `${...}` in an imported value keeps
+its original meaning.
 """
 
 from __future__ import annotations
@@ -49,9 +50,10 @@ def _digest(text: str) -> str:
 
 
 class Secret(NamedTuple):
-    """A value that goes into a variable and never into a job. content: None where the user has to supply it.
+    """A value that is stored in a variable, never in a job.
 
-    original: what the files call it, where two can get the same name.
+    content: None if the user must supply it. original: its name in the source files, used to detect name
+    collisions.
     """
 
     name: str
@@ -70,11 +72,11 @@ class File(NamedTuple):
 
 
 class Mount(NamedTuple):
-    """A folder in a container.
+    """A directory mounted in a container.
 
-    kind: `volume`, a host volume that the import creates; `member`, one such for each instance; `external`, one that exists;
-    `host`, a path of the node; `scratch`, a folder that lives as long as the allocation.
-    original: what the files call it, if `source` is normalized.
+    kind: `volume` (a host volume that the import creates), `member` (one such volume per instance), `external` (an
+    existing volume), `host` (a host path), or `scratch` (a directory that lasts as long as the allocation).
+    original: its name in the source files, if `source` is normalized.
     """
 
     kind: Literal["volume", "member", "external", "host", "scratch"]
@@ -94,7 +96,10 @@ class Download(NamedTuple):
 
 @dataclass
 class Check:
-    """A health check. port: a label. restarts: whether `failures` in a row after `grace_s` restart the task."""
+    """A health check.
+
+    port: a port label. restarts: whether `failures` consecutive failures after `grace_s` restart the task.
+    """
 
     kind: str
     port: str = ""
@@ -110,7 +115,7 @@ class Check:
 
 
 class Restart(NamedTuple):
-    """attempts: after a failure; None is without end."""
+    """A restart policy. `attempts` is the number of restarts after a failure, or None for unlimited."""
 
     attempts: int | None = None
     delay_s: float = 5
@@ -118,10 +123,10 @@ class Restart(NamedTuple):
 
 @dataclass
 class Container:
-    """A task. Without an image it is a program of the node.
+    """A task. Without an image, it runs a program on the host.
 
-    options: of the `docker` driver. stage: the hook of its lifecycle. after: prestart tasks that it waits for.
-    memory_limit_mb: 0 is the same as memory_mb, -1 is none.
+    options: `docker` driver options. stage: its lifecycle hook. after: the prestart tasks that it waits for.
+    memory_limit_mb: 0 means the same as memory_mb, and -1 means no limit.
     """
 
     name: str
@@ -158,19 +163,21 @@ class Container:
     def set_memory(self, reserved_mb: float, limit_mb: float, origin: Field) -> None:
         """Take a reservation and a limit, each 0 where there is none."""
         if 0 < limit_mb < reserved_mb:
-            raise origin.error("reserves more memory than its limit: raise the limit")
+            raise origin.error("reserves more memory than its limit; raise the limit")
         self.memory_mb, self.memory_limit_mb = reserved_mb or limit_mb, limit_mb or -1
         if not limit_mb:
             origin.differs(
-                f"no memory limit is given: it is {round(reserved_mb) or 300} MiB unless the cluster allows oversubscription"
+                f"no memory limit is set, so the limit is {round(reserved_mb) or 300} "
+                "MiB unless the cluster allows oversubscription"
             )
 
 
 @dataclass
 class Port:
-    """inside: where the task listens, 0 where it is told. static: the port of the node, 0 for any.
+    """A network port.
 
-    protocols: `tcp` and `udp`, where the files name them before the port's endpoints are known.
+    inside: the port that the task listens on, or 0 if it uses the assigned one. static: the host port, or 0 for a
+    dynamic one. protocols: `tcp` and `udp`, if the files specify them before the port's endpoints are known.
     """
 
     inside: int = 0
@@ -180,17 +187,19 @@ class Port:
     def map_from(self, static: int, said: Field) -> None:
         """Take this port of the node, and report at `said` when it replaces another. 0 changes nothing."""
         if static and self.static not in (0, static):
-            said.differs(f"it replaces {self.static}: a port is mapped only once")
+            said.differs(
+                f"this mapping replaces port {self.static} because a port can be mapped only once"
+            )
         self.static = static or self.static
 
 
 @dataclass
 class Endpoint:
-    """A port of a group as others reach it.
+    """A group's port as seen by its callers.
 
-    service: its registered name. hosts, port: where the other imported containers connect to.
-    published: the port of every node; with `local`, for the node alone. members: also the hosts of each instance, with `{}` for its index.
-    original: what the files call a service that several groups may share.
+    service: its registered name. hosts, port: the address that other imported containers connect to. published: the
+    port opened on every node; with `local`, it accepts only local connections. members: per-instance hostnames,
+    with `{}` for the index. original: the source files' name for a service that several groups may share.
     """
 
     service: str
@@ -206,7 +215,7 @@ class Endpoint:
 
 
 class Rule(NamedTuple):
-    """A constraint, or with a weight an affinity. attribute: such as `meta.rack`."""
+    """A constraint, or an affinity if it has a weight. `attribute` is a name such as `meta.rack`."""
 
     attribute: str
     operator: str
@@ -223,7 +232,7 @@ def one_of(attribute: str, values: list[str]) -> Rule:
 
 
 class Update(NamedTuple):
-    """A rolling update. extra: instances that start before any old one stops."""
+    """A rolling update. `extra` is the number of instances that start before any old one stops."""
 
     parallel: int = 1
     extra: int = 0
@@ -233,7 +242,7 @@ class Update(NamedTuple):
 
 
 class Scaling(NamedTuple):
-    """targets: by the autoscaler's query."""
+    """A scaling policy. `targets` is keyed by autoscaler query."""
 
     least: int
     most: int
@@ -242,7 +251,7 @@ class Scaling(NamedTuple):
 
 
 class Wait(NamedTuple):
-    """A dependency on a job, or on a group of the same one."""
+    """A dependency on another job, or on a group in the same job."""
 
     job: str
     condition: str
@@ -251,7 +260,7 @@ class Wait(NamedTuple):
 
 @dataclass
 class Group:
-    """Containers that run together. own_names: host names that lead to the instance itself."""
+    """Containers that run together. `own_names` are hostnames that resolve to the instance itself."""
 
     name: str
     containers: list[Container] = field(default_factory=list)
@@ -289,7 +298,7 @@ class Group:
 
 
 class Schedule(NamedTuple):
-    """spec: a cron expression or an ISO 8601 repeat."""
+    """A periodic schedule. `spec` is a cron expression or an ISO 8601 repeating interval."""
 
     spec: str
     zone: str = ""
@@ -299,7 +308,7 @@ class Schedule(NamedTuple):
 
 @dataclass
 class Workload:
-    """A job. origin: where errors point to."""
+    """A job. `origin` is the field that errors are reported against."""
 
     id: str
     origin: Field

@@ -1,4 +1,4 @@
-"""Every format that can be imported. A further one is a module with `read` and `REASONS`, and a row here."""
+"""The registry of import formats. To add one, write a module with `read` and `REASONS`, and add a row here."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from nomadpy.importers.report import Finding, findings
 
 
 class Format(NamedTuple):
-    """reasons: why fields are not taken, by their keys. runs: what files must hold."""
+    """An import format. reasons: why fields are not imported, by key. runs: what the files must contain."""
 
     read: Callable[[Inputs], list[Workload]]
     reasons: Mapping[str, str]
@@ -27,11 +27,11 @@ class Format(NamedTuple):
 
 
 FORMATS = {
-    "aurora": Format(aurora.read, aurora.REASONS, "job in the list `jobs`"),
+    "aurora": Format(aurora.read, aurora.REASONS, "job in the `jobs` list"),
     "chronos": Format(chronos.read, chronos.REASONS, "job"),
-    "compose": Format(compose.read, compose.REASONS, "active service below `services`"),
+    "compose": Format(compose.read, compose.REASONS, "active service under `services`"),
     "ecs": Format(ecs.read, ecs.REASONS, "task definition"),
-    "kubernetes": Format(kubernetes.read, kubernetes.REASONS, "Deployment or other kind with pods"),
+    "kubernetes": Format(kubernetes.read, kubernetes.REASONS, "Deployment or other pod workload"),
     "marathon": Format(marathon.read, marathon.REASONS, "app"),
 }
 ALIASES = {"k8s": "kubernetes", "swarm": "compose"}
@@ -41,10 +41,10 @@ def convert(name: str, inputs: Inputs) -> tuple[Stack, list[Finding]]:
     """The jobs that files of a format stand for, and the report. Raises InvalidRequestError."""
     chosen = FORMATS.get(ALIASES.get(name.lower(), name.lower()))
     if chosen is None:
-        raise InvalidRequestError(f'"{name}" is not a format; use one of {", ".join(FORMATS)}')
+        raise InvalidRequestError(f'unknown format "{name}"; use one of {", ".join(FORMATS)}')
     workloads = chosen.read(inputs)
     if not workloads:
-        raise InvalidRequestError(f"{', '.join(inputs.paths)}: there is no {chosen.runs}")
+        raise InvalidRequestError(f"{', '.join(inputs.paths)}: found no {chosen.runs}")
     for one in workloads:
         one.namespace = one.namespace or inputs.namespace or "default"
     stem = os.path.basename(inputs.paths[0]).partition(".")[0].strip("-")

@@ -1,4 +1,7 @@
-"""List what was not taken from the files, or has another effect here. It names fields and never shows their values."""
+"""Report fields that were not imported or that behave differently here.
+
+The report names fields but never shows their values.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ NOT_TAKEN = "not taken"
 
 
 class Finding(NamedTuple):
-    """kind: "not taken" or "differs"."""
+    """One line of the report. `kind` is "not taken" (printed as "not imported") or "differs"."""
 
     place: str
     path: str
@@ -20,7 +23,8 @@ class Finding(NamedTuple):
     reason: str
 
     def __str__(self) -> str:
-        return ": ".join(part for part in self if part)
+        kind = "not imported" if self.kind == NOT_TAKEN else self.kind
+        return ": ".join(part for part in (self.place, self.path, kind, self.reason) if part)
 
 
 def findings(
@@ -54,11 +58,11 @@ def _within(field: Field, known: set[str], reasons: Mapping[str, str]) -> Iterat
 
 def _guess(key: str, known: set[str]) -> str:
     if key in known:
-        return "this value has no counterpart, or another field overrides it"
+        return "this value has no equivalent, or another field overrides it"
     spelled = {one.lower(): one for one in sorted(known)}
     near = get_close_matches(key.lower(), spelled, n=1, cutoff=0.85)
     return (
         f'unknown field; did you mean "{spelled[near[0]]}"?'
         if near
-        else "the importer has no translation for it"
+        else "the importer does not support this field"
     )

@@ -1,4 +1,7 @@
-"""The fields of a foreign file. Each records whether its value was read, so the report can name all others."""
+"""The fields of an imported file.
+
+Each field tracks whether it was read, so that the report can list the unread ones.
+"""
 
 from __future__ import annotations
 
@@ -19,9 +22,10 @@ _FLAGS = {"true": True, "yes": True, "on": True, "false": False, "no": False, "o
 
 
 class Field:
-    """One value with its place. Scalars are the text that was typed, so `1.10`, `no` and `22:22` keep their meaning.
+    """A value and its source position. Scalars keep their original text, so `1.10`, `no`, and `22:22` are not reinterpreted.
 
-    A field that is absent or null is false, and its readers return their default. All readers raise InvalidRequestError.
+    A missing or null field is falsy, and its accessors return their default. All accessors raise
+    InvalidRequestError on bad input.
     """
 
     def __init__(
@@ -37,7 +41,7 @@ class Field:
         """The keys that were looked for in it."""
         self.remarks: list[tuple[str, str]] = []
         if isinstance(value, str) and _UNWRITABLE.search(value):
-            raise self.error("holds a null character or half of a surrogate pair")
+            raise self.error("contains a null character or an unpaired surrogate")
 
     def __bool__(self) -> bool:
         return self.value is not None
@@ -65,7 +69,7 @@ class Field:
     def entries(self) -> dict[str, Field]:
         """The fields of a map."""
         if self.value is not None and not isinstance(self.value, dict):
-            raise self.error("must be a map of names and values")
+            raise self.error("must be a map of keys and values")
         return {} if self.value is None else self.value
 
     def each(self) -> list[Field]:

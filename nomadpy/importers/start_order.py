@@ -1,4 +1,4 @@
-"""Find where the stages of a group make a task wait for more than its file asks for."""
+"""Find tasks that a group's lifecycle stages delay longer than the source file requires."""
 
 from __future__ import annotations
 
@@ -27,6 +27,4 @@ def held_back(containers: dict[str, Container], needs: dict[str, list[str]]) -> 
 
 def late_start(others: set[str]) -> str:
     """The words of the report for a task that is held back."""
-    return (
-        f"it starts only after the end of {', '.join(sorted(others))}, which must not wait for it"
-    )
+    return f"it does not start until after the exit of {', '.join(sorted(others))}, which must not wait for it"

@@ -1,1 +1,1 @@
-"""Parse, complete, check and compare jobs. All functions are pure."""
+"""Parse, canonicalize, validate, and diff jobs. All functions are pure."""

@@ -1,4 +1,4 @@
-"""Annotate a job's diff with what a plan would do: allocations per group, and the change of each task."""
+"""Annotate a job diff with a plan's effects: allocation counts per group, and how each task is updated."""
 
 from __future__ import annotations
 

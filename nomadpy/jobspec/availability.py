@@ -1,6 +1,6 @@
-"""The availability block of a group: how many of its allocations must stay up when operators move work.
+"""A group's availability block: how many allocations must stay up during drains and rebalancing. Pure.
 
-Pure. Who may leave by it is said by scheduler/availability.py.
+scheduler/availability.py decides which allocations can move.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def availability_faults(availability: Availability, job_type: str) -> list[str]:
             f'availability: min_up {go_quote(text)} must be a number such as "3" or a percentage from "0%" to "100%"'
         )
     if availability.window < 0:
-        faults.append("availability: window must be at least 0")
+        faults.append("availability: window must not be negative")
     return faults
 
 
@@ -50,6 +50,7 @@ def availability_warnings(group: TaskGroup) -> list[str]:
     if group.availability is None or not group.count or least_up(group) < group.count:
         return []
     return [
-        f"availability.min_up ({group.availability.min_up}) lets none of {group.count} allocations move: "
-        "drains wait for their deadline. Raise the count or lower min_up"
+        f"availability.min_up ({group.availability.min_up}) prevents all "
+        f"{group.count} allocations from migrating, so drains will wait "
+        "until their deadline. Raise the count or lower min_up"
     ]

@@ -1,8 +1,7 @@
-"""Fill in a job's defaults as a Nomad server does, so that stored jobs are complete.
+"""Fill in a job's defaults the way a Nomad server does, so that stored jobs are complete.
 
-In:      a job in wire case (decode.py), where absence means "not said".
-Out:     models.job.Job.
-Not here: whether it makes sense (validate.py).
+Takes a job in wire case (decode.py), where a missing key means "unset", and returns a models.job.Job. Validation is
+in validate.py.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Fill in the defaults of tasks, their blocks, services and networks. Values are in wire case, as in canonicalize.py."""
+"""Fill in defaults for tasks and their blocks, services, and networks.
+
+Values are in wire case, as in canonicalize.py.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Make the jobs that others stand for: one for each launch of a periodic job, and for each dispatch of a parameterized one."""
+"""Create child jobs: one for each launch of a periodic job and each dispatch of a parameterized job."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Evaluate the function calls and operators in a task's `config`, such as `${NOMAD_MEMORY_LIMIT / 2}`. Pure.
+"""Evaluate function calls and operators in a task's `config`, such as `${NOMAD_MEMORY_LIMIT / 2}`. Pure.
 
-They need the task's variables, so the client evaluates them at each start. What cannot be evaluated stays as written, because
-it may be meant for a shell.
+These expressions depend on the task's variables, so the client evaluates them each time the task starts. Anything
+that cannot be evaluated is left unchanged, because it may be intended for a shell.
 """
 
 from __future__ import annotations

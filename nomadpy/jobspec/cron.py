@@ -1,13 +1,14 @@
-"""Compute the next launch of a periodic job from its cron expression, as Nomad does.
+"""Compute a periodic job's next launch from its cron expression, matching Nomad's behavior.
 
-Five fields are minute, hour, day of month, month, day of week; a sixth is the year; with seven the first is seconds.
-`@yearly @annually @monthly @weekly @daily @midnight @hourly` stand for whole expressions. Days know `L` (last), `LW`, `15W`
-(nearest weekday), `5L` (last Friday) and `5#3` (third Friday); `?` is `*`. Where both day fields are restricted, either matches.
+The five standard fields are minute, hour, day of month, month, and day of week. A sixth field is the year; with
+seven fields, the first is seconds. `@yearly @annually @monthly @weekly @daily @midnight @hourly` are shorthand for
+whole expressions. Day fields support `L` (last), `LW`, `15W` (nearest weekday), `5L` (last Friday), and `5#3`
+(third Friday); `?` means `*`. If both day fields are restricted, a day that matches either one counts.
 
-Daylight saving: a fixed time that the clock skips runs at the first moment after the gap, and one that comes twice runs the
-first time only; expressions whose minute or hour starts with `*` follow the clock as it goes.
+Daylight saving time: a fixed time that is skipped runs immediately after the gap, and one that repeats runs only
+the first time. Expressions whose minute or hour starts with `*` follow the wall clock.
 
-An ISO 8601 repeating interval may stand in the place of an expression: see repeats.py.
+An ISO 8601 repeating interval can be used instead of an expression; see repeats.py.
 """
 
 from __future__ import annotations
@@ -46,12 +47,12 @@ _LARGEST_SHIFT = timedelta(hours=3)
 
 
 class CronError(ValueError):
-    """The text is no cron expression; the message says which field."""
+    """The cron expression is invalid. The message names the field."""
 
 
 @dataclass(frozen=True)
 class _Days:
-    """Which days of a month match by one of the two day fields."""
+    """The days of a month that match one of the two day fields."""
 
     restricted: bool
     plain: frozenset[int]

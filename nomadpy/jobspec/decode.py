@@ -1,8 +1,8 @@
-"""Decode a JSON request body by Go's rules into plain values in wire case.
+"""Decode a JSON request body into plain values in wire case, following Go's rules.
 
-Keys match in any case, unknown keys are dropped, null means absent, durations are nanoseconds or Go's text,
-[]byte is base64. Presence is kept, because a missing count and a count of 0 are not the same.
-Not here: defaults (canonicalize.py), rules (validate.py).
+Keys are case-insensitive, unknown keys are dropped, null means absent, durations are nanoseconds or Go duration
+strings, and []byte is base64. Key presence is preserved because a missing count differs from a count of 0. See
+canonicalize.py for defaults and validate.py for validation.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The dependencies of a job: where they point, what is wrong with them, and whether they run in a circle.
+"""Resolve and validate a job's dependencies, and detect cycles. Pure.
 
-Pure. What a dependency has come to is said by scheduler/dependencies.py.
+scheduler/dependencies.py determines whether a dependency is satisfied.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def dependency_faults(job: Job) -> list[str]:
         target = target_of(job, dependency)
         key = (holder, target, dependency.group, dependency.service)
         if key in seen:
-            faults.append(f"{where}: {_named(job, dependency)} is named twice")
+            faults.append(f"{where}: {_named(job, dependency)} is listed twice")
         seen.add(key)
         faults += (f"{where}: {fault}" for fault in _faults(job, holder, dependency))
     return faults
@@ -75,23 +75,23 @@ def dependency_faults(job: Job) -> list[str]:
 
 def _faults(job: Job, holder: str, one: Dependency) -> Iterator[str]:
     if one.condition and one.condition not in CONDITIONS:
-        yield f'condition {go_quote(one.condition)} is none of "complete", "healthy", "running"'
+        yield f'condition {go_quote(one.condition)} must be "complete", "healthy", or "running"'
     if one.on_failure and one.on_failure not in ON_FAILURE:
-        yield f'on_failure {go_quote(one.on_failure)} is none of "fail", "run", "wait"'
+        yield f'on_failure {go_quote(one.on_failure)} must be "fail", "run", or "wait"'
     if one.service and one.condition not in ("", HEALTHY):
-        yield f'service {go_quote(one.service)} can only be waited for with the condition "healthy"'
+        yield f'waiting for service {go_quote(one.service)} requires the condition "healthy"'
     if target_of(job, one) != (job.namespace, job.id):
         return
     if not holder:
-        yield "name another job: a job cannot wait for itself"
+        yield "a job cannot depend on itself; specify another job"
     elif not one.group:
-        yield "name a job, or with `group` another group of this one"
+        yield "specify a job, or set `group` to another group in this job"
     elif one.group == holder:
-        yield "a group cannot wait for itself"
+        yield "a group cannot depend on itself"
     elif find_group(job, one.group) is None:
         yield f"this job has no group {go_quote(one.group)}"
     elif one.condition == COMPLETE and job.type not in BATCH_TYPES:
-        yield f'groups of a {job.type} job run on: use the condition "healthy" or "running"'
+        yield f'groups in a {job.type} job never complete; use the condition "healthy" or "running"'
 
 
 def _named(job: Job, dependency: Dependency) -> str:

@@ -1,8 +1,8 @@
-"""Compute the structural diff of two jobs, as `job plan` and job versions show it.
+"""Compute the structural diff of two jobs, as shown by `job plan` and the job history.
 
-Scalars and string maps of a struct become fields (`Meta[team]`), structs and lists become objects. Inside an object that
-differs, equal fields are shown too (type None) when the difference is contextual.
-What a plan would do about it is written into it by `annotate` (annotate.py).
+A struct's scalars and string maps become fields (`Meta[team]`); structs and lists become objects. In a contextual
+diff, a changed object also includes its unchanged fields (type None). `annotate` (annotate.py) adds the plan's
+effects.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Parse JSON or YAML into a tree that keeps the original text and position of each value.
+"""Parse JSON or YAML into a tree that preserves each value's original text and position.
 
-YAML reads 1.10 as a number and `yes` as true; which of them is meant depends on the field (file_fields.py).
+YAML parses 1.10 as a number and `yes` as true, but the intended type depends on the field (file_fields.py).
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ MAX_ALIASED_NODES = 100_000
 
 
 class Place(NamedTuple):
-    """Line and column, counted from 1."""
+    """A line and column, both 1-based."""
 
     line: int
     column: int
 
 
 class Scalar(NamedTuple):
-    """text: as it was typed, without quotes. value: what the language takes it for; equal to text where that is text."""
+    """A scalar. text: the original text, without quotes. value: the parsed value, which equals `text` for strings."""
 
     text: str
     value: str | int | float | bool | None
@@ -43,7 +43,7 @@ class Items(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """One key of a map and what it holds."""
+    """A map key and its value."""
 
     key: str
     place: Place
@@ -83,7 +83,7 @@ def read_json(text: str, name: str) -> Node:
 
 
 class _Json:
-    """Only sound JSON comes here, so nothing is checked again but the depth."""
+    """Builds the tree from JSON that is known to be valid, so only the depth is checked."""
 
     def __init__(self, text: str, name: str) -> None:
         self._text = text
@@ -111,7 +111,9 @@ class _Json:
 
     def _value(self, depth: int) -> Node:
         if depth == 0:
-            raise InvalidRequestError(f"{self._name}: nested too deep or too large")
+            raise InvalidRequestError(
+                f"{self._name}: the document is too large or nested too deeply"
+            )
         char = self._skip()
         place = self._place()
         if char == "{":
@@ -164,7 +166,7 @@ _TAG = "tag:yaml.org,2002:"
 
 
 class _Loader(yaml.SafeLoader):
-    """Safe YAML whose timestamps and lone `=` stay text, as job fields have no such kinds."""
+    """A safe YAML loader that keeps timestamps and a lone `=` as strings, since job fields have no such types."""
 
 
 _Loader.yaml_implicit_resolvers = {
@@ -182,7 +184,9 @@ def read_yaml(text: str, name: str) -> Node:
     first, *more = read_yaml_documents(text, name) or [Scalar("", None, Place(1, 1))]
     if more:
         line = more[0].place.line
-        raise InvalidRequestError(f"{name}:{line},1: a second job begins here; a file holds one")
+        raise InvalidRequestError(
+            f"{name}:{line},1: found a second job; a file can contain only one"
+        )
     return first
 
 
@@ -217,12 +221,12 @@ def _yaml_hint(text: str, line: int, problem: str) -> str:
     if "'\\t'" in problem:
         return " (indent with spaces)"
     if any("\u00a0" in one for one in text.splitlines()[max(0, line - 1) : line + 1]):
-        return " (a no-break space stands there; type a plain one)"
+        return " (found a non-breaking space; replace it with a regular space)"
     return ""
 
 
 class _Yaml:
-    """YAML's own nodes to ours."""
+    """Converts PyYAML nodes to this module's tree."""
 
     def __init__(self, loader: _Loader, name: str) -> None:
         self._loader = loader
@@ -232,7 +236,9 @@ class _Yaml:
     def node(self, raw: yaml.Node, depth: int) -> Node:
         self._left -= 1
         if depth == 0 or self._left < 0:
-            raise InvalidRequestError(f"{self._name}: nested too deep or too large")
+            raise InvalidRequestError(
+                f"{self._name}: the document is too large or nested too deeply"
+            )
         place = Place(raw.start_mark.line + 1, raw.start_mark.column + 1)
         if isinstance(raw, yaml.SequenceNode) and raw.tag == f"{_TAG}seq":
             return Items(tuple(self.node(one, depth - 1) for one in raw.value), place)
@@ -242,7 +248,7 @@ class _Yaml:
         if isinstance(raw, yaml.ScalarNode) and isinstance(value, str | int | float | None):
             return Scalar(raw.value, value, place)
         raise InvalidRequestError(
-            f"{self._name}:{place.line},{place.column}: a job cannot hold {type(value).__name__}"
+            f"{self._name}:{place.line},{place.column}: a job cannot contain a value of type {type(value).__name__}"
         )
 
     def _entries(self, raw: yaml.MappingNode, depth: int) -> tuple[Entry, ...]:
@@ -256,14 +262,14 @@ class _Yaml:
                     if not isinstance(node, Fields):
                         place = node.place
                         raise InvalidRequestError(
-                            f"{self._name}:{place.line},{place.column}: << merges maps only"
+                            f"{self._name}:{place.line},{place.column}: << can only merge maps"
                         )
                     merged += node.entries
                 continue
             where = Place(key.start_mark.line + 1, key.start_mark.column + 1)
             if not isinstance(key, yaml.ScalarNode):
                 raise InvalidRequestError(
-                    f"{self._name}:{where.line},{where.column}: a key must be text"
+                    f"{self._name}:{where.line},{where.column}: keys must be strings"
                 )
             own.append(Entry(key.value, where, self.node(value, depth - 1)))
         said = {entry.key for entry in _unique(own, self._name)}
@@ -288,6 +294,6 @@ def _unique(entries: Iterator[Entry] | list[Entry], name: str) -> tuple[Entry, .
 def twice(name: str, first: Entry, second: Entry) -> str:
     """The error of a key that stands twice."""
     return (
-        f'{name}:{second.place.line},{second.place.column}: "{second.key}" stands here and in line {first.place.line}: '
-        "only one of them can hold"
+        f"{name}:{second.place.line},{second.place.column}: duplicate key "
+        f'"{second.key}" (also on line {first.place.line}); remove one'
     )

@@ -1,4 +1,4 @@
-"""Durations as jobs write them; the rules are the configuration language's, in hcl/durations.py."""
+"""Durations in jobs, which follow the HCL rules in hcl/durations.py."""
 
 from __future__ import annotations
 

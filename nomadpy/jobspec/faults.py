@@ -1,4 +1,4 @@
-"""Format a list of errors as one text, in the form that Nomad's clients show and scripts match."""
+"""Format a list of errors as one message, in the format that Nomad's clients display and scripts match on."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Check the fields of a job file against the model: report unknown keys, and keep text fields as typed.
+"""Check a job file's fields against the model: report unknown keys, and preserve the original text of string fields.
 
-The API ignores unknown keys, as Nomad's does. A file is written by a person, so there they are mistakes.
+Like Nomad's, the API ignores unknown keys. Job files are written by hand, so an unknown key in a file is an error.
 """
 
 from __future__ import annotations
@@ -176,7 +176,7 @@ class _Walk:
         if entry.key.startswith(_NOTES):
             return
         near = likely_key(entry.key, known)
-        hint = f'Did you mean "{near}"?' if near else f"It has {', '.join(sorted(known))}."
+        hint = f'Did you mean "{near}"?' if near else f"Valid keys: {', '.join(sorted(known))}."
         self._fault(entry.place, f'{owner} has no key "{entry.key}". {hint}')
 
     def _wrong(self, node: Node, wanted: Any, key: str) -> None:

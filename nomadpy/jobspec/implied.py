@@ -1,6 +1,6 @@
-"""Derive the constraints that a job implies, such as a driver or a kernel feature.
+"""Derive a job's implicit constraints, such as a required driver or kernel feature.
 
-They are stored with each group, as Nomad does, so that `job inspect`, plans and placement metrics show them.
+As in Nomad, they are stored with each group so that they appear in `job inspect`, plans, and placement metrics.
 """
 
 from __future__ import annotations

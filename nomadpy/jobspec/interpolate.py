@@ -1,8 +1,9 @@
-"""Resolve `${...}` references in a job with the values of a node and a task.
+"""Resolve `${...}` references in a job using node and task values.
 
-Environment keys are the text between the braces: `node.unique.id`, `attr.kernel.name`, `meta.rack`, `NOMAD_TASK_DIR`.
-`env["X"]` and `env.X` stand for the variable X, and `attr["x.y"]` for `attr.x.y`. `$${` is the text `${`, for a shell for example.
-A port label or meta key may be written with its dashes, which the variable has as underscores: `NOMAD_PORT_http-api`.
+The lookup key is the text between the braces: `node.unique.id`, `attr.kernel.name`, `meta.rack`, `NOMAD_TASK_DIR`.
+`env["X"]` and `env.X` refer to the variable X, and `attr["x.y"]` refers to `attr.x.y`. `$${` produces a literal
+`${`, for example for a shell. Port labels and meta keys can be written with dashes even though the variable uses
+underscores: `NOMAD_PORT_http-api`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Locate the error in invalid JSON, and report it in Go's words, which clients match.
+"""Locate the error in invalid JSON and report it with Go's wording, which clients match on.
 
-Only texts that a real parser refused come here, so it may be slow; it must not recurse.
+This runs only on input that the real parser rejected, so it can be slow, but it must not recurse.
 """
 
 from __future__ import annotations

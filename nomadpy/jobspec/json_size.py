@@ -1,4 +1,4 @@
-"""Refuse JSON with too many values before it is parsed. The parser holds the interpreter, also in a thread."""
+"""Reject JSON with too many values before parsing it. The parser holds the GIL, so a worker thread would not help."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Limits on the size of a job. They are checked before any other work on it, so a refusal costs little.
+"""Job size limits. They are checked before any other processing, so rejecting a job is cheap.
 
-docs/reference/limits.md lists them. Jobs that an earlier release stored are not checked again.
+docs/reference/limits.md lists them. Jobs stored by an earlier release are not rechecked.
 """
 
 from __future__ import annotations

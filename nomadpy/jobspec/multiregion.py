@@ -1,4 +1,4 @@
-"""The multiregion block: its rules, each region's copy of a job, and the counts of a failover. Pure."""
+"""The multiregion block: validation, each region's copy of a job, and failover counts. Pure."""
 
 from __future__ import annotations
 
@@ -21,30 +21,32 @@ def multiregion_faults(block: Multiregion, job_type: str) -> list[str]:
     """Return what is wrong with the block."""
     names, faults = block.names, []
     if not 1 <= len(names) <= MAX_REGIONS:
-        return [f"multiregion needs 1 to {MAX_REGIONS} region blocks, not {len(names)}"]
+        return [f"multiregion requires 1 to {MAX_REGIONS} region blocks; got {len(names)}"]
     for place, region in enumerate(block.regions or ()):
         if region.name in names[:place]:
             faults.append(f"multiregion lists region {go_quote(region.name)} twice")
         if (region.count or 0) < 0:
-            faults.append(f"the count of region {go_quote(region.name)} is negative")
+            faults.append(f"count for region {go_quote(region.name)} must not be negative")
     if block.strategy is not None:
         if (block.strategy.max_parallel or 0) < 0:
-            faults.append("max_parallel of multiregion is negative: 0 deploys all regions at once")
+            faults.append(
+                "multiregion max_parallel must not be negative; use 0 to deploy to all regions in parallel"
+            )
         if (said := block.strategy.on_failure or "") not in ON_FAILURE:
             faults.append(
-                f'on_failure is "fail_all", "fail_local" or left out, not {go_quote(said)}'
+                f'on_failure must be "fail_all", "fail_local", or unset; got {go_quote(said)}'
             )
     if block.failover is not None:
         if job_type != "service":
-            faults.append("failover is for service jobs only: take it out")
+            faults.append("failover is supported only for service jobs; remove the block")
         if block.failover.after < MIN_FAILOVER_NS:
             faults.append(
-                "failover must wait at least 10s, since an election takes some seconds: raise `after`"
+                "failover `after` must be at least 10s because a leader election can take several seconds"
             )
     counts = [*(block.rollout.counts.values() if block.rollout else ())]
     counts += block.taken_over.own.values() if block.taken_over else ()
     if any(count < 0 for count in counts):
-        faults.append("Rollout or TakenOver has a negative count: submit the job file instead")
+        faults.append("Rollout or TakenOver has a negative count; submit the job file instead")
     return faults
 
 
@@ -58,7 +60,8 @@ def count_warnings(raw: Block) -> list[str]:
     if 0 in file_counts(raw).values():
         return []
     return [
-        f"the count of region {go_quote(region['Name'])} has no effect: it applies only to groups with count = 0"
+        f"count for region {go_quote(region['Name'])} has no effect "
+        "because it applies only to groups with count = 0"
         for region in raw["Multiregion"]["Regions"]
         if region.get("Count", 1) != 1
     ]

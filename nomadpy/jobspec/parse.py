@@ -1,4 +1,4 @@
-"""Parse a job file into a job in wire case: both JSON forms of the API, and the same in YAML."""
+"""Parse a job file into a job in wire case. Supports both of the API's JSON forms and their YAML equivalents."""
 
 from __future__ import annotations
 
@@ -44,11 +44,11 @@ def checked_json(text: str, name: str) -> Node:
 def unwrap(document: Node, name: str = "job") -> Fields:
     """Return the job inside a document of either shape. Raises InvalidRequestError."""
     if not isinstance(document, Fields):
-        raise InvalidRequestError(f"{name}: a job is a map of its fields, not {_kind(document)}")
+        raise InvalidRequestError(f"{name}: a job must be a map of fields, not {_kind(document)}")
     wrapped = [entry.node for entry in document.entries if entry.key.lower() == "job"]
     inner = wrapped[0] if wrapped else document
     if not isinstance(inner, Fields):
-        raise InvalidRequestError(f'{name}: "Job" must hold a map of fields, not {_kind(inner)}')
+        raise InvalidRequestError(f'{name}: "Job" must be a map of fields, not {_kind(inner)}')
     return inner
 
 

@@ -1,4 +1,4 @@
-"""Check text values of a job: version constraints and names."""
+"""Validate version constraints and names in a job."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a periodic job is launched next."""
+"""Compute a periodic job's next launch time."""
 
 from __future__ import annotations
 

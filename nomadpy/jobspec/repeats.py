@@ -1,7 +1,7 @@
 """Compute the launches of an ISO 8601 repeating interval, such as `R10/2026-01-01T00:00:00Z/PT1H`.
 
 Launch k is the start plus k periods, so no counter is stored and a monthly launch on the 31st does not drift.
-Years, months, weeks and days follow the calendar of the time zone; hours, minutes and seconds are elapsed time.
+Years, months, weeks, and days follow the time zone's calendar; hours, minutes, and seconds are elapsed time.
 """
 
 from __future__ import annotations
@@ -35,7 +35,10 @@ class Period(NamedTuple):
 
 
 class Repeats(NamedTuple):
-    """launches: how many there are; None is without end. start: without an offset it is a time of the job's zone."""
+    """A repeating interval.
+
+    launches: the total count, or None for unlimited. start: in the job's time zone unless it has an offset.
+    """
 
     launches: int | None
     start: datetime
@@ -73,11 +76,13 @@ def parse_repeats(spec: str) -> Repeats:
     """Parse `Rn/START/PERIOD`. Raises ValueError that says which part is wrong."""
     parts = spec.strip().upper().split("/")
     if len(parts) != 3 or not is_repeat(spec):
-        raise ValueError("write count, start and period, such as R10/2026-01-01T00:00:00Z/PT1H")
+        raise ValueError(
+            "expected a count, a start time, and a period, such as R10/2026-01-01T00:00:00Z/PT1H"
+        )
     try:
         start = datetime.fromisoformat(parts[1]).replace(microsecond=0)
     except ValueError as cause:
-        raise ValueError("the start is not a time such as 2026-01-01T00:00:00Z") from cause
+        raise ValueError("the start must be a timestamp such as 2026-01-01T00:00:00Z") from cause
     count = parts[0][1:]
     return Repeats(int(count) if count.isdecimal() else None, start, _period(parts[2]))
 
@@ -86,7 +91,7 @@ def _period(text: str) -> Period:
     found = _PERIOD.fullmatch(text)
     if found is None:
         raise ValueError(
-            "the period is not a duration such as P1D or PT1H30M: hours, minutes and seconds follow a T"
+            "the period must be a duration such as P1D or PT1H30M (hours, minutes, and seconds go after the T)"
         )
     years, months, weeks, days, hours, minutes, seconds = map(int, found.groups("0"))
     period = Period(years * 12 + months, weeks * 7 + days, hours * 3600 + minutes * 60 + seconds)

@@ -1,4 +1,4 @@
-"""Suggest the job key that a mistyped or foreign key probably means."""
+"""Suggest the intended job key for a typo or for a key from another orchestrator."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""Validate a complete job. All errors are reported at once, in Nomad's words.
+"""Validate a canonical job (canonicalize.py), reporting all errors together with Nomad's wording.
 
-In:      a canonical job (canonicalize.py).
-Out:     texts of errors; nested ones are already formatted, as the wire shows them.
-Not here: rules that need state, such as whether the namespace or node pool exists.
+Returns error messages, with nested errors already formatted as the API shows them. Rules that depend on cluster
+state, such as whether the namespace or node pool exists, are checked elsewhere.
 """
 
 from __future__ import annotations
@@ -89,7 +88,7 @@ def _identity(job: Job) -> list[str]:
         faults.append("Job ID contains a null character")
     elif (length := len(quote(job.id, safe=""))) > MAX_ID_IN_URL:
         faults.append(
-            f"Job ID is too long: it takes {length} characters in a URL, where {MAX_ID_IN_URL} have room"
+            f"Job ID is too long: {length} characters when URL-encoded, but the limit is {MAX_ID_IN_URL}"
         )
     if not job.name:
         faults.append("Missing job name")
@@ -172,18 +171,18 @@ def _queues(job: Job) -> Iterable[str]:
     """Of the extension that lets so many children run at once."""
     launches, dispatches = job.periodic, job.parameterized_job
     if launches is not None and launches.max_running < 0:
-        yield f"periodic max_running must be at least 1, or 0 for no limit, not {launches.max_running}"
+        yield f"periodic max_running must be at least 1, or 0 for no limit; got {launches.max_running}"
     if launches is not None and launches.max_running and launches.prohibit_overlap:
-        yield "periodic max_running lets launches wait, and prohibit_overlap leaves them out: use one of them"
+        yield "periodic max_running (queue launches) and prohibit_overlap (skip launches) cannot be used together"
     if dispatches is None:
         return
     if dispatches.max_running < 0:
         yield (
-            f"parameterized max_running must be at least 1, or 0 for no limit, not {dispatches.max_running}"
+            f"parameterized max_running must be at least 1, or 0 for no limit; got {dispatches.max_running}"
         )
     key = dispatches.concurrency_key
     if key and not dispatches.max_running:
-        yield "parameterized concurrency_key needs max_running: how many run at once for each value"
+        yield "parameterized concurrency_key requires max_running, which sets the concurrency limit for each value"
     known = {
         *(job.meta or {}),
         *(dispatches.meta_required or ()),
@@ -191,8 +190,8 @@ def _queues(job: Job) -> Iterable[str]:
     }
     if key and key not in known:
         yield (
-            f"parameterized concurrency_key {go_quote(key)} is no metadata of this job: "
-            "add it to meta_required or meta_optional"
+            f"parameterized concurrency_key {go_quote(key)} is not one of the "
+            "job's metadata keys; add it to meta_required or meta_optional"
         )
 
 

@@ -188,8 +188,8 @@ def _deployed_templates(group: TaskGroup, job_type: str) -> list[str]:
     if job_type in ("service", "system") and update is not None and update.max_parallel > 0:
         return []
     return [
-        f'Task {task.name}: a template has change_mode "deploy", which needs a job of type service or system with '
-        "max_parallel above 0 in its update block"
+        f'Task {task.name}: template change_mode "deploy" requires a service or '
+        "system job with max_parallel greater than 0 in its update block"
         for task in group.tasks or []
         if any(template.change_mode == "deploy" for template in task.templates or [])
     ]

@@ -1,4 +1,4 @@
-"""Validate networks and ports of a group and its tasks."""
+"""Validate the networks and ports of a group and its tasks."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def network_faults(group: TaskGroup) -> list[str]:
     # Per host network, static port to who asked for it.
     taken: dict[str, dict[int, str]] = {}
     if len(group.networks or []) > 1:
-        faults.append(f"only one network block may be given, found {len(group.networks or [])}")
+        faults.append(f"only one network block is allowed; found {len(group.networks or [])}")
     for network in group.networks or []:
         for port in _ports(network):
             faults += _label_fault(port, labels, "taskgroup network")

@@ -24,19 +24,20 @@ def proxy_faults(service: Service) -> list[str]:
         return []
     faults = _port_faults(service, proxy)
     if proxy.protocol not in ("", *PROTOCOLS):
-        faults.append(f"protocol must be {_either(PROTOCOLS)}; not {go_quote(proxy.protocol)}")
+        faults.append(f"protocol must be {_either(PROTOCOLS)}; got {go_quote(proxy.protocol)}")
     if proxy.balance not in ("", *BALANCES):
-        faults.append(f"balance must be {_either(BALANCES)}; not {go_quote(proxy.balance)}")
+        faults.append(f"balance must be {_either(BALANCES)}; got {go_quote(proxy.balance)}")
     if not 0 <= (proxy.wait or 0) <= MAX_WAIT:
         faults.append(f"wait must be between 0s and {format_duration(MAX_WAIT)}")
     if "${" in service.name:
         faults.append(
-            f"the name {go_quote(service.name)} is known on the node only, so no other node can answer for it: write it out"
+            f"service name {go_quote(service.name)} is interpolated on the "
+            "client, so other nodes cannot proxy it; use a literal name"
         )
     faults += _list_faults(proxy)
     if proxy.protocol == "udp" and (proxy.allow is not None or proxy.host_names):
         faults.append(
-            "allow and host_names are for connections, which udp does not have: leave them out"
+            "allow and host_names are not supported with udp, which is connectionless; remove them"
         )
     return [f"proxy: {fault}" for fault in faults]
 
@@ -51,13 +52,14 @@ def group_proxy_faults(group: TaskGroup) -> list[str]:
         *(service for task in group.tasks or () for service in task.services or ()),
     ]
     faults = [
-        f"Service {service.name}: proxy: allow needs a network of the group's own, because in the node's network everyone "
-        'reaches the service directly: write network { mode = "bridge" }'
+        f"Service {service.name}: proxy: allow requires an isolated network, because in "
+        'host mode callers can bypass the proxy; add network { mode = "bridge" }'
         for service in services
         if service.proxy is not None and service.proxy.allow is not None
     ]
     return faults + [
-        f'Service {service.name}: connect has its upstreams in a network of the group\'s own: write network {{ mode = "bridge" }}'
+        f"Service {service.name}: connect upstreams require an isolated "
+        'network; add network { mode = "bridge" }'
         for service in services
         if service.upstreams
     ]
@@ -71,8 +73,8 @@ def proxied_job_faults(job: Job) -> list[str]:
     if not launches or all(one.proxy is None for one in proxied_services_of(job)):
         return []
     return [
-        "a periodic or parameterized job cannot have services with a proxy block, because each job that it starts would claim "
-        "the same port: put the service into a job of its own"
+        "a periodic or parameterized job cannot have services with a proxy block, because "
+        "every child job would claim the same port; move the service to a separate job"
     ]
 
 
@@ -81,11 +83,9 @@ def _port_faults(service: Service, proxy: ServiceProxy) -> list[str]:
     if not 0 <= proxy.port <= 65535:
         faults.append(f"port {proxy.port} is not between 1 and 65535")
     if not proxy.port and not proxy.host_names:
-        faults.append("it needs a port of the nodes, or host_names")
+        faults.append("either port or host_names is required")
     if not service.port_label:
-        faults.append(
-            f"service {go_quote(service.name)} has no port that the proxy could connect to"
-        )
+        faults.append(f"service {go_quote(service.name)} has no port for the proxy to connect to")
     return faults
 
 
@@ -95,12 +95,12 @@ def _list_faults(proxy: ServiceProxy) -> list[str]:
         if len(values or ()) > MAX_ENTRIES:
             faults.append(f"{name} has more than {MAX_ENTRIES} entries")
     faults += [
-        f'allow names a job as "job" or "namespace/job"; not {go_quote(rule)}'
+        f'allow entries must have the form "job" or "namespace/job"; got {go_quote(rule)}'
         for rule in proxy.allow or ()
         if not _RULE.fullmatch(rule)
     ]
     faults += [
-        f"{go_quote(name)} in host_names is no name of a host"
+        f"{go_quote(name)} in host_names is not a valid hostname"
         for name in proxy.host_names or ()
         if not valid_hostname(name)
     ]

@@ -41,7 +41,7 @@ def group_service_faults(group: TaskGroup) -> list[str]:
             owner = check.task_name or service.task_name
             if check.type == "script" and not owner:
                 inner.append(
-                    f"Check {check.name} invalid: Service {service.name} is a script check and must name its task"
+                    f"Check {check.name} invalid: Service {service.name} has a script check, which must specify a task"
                 )
             elif owner and owner not in tasks:
                 inner.append(f"Check {check.name} invalid: refers to non-existent task {owner}")
@@ -136,7 +136,7 @@ def _port_faults(label: str, labels: set[str], text: str) -> list[str]:
 def _check_faults(check: ServiceCheck, service: Service, labels: set[str]) -> list[str]:
     faults: list[str] = []
     if not check.type:
-        faults.append("check type must be given")
+        faults.append("check type is required")
     elif check.type not in CHECK_TYPES:
         choices = ", ".join(go_quote(name) for name in CHECK_TYPES)
         faults.append(f"check type must be one of {choices}; not {go_quote(check.type)}")

@@ -57,7 +57,7 @@ def _shape(task: Task) -> list[str]:
     elif "\0" in task.name:
         faults.append("Task name cannot include null characters")
     elif (length := len(task.name.encode("utf-8", "replace"))) > MAX_NAME_BYTES:
-        faults.append(f"Task name is too long: {length} bytes, at most {MAX_NAME_BYTES}")
+        faults.append(f"Task name is too long: {length} bytes, but the limit is {MAX_NAME_BYTES}")
     elif task.name in ("alloc", ".", "..", *AGENT_FOLDERS):
         # A task's folder lies beside the allocation's shared one and those of the agent.
         faults.append(f"Task name cannot be {go_quote(task.name)}")
@@ -91,9 +91,9 @@ def _resource_faults(resources: Resources) -> list[str]:
             inner.append("device count must be at least 1")
         if device.share is not None:
             if not 1 <= device.share <= 1000:
-                inner.append("device share must be 1 to 1000 thousandths of a device")
+                inner.append("device share must be between 1 and 1000 (thousandths of a device)")
             elif device.count != 1:
-                inner.append("device count must be 1 when a share of a device is asked for")
+                inner.append("device count must be 1 when share is set")
         for index, constraint in enumerate(device.constraints or [], 1):
             inner += nested(f"Constraint {index} validation failed", constraint_faults(constraint))
         for index, affinity in enumerate(device.affinities or [], 1):
@@ -111,10 +111,10 @@ def _numa_faults(resources: Resources) -> list[str]:
         return ["numa affinity must be one of none, prefer, or require"]
     faults: list[str] = []
     if numa.devices and numa.affinity == "none":
-        faults.append("numa affinity must be prefer or require when numa devices are named")
+        faults.append("numa affinity must be prefer or require when numa devices are specified")
     asked = {device.name for device in resources.devices or []}
     faults += [
-        f'numa device "{name}" is not one of the devices that the task asks for'
+        f'numa device "{name}" is not one of the devices that the task requests'
         for name in numa.devices or []
         if name not in asked
     ]

@@ -1,1 +1,4 @@
-"""The pure scheduler: an evaluation and a snapshot in, a Decision out; no clock, chance or I/O of its own."""
+"""The scheduler: takes an evaluation and a snapshot, and returns a Decision.
+
+Pure, with no clock, randomness, or I/O of its own.
+"""

@@ -1,7 +1,6 @@
-"""Which allocations of a group may be moved away without taking the group below its availability block.
+"""Decide which allocations can be moved without violating a group's availability block.
 
-Drains and rebalancing ask the same `budget_of`. It limits what operators do; failures and updates of the job are not
-asked.
+Drains and rebalancing both use `budget_of`. The budget limits only operator actions, not failures or job updates.
 """
 
 from __future__ import annotations
@@ -15,9 +14,10 @@ from nomadpy.models.job import TaskGroup
 
 
 class Budget:
-    """What may leave now. up: how many count as up; least: how many must stay so.
+    """A group's current disruption budget.
 
-    opens_ns: when the next allocation has been up for the whole window, 0 none.
+    up: how many allocations count as up. least: how many must stay up. opens_ns: when the next allocation will have
+    been up for the full window, or 0.
     """
 
     def __init__(self, up: set[str], least: int, opens_ns: int) -> None:

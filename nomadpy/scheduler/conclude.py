@@ -1,4 +1,4 @@
-"""Turn the outcome of a pass into a Decision: the plan, the evaluation as it ends, and a blocked one for the rest."""
+"""Convert a pass's outcome to a Decision: the plan, the finished evaluation, and a blocked evaluation for anything unplaced."""
 
 from __future__ import annotations
 

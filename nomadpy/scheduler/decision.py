@@ -1,4 +1,4 @@
-"""What a scheduling pass decides, and the evaluations it writes about it."""
+"""The result of a scheduling pass, and the evaluations that record it."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ DISCONNECT_TIMEOUT = "created for delayed disconnect timeout"
 
 
 class Decision(msgspec.Struct):
-    """What one evaluation leads to.
+    """The result of one evaluation.
 
-    plan: None when no allocation and no deployment changes; then the worker writes `evaluations` itself, else they
-    are in the plan. evaluations: the evaluation itself as it ends, and those made by it. queued: per group, how many
-    allocations found no node, or are held back. waits: for what.
+    plan: None if no allocation or deployment changes, in which case the worker writes `evaluations` itself;
+    otherwise they are part of the plan. evaluations: the finished evaluation and any that it created. queued: per
+    group, the number of allocations that are unplaced or on hold. waits: what they are waiting for.
     """
 
     plan: Plan | None
@@ -43,7 +43,10 @@ class Decision(msgspec.Struct):
 
 
 class ClassEligibility(msgspec.Struct, frozen=True):
-    """Which computed classes of nodes could take what found no node; escaped: classes cannot tell."""
+    """Which computed node classes could run the unplaced allocations.
+
+    If `escaped` is set, the class alone is not enough to tell.
+    """
 
     classes: dict[str, bool]
     escaped: bool

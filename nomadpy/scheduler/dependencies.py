@@ -1,9 +1,11 @@
-"""Say whether what a job depends on has come true: a batch job is complete, a service is healthy, allocations run.
+"""Determine whether a job's dependencies are satisfied: a batch job is complete, a service is healthy, or
+allocations are running.
 
-Pure: reads a snapshot and decides. Which groups this holds back is said by holds.py.
+Pure: it only reads a snapshot. holds.py decides which groups to hold as a result.
 
-"complete" is of a run of the other job: of the newest one when the dependent was registered or run again, or of a later
-one. A job that failed has used up its restarts and reschedule attempts, and nothing of it is to come.
+"complete" refers to a specific run of the other job: the latest one when the dependent job was registered or rerun,
+or any later one. A job has failed when it has exhausted its restarts and reschedule attempts and has nothing
+pending.
 """
 
 from __future__ import annotations
@@ -26,7 +28,10 @@ LONGEST_REASON = 400
 
 
 class Standing(NamedTuple):
-    """How far a dependency is. text: of what waits, after "waits for"; of what failed, a sentence that says why."""
+    """A dependency's status.
+
+    While it is waiting, `text` completes "waits for ..."; if it failed, `text` is a sentence that explains why.
+    """
 
     state: Literal["holds", "waits", "failed"]
     text: str = ""
@@ -36,7 +41,7 @@ HOLDS = Standing("holds")
 
 
 class Dependencies:
-    """The standings on one snapshot; each is looked up once."""
+    """Dependency statuses for one snapshot. Each is computed once."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
@@ -53,7 +58,9 @@ class Dependencies:
         if target is None:
             return Standing("waits", f"{name} to be registered")
         if target.parameterized_job is not None and not target.dispatched:
-            return Standing("waits", f"{name}, which is parameterized and runs only as dispatches")
+            return Standing(
+                "waits", f"{name}, which is parameterized and runs only when dispatched"
+            )
         if target.periodic is not None:
             launches = self._snapshot.jobs_by_parent(namespace, job_id)
             newest = max(launches, key=lambda one: (one.create_index, one.id), default=None)
@@ -114,7 +121,7 @@ class Dependencies:
         if condition == COMPLETE:
             if any(self._is_complete(target, run, groups) for run in runs):
                 return HOLDS
-            what = "to be complete"
+            what = "to complete"
         elif condition == HEALTHY:
             if not target.stop and self._is_healthy(target, groups, service, own=own):
                 return HOLDS
@@ -124,7 +131,7 @@ class Dependencies:
                 return HOLDS
             what = "to run"
         if target.stop:
-            return Standing("waits", f"{name}, which is stopped, to be run again")
+            return Standing("waits", f"{name}, which is stopped, to be started again")
         if target.type not in BATCH_TYPES and not any(group.count for group in groups):
             return Standing("waits", f"{name}, which is scaled to zero, to be scaled up")
         failure = self._failure(target, groups)
@@ -217,7 +224,7 @@ class Dependencies:
         counts = _counts(self._snapshot, target, groups)
         for alloc in self._allocs(target, groups) if any(one.failed for one in counts) else ():
             if _given_up(alloc, target):
-                return f'allocation {alloc.id[:8]} of group "{alloc.task_group}" has used up its attempts'
+                return f'allocation {alloc.id[:8]} of group "{alloc.task_group}" has no reschedule attempts left'
         evaluations = sorted(
             self._snapshot.evals_by_job(target.namespace, target.id),
             key=lambda one: (one.modify_index, one.id),
@@ -227,7 +234,7 @@ class Dependencies:
         newest = evaluations[-1] if evaluations else None
         refused = newest.status_description if newest and newest.status == "failed" else ""
         if target.status == "dead":
-            return refused or "it has ended and is not complete"
+            return refused or "it stopped without completing"
         if refused and not any(one.running or one.starting or one.complete for one in counts):
             # Other groups of it run on.
             return refused

@@ -1,4 +1,4 @@
-"""Decide which allocations can be updated in place under the distinct_* constraints of a new version."""
+"""Decide which allocations can be updated in place under a new version's distinct_* constraints."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Hold back the groups of a job that wait: for what they depend on, or for their turn among the dispatches of one job.
+"""Hold groups that are waiting for their dependencies or for their turn in a dispatch queue. Pure.
 
-Pure. A group that has begun is not held back any more: once an allocation of the present version was placed, or while one
-runs that only needs an update in place, lost and failed ones are replaced whatever has become of the dependencies. While a
-new version waits, the former one runs on, and what is lost of it comes back as it was.
+A group is no longer held once it has started: after an allocation of the current version is placed, or while one is
+running that needs only an in-place update, lost and failed allocations are replaced regardless of the dependencies.
+While a new version waits, the previous version keeps running, and its lost allocations are replaced at that
+version.
 """
 
 from __future__ import annotations
@@ -27,7 +28,11 @@ PLACE = "place"
 
 
 class Holds(msgspec.Struct):
-    """groups: those that may not be placed. waits: for what. failure: why some of them will not be; "" when all may yet."""
+    """The holds on a job.
+
+    groups: the groups that cannot be placed yet. waits: what they are waiting for. failure: why some will never be
+    placed, or "" if all still can be.
+    """
 
     groups: frozenset[str] = frozenset()
     waits: list[Wait] = []
@@ -49,7 +54,7 @@ def holds(
     if job.parent_id:
         queued = snapshot.queued_child(job.namespace, job.id)
         if queued is not None and not queued.running:
-            text = f'its turn in the queue of job "{job.parent_id}"'
+            text = f'its turn in the queue for job "{job.parent_id}"'
             wait = Wait(job=job.parent_id, namespace=job.namespace, condition=PLACE, text=text)
             groups = frozenset(group.name for group in job.task_groups or ())
             return Holds(groups, [wait])

@@ -1,4 +1,4 @@
-"""Which nodes a job names: those of its node pool and its datacenters."""
+"""Match nodes against a job's node pool and datacenters."""
 
 from __future__ import annotations
 

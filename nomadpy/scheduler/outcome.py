@@ -1,4 +1,4 @@
-"""What one scheduling pass has gathered so far, before it is turned into a decision."""
+"""The results that a scheduling pass accumulates before they become a decision."""
 
 from __future__ import annotations
 
@@ -17,11 +17,12 @@ from nomadpy.scheduler.placement.feasibility import Feasibility
 
 
 class Outcome(msgspec.Struct):
-    """What a pass has gathered. stops: by allocation, the last word counts. feasibilities: of the groups that failed.
+    """The accumulated results of a pass.
 
-    evicted: allocations of other jobs that make room; preemptions: how many for each group.
-    no_node: the groups that failed for want of a node. quota: the one that stood in the way of others, "" none.
-    waits: what must come true before the rest is placed. refusal: why some of it never will be, "" when all may.
+    stops: by allocation; the last entry wins. feasibilities: for the groups that failed. evicted: preempted
+    allocations from other jobs. preemptions: their count per group. no_node: the groups that failed because no node
+    was available. quota: the quota that blocked other groups, or "". waits: what must happen before the rest is
+    placed. refusal: why some allocations will never be placed, or "" if all still can be.
     """
 
     updates: dict[str, DesiredUpdates]

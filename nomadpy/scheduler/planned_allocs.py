@@ -1,4 +1,4 @@
-"""The allocations that a plan contains: new ones, and running ones that take a new version of their job."""
+"""Build a plan's allocations: new ones, and running ones that are updated in place to a new job version."""
 
 from __future__ import annotations
 

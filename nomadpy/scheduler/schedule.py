@@ -1,7 +1,7 @@
-"""The scheduler's entry point: take an evaluation and a snapshot, return a Decision.
+"""The scheduler's entry point: take an evaluation and a snapshot, and return a Decision.
 
-Pure: equal inputs, the state of the entropy included, give equal decisions. Nothing is changed; the worker submits
-the plan, or writes the evaluations when there is none.
+Pure: the same inputs, including the entropy state, produce the same decision, and nothing is modified. The worker
+submits the plan, or writes the evaluations if there is no plan.
 """
 
 from __future__ import annotations
@@ -97,8 +97,8 @@ def _too_many(evaluation: Evaluation, snapshot: Snapshot, now_ns: int) -> Decisi
         evaluation,
         status="failed",
         status_description=(
-            f"the job asks for {count} allocations, and at most {MOST_ALLOCATIONS} of a job are scheduled: "
-            "register it with a lower count, or stop it"
+            f"the job requests {count} allocations, but the limit is {MOST_ALLOCATIONS} "
+            "per job; lower the count or stop the job"
         ),
         modify_time=now_ns,
     )

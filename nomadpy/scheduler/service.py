@@ -1,4 +1,4 @@
-"""Schedule service and batch jobs: reconcile, find nodes, make the plan."""
+"""Schedule service and batch jobs: reconcile, choose nodes, and build the plan."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def schedule_groups(
 
 
 class _StayCheck:
-    """Whether an allocation's node still satisfies what the job now asks, room aside."""
+    """Checks whether an allocation's node still meets the job's requirements, ignoring capacity."""
 
     def __init__(self, job: Job | None, snapshot: Snapshot) -> None:
         self._job = job
@@ -135,7 +135,7 @@ _PlacerKey = tuple[str, int, int]
 
 
 class _Version(msgspec.Struct, frozen=True):
-    """What is placed: a version of the job, its group, and the deployment that it is part of, "" none."""
+    """What to place: a job version, its group, and the ID of its deployment, or ""."""
 
     job: Job
     group: TaskGroup
@@ -143,7 +143,7 @@ class _Version(msgspec.Struct, frozen=True):
 
 
 class _GroupPass:
-    """Finds nodes for what the reconciler wants placed, and fills the outcome."""
+    """Finds nodes for the reconciler's placements and records the outcome."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The reads that the scheduler needs of a state, as an interface."""
+"""The read-only state interface that the scheduler depends on."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from nomadpy.models.service import ServiceRegistration
 
 
 class Snapshot(Protocol):
-    """An immutable view of the state. Missing objects are None; iterations have a stable order."""
+    """An immutable view of the state. Lookups return None for missing objects, and iteration order is stable."""
 
     @property
     def index(self) -> int:

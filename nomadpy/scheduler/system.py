@@ -67,7 +67,7 @@ def schedule_nodes(
 
 
 class _NodePass:
-    """Carries out, node by node, what the reconciler of nodes wants."""
+    """Applies the node reconciler's results, one node at a time."""
 
     def __init__(
         self,
@@ -262,7 +262,7 @@ class _NodePass:
             and alloc.deployment_id == deployment.id
         ):
             return None
-        assert self._job is not None, "a job that is gone replaces nothing"
+        assert self._job is not None, "a deleted job has no replacements"
         policy = policy_of(self._job, group)
         return next_attempt(alloc, policy, self._evaluation.id, self._now_ns)
 

@@ -1,9 +1,9 @@
 """Compare versions and check them against constraint lists such as `>= 1.5, < 3.0`.
 
-Two readings exist. `version` is lenient: any number of segments, `~>` known, and a pre-release only matches a
-constraint that names a pre-release itself. `semver` takes Semantic Versioning 2.0 only, knows no `~>`, and orders
-pre-releases before their release, so `1.7.0-beta` satisfies `>= 1.6`.
-Source: the behaviour of hashicorp/go-version as Nomad's constraints use it.
+There are two modes. `version` is lenient: it allows any number of segments and the `~>` operator, and a prerelease
+matches only a constraint that also names a prerelease. `semver` accepts only Semantic Versioning 2.0, does not
+support `~>`, and sorts prereleases before their release, so `1.7.0-beta` satisfies `>= 1.6`. This follows the
+behavior of hashicorp/go-version as used by Nomad's constraints.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Version(NamedTuple):
 
 
 class VersionConstraint(NamedTuple):
-    """One `operator version` of a constraint list."""
+    """One `operator version` pair in a constraint list."""
 
     operator: str
     version: Version

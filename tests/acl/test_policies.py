@@ -71,8 +71,8 @@ def test_hcl_and_both_forms_of_json_are_the_same_rules() -> None:
     ("text", "words"),
     [
         ('namespace "x" { policy = "all" }', 'Invalid namespace policy: "all"'),
-        ('namespace "x" { policy = read }', "text in double quotes"),
-        ('namespace { policy = "read" }', "needs a label"),
+        ('namespace "x" { policy = read }', "a double-quoted string"),
+        ('namespace { policy = "read" }', "requires a label"),
         ('namespaces "x" { policy = "read" }', 'Did you mean "namespace"'),
         ('namespace "x" { capabilities = "read-job" }', "must be a list"),
         ('namespace "x" { capabilities = ["read-jobs"] }', 'Did you mean "read-job"'),
@@ -80,9 +80,9 @@ def test_hcl_and_both_forms_of_json_are_the_same_rules() -> None:
         ('host_volume "a b" { policy = "read" }', "Invalid host volume name"),
         (
             'namespace "x" { variables { path "/a" { capabilities = ["read"] } } }',
-            'begins with "/"',
+            'must not start with "/"',
         ),
-        ("x" * (MAX_RULES + 1), "longer than"),
+        ("x" * (MAX_RULES + 1), "exceed the limit"),
     ],
 )
 def test_a_mistake_is_named(text: str, words: str) -> None:
@@ -117,7 +117,7 @@ def mistakes(text: str, name: str = "dev.hcl") -> str:
             'namespace "x" { variables { path "a" { capabilites = ["deny"] } } }',
             'Did you mean "capabilities"?',
         ),
-        ('namespace "x" { denied = true }', "Known here: policy, capabilities, variables."),
+        ('namespace "x" { denied = true }', "Valid keys: policy, capabilities, variables."),
     ],
 )
 def test_rules_that_are_written_now_must_not_have_names_without_effect(

@@ -14,7 +14,7 @@ from nomadpy.cli.job.explain import lines
 def a_group(**fields: Any) -> dict[str, Any]:
     return {
         "Name": "web",
-        "Summary": "1 of 1 cannot be placed: none of 2 nodes will do",
+        "Summary": "1 of 1 cannot be placed: none of the 2 nodes meets the requirements",
         "Suggestions": ['no node has driver "dokcer"; available: docker. Did you mean "docker"?'],
         "Missing": 1,
         "TotalNodes": 2,
@@ -24,7 +24,7 @@ def a_group(**fields: Any) -> dict[str, Any]:
                 "NodeID": "0123456789",
                 "NodeName": "n1",
                 "Fits": False,
-                "Obstacles": [{"Text": 'it has no driver "dokcer"'}],
+                "Obstacles": [{"Text": 'it does not have the "dokcer" driver'}],
             }
         ],
         "LeftOut": 1,
@@ -51,7 +51,7 @@ def test_a_group_that_waits_is_told_with_what_to_do_and_the_nearest_nodes() -> N
     assert text == [
         'Job "site" (service, version 3, namespace "default")',
         "",
-        'Group "web": 1 of 1 cannot be placed: none of 2 nodes will do.',
+        'Group "web": 1 of 1 cannot be placed: none of the 2 nodes meets the requirements.',
         "",
         "  Suggested fixes:",
         '  1. no node has driver "dokcer"; available: docker. Did you mean "docker"?',
@@ -61,7 +61,7 @@ def test_a_group_that_waits_is_told_with_what_to_do_and_the_nearest_nodes() -> N
         "",
         "  Nodes, closest match first:",
         "    n1 (01234567): 1 blocker",
-        '      - it has no driver "dokcer"',
+        '      - it does not have the "dokcer" driver',
         "    and 1 more (use -nodes to list them)",
         "",
         'Evaluation "abcdefgh" will place the remaining allocations when capacity is available.',

@@ -219,7 +219,7 @@ def test_run_reads_yaml_and_standard_input(
         ("a.json", "{nope", "a.json"),
         ("a.json", "", "empty"),
         ("a.yaml", "a: [", "a.yaml"),
-        ("a.json", "[]", "a job is a map"),
+        ("a.json", "[]", "a job must be a map"),
         ("a.json", '{"Job":{"Name":"x"}}', '"ID" is missing'),
         ("a.json", '{"Job":{"ID":"x","Priority":"high"}}', "Priority must be a whole number"),
         ("a.json", "\x00\x01", "a.json"),
@@ -247,7 +247,7 @@ def test_a_directory_and_binary_as_a_job_file(
     assert "Cannot read" in run(capsys, "job", "run", str(tmp_path))[2]
     binary = tmp_path / "a.json"
     binary.write_bytes(b"\xff\xfe\xff")
-    assert "not UTF-8" in run(capsys, "job", "run", str(binary))[2]
+    assert "not valid UTF-8" in run(capsys, "job", "run", str(binary))[2]
 
 
 @pytest.mark.parametrize(("name", "status"), [("plan-new", 1), ("plan-change", 1)])

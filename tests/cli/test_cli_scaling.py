@@ -28,7 +28,7 @@ EVALUATION = {
     "Time": 1_700_000_000_000_000_000,
     "Count": 5,
     "Wanted": 2,
-    "Reason": "12.5 is measured and 70 is the target",
+    "Reason": "measured 12.5 against a target of 70",
     "Held": "cooling down",
     "Until": 1_700_000_060_000_000_000,
     "Checks": [CHECK, CHECK | {"Name": "queue", "Value": None, "Error": "no answer"}],

@@ -133,7 +133,7 @@ def test_what_is_left_out_has_nomads_defaults() -> None:
         (SERVER + 'server { task_certificate_ttl = "1s" }', ["must be at least 10s"]),
         (SERVER + "acl = true", ["'acl' is a block, not a setting"]),
         (SERVER + "region { }", ["region is a setting, not a block"]),
-        (SERVER + "plugin { config { } }", ["the block 'plugin' needs a label"]),
+        (SERVER + "plugin { config { } }", ["block 'plugin' requires a label"]),
         (SERVER + 'server "x" { }', ["the block 'server' takes no label"]),
         (SERVER + 'client { meta { a = ["x", "y"] } }', ["client.meta.a must be text"]),
         ('data_dir = "/x"', ["Must specify either server, client or dev mode for the agent"]),
@@ -187,7 +187,7 @@ def test_files_that_cannot_be_read_are_named(tmp_path: pathlib.Path) -> None:
     with pytest.raises(ConfigError, match="there is no file or folder"):
         load([str(tmp_path / "none.hcl")], {})
     (tmp_path / "a.hcl").write_bytes(b"\xff\xfe?")
-    with pytest.raises(ConfigError, match="is not UTF-8 text"):
+    with pytest.raises(ConfigError, match="is not valid UTF-8"):
         load([str(tmp_path / "a.hcl")], {})
 
 

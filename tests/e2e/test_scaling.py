@@ -70,7 +70,7 @@ def test_a_load_step_settles_at_the_right_count_and_stays_there(
 
     until(lambda: status()["Running"] == 4, seconds=60, what="four allocations")
     events = status()["Events"]
-    assert "is measured and 5 is the target" in events[0]["Message"]
+    assert "against a target of 5" in events[0]["Message"]
     end = time.monotonic() + 12
     while time.monotonic() < end:
         found = status()
@@ -118,6 +118,8 @@ def test_a_service_at_zero_answers_its_first_request_and_sleeps_again(
 
     until(answers, seconds=30, what="an answer")
     (event,) = status()["Events"]
-    assert event["Message"] == "autoscaler: 0 -> 1 because 1 connection waits for an allocation"
+    assert (
+        event["Message"] == "autoscaler: 0 -> 1 because 1 connection is waiting for an allocation"
+    )
     until(lambda: status()["Running"] == 0, seconds=40, what="the service to sleep")
     assert answers()

@@ -254,7 +254,7 @@ def test_no_log_and_no_event_has_what_templates_read(cluster: RealCluster) -> No
     wanted["TaskGroups"][0]["ReschedulePolicy"] = {"Attempts": 0, "Unlimited": False}
     cluster.any_api.put("/v1/jobs", {"Job": wanted})
     (alloc,) = cluster.wait_allocs("leaks", "failed", 1)
-    assert any("parseJSON: this is not JSON" in one for one in events(cluster, alloc))
+    assert any("parseJSON: invalid JSON" in one for one in events(cluster, alloc))
     assert CANARY not in str(cluster.alloc(alloc["ID"]))
     for daemon in (*cluster.servers, *cluster.clients):
         assert CANARY not in daemon.log_text()

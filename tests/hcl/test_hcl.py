@@ -117,7 +117,7 @@ def test_names_and_values_know_their_place() -> None:
         ("a = [1,", "1,5", "this list has no closing bracket", 'Close it with "]"'),
         ("a = { b = 1", "1,5", "this object has no closing brace", 'Close it with "}"'),
         ("a = 'b'", "1,5", "Invalid character", "double quotes"),
-        ("}", "1,1", "this brace closes nothing", ""),
+        ("}", "1,1", "unexpected closing brace", ""),
         ("a b = 1", "1,5", 'expected "=" or "{" after "a"', "a = value"),
         ("a = <<EOF\nx\n", "1,5", "Unterminated template string", "only EOF"),
         ("/* a", "1,1", "Unterminated comment", "*/"),
@@ -200,7 +200,7 @@ def test_any_text_is_a_tree_or_an_error_with_a_place(text: str) -> None:
 
 
 def test_a_json_configuration_must_be_one_object() -> None:
-    with pytest.raises(HclFaultsError, match="a configuration is an object"):
+    with pytest.raises(HclFaultsError, match="the configuration must be an object"):
         read_json("[1]")
     with pytest.raises(HclFaultsError, match="expected the end of the file"):
         read_json("{} {}")

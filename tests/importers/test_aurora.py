@@ -52,20 +52,20 @@ def test_a_file_that_would_write_writes_nothing(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("x = ''.__class__", "__class__ is not read"),
+        ("x = ''.__class__", "__class__ is not supported"),
         ("x = '{0.__class__}'.format('')", "is missing"),
         ("while True: pass", "While"),
-        ("x = 9 ** 9 ** 9", "of the operators"),
+        ("x = 9 ** 9 ** 9", "only the operators"),
         ("x = 'a' * 999999999", "steps"),
-        ("x = '%999999999s' % 'a'", "of the formats"),
+        ("x = '%999999999s' % 'a'", "format specifiers are supported"),
         ("x = [1]\nfor i in range(99): x = [x, x]", "steps"),
         ("x = 9\nfor i in range(99): x *= x", "too large"),
         ("x = Job()\nfor i in range(30): x = Job(a=x, b=x)", "steps"),
         ("def f(): return f()\nf()", "nested too deeply"),
-        ("include('file0')", "include each other"),
-        ("include('none')", "names none, which cannot be read"),
+        ("include('file0')", "includes are nested more than"),
+        ("include('none')", "refers to none, which cannot be read"),
         ("print 'x'", "Python 3"),
-        ("x = '{{nobody}}'", "nothing binds"),
+        ("x = '{{nobody}}'", "is not bound"),
         ("x = '\\0NOMAD_TOKEN\\0'", "null character"),
     ],
 )
@@ -91,4 +91,4 @@ jobs = [Job(role='r', name='p', service={service}, task=task)]
     states["db"] = TaskState(state="running", started_at="2026-01-01T00:00:00Z")
     states["wait"] = TaskState(state="dead")
     assert may_start(tasks, states) == ["db", "wait", "app"]
-    assert "only after the end" not in str(found.report)
+    assert "until after the exit" not in str(found.report)

@@ -139,16 +139,16 @@ def test_update_settings_and_volumes_are_taken() -> None:
     [
         ("ports: ['1-9999:1-9999']", "range of at most 100"),
         ("mem_limit: '1,5g'", "mem_limit must be a size"),
-        ("user: '${WHO:?name one}'", "needs the variable WHO: name one"),
+        ("user: '${WHO:?name one}'", "requires the variable WHO: name one"),
         ("depends_on: [a]", "depends on itself: s-a -> s-a"),
         ("mem_limit: 16m, mem_reservation: 1g", "more memory than its limit"),
         ("healthcheck: {test: x, interval: 10}", "interval must be a duration"),
-        ("extends: a", "leads in a circle"),
-        ("volumes: ['data:/d']", "not among the volumes"),
-        ("volumes: ['C:\\data:/d']", "paths of Linux"),
-        ("env_file: none", "names none, which cannot be read"),
+        ("extends: a", "forms a cycle"),
+        ("volumes: ['data:/d']", "not defined in the file's volumes"),
+        ("volumes: ['C:\\data:/d']", "Linux paths"),
+        ("env_file: none", "refers to none, which cannot be read"),
         ("ports: ['81:80']}\n  b: {image: i, ports: ['81:80']", "publishes port 81"),
-        ("}\n  A: {image: i", 'both become the job "s-a"'),
+        ("}\n  A: {image: i", 'both become job "s-a"'),
     ],
 )
 def test_a_mistake_is_named_with_its_line(fields: str, message: str) -> None:
@@ -167,7 +167,7 @@ def test_a_reservation_needs_no_limit_and_the_report_says_what_holds() -> None:
     "port", ["'127.0.0.1:81:80'", "{target: 80, published: 81, host_ip: 127.0.0.1, mode: host}"]
 )
 def test_the_report_says_that_a_port_at_loopback_is_not_private(port: str) -> None:
-    assert "other machines reach" in service(f"ports: [{port}]").report[-1].reason
+    assert "other machines can reach" in service(f"ports: [{port}]").report[-1].reason
 
 
 def test_a_variable_that_gets_no_value_is_reported_without_its_text() -> None:

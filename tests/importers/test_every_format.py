@@ -109,7 +109,7 @@ def test_a_sample_means_the_same_however_it_is_saved(name: str) -> None:
     wanted = sample(name).stack
     assert [sample(name, one).stack for one in variants] == [wanted] * len(variants)
     if not text.isascii():
-        with pytest.raises(InvalidRequestError, match=r"in line \d+.*save it as UTF-8"):
+        with pytest.raises(InvalidRequestError, match=r"at line \d+.*save it as UTF-8"):
             sample(name, text.encode("cp1252"))
 
 

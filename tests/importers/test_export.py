@@ -67,7 +67,7 @@ def test_the_report_names_what_differs_from_defaults_and_is_not_written(target: 
 
 def test_what_cannot_run_there_is_refused() -> None:
     for name, message in (
-        ("chronos/docker.json", "five plain fields"),
+        ("chronos/docker.json", "standard five-field cron"),
         ("chronos/repeat.json", "no image"),
     ):
         with pytest.raises(InvalidRequestError, match=message):
@@ -96,7 +96,7 @@ def test_names_and_ports_that_tasks_call_are_kept_or_reported() -> None:
         "selector": {"app.kubernetes.io/name": "s-api"},
         "ports": [{"name": "p80", "port": 80, "targetPort": 80}],
     }
-    assert "cannot reach my_api:80, tasks.api:80 there" in report
+    assert "cannot reach my_api:80, tasks.api:80" in report
     (project,), report = exported("compose", found)
     assert "my_api" in project["services"]["api"]["networks"]["default"]["aliases"]
     assert "cannot reach" not in report

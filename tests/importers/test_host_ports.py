@@ -38,7 +38,11 @@ def ecs(*host_ports: int) -> Imported:
 @pytest.mark.parametrize(
     ("host_ports", "kept", "remarks"),
     [
-        ((8080, 8081), 8081, ["it replaces 8080: a port is mapped only once"]),
+        (
+            (8080, 8081),
+            8081,
+            ["this mapping replaces port 8080 because a port can be mapped only once"],
+        ),
         ((8080, 8080), 8080, []),
         ((8080, 0), 8080, []),
         ((0, 8080), 8080, []),

@@ -102,27 +102,32 @@ def test_containers_of_an_ecs_task_share_its_resources_and_keep_their_order() ->
 @pytest.mark.parametrize(
     ("name", "old", "new", "message"),
     [
-        ("kubernetes/job.yaml", "32Mi", "32m", "a small m means thousandths"),
-        ("kubernetes/secrets.yaml", "AP8KgA==", "s3cret!", "key.bin is not base64"),
-        ("kubernetes/secrets.yaml", "key: password", "key: pw", 'needs the item "pw"'),
+        ("kubernetes/job.yaml", "32Mi", "32m", "a lowercase m means thousandths"),
+        ("kubernetes/secrets.yaml", "AP8KgA==", "s3cret!", "key.bin is not valid base64"),
+        ("kubernetes/secrets.yaml", "key: password", "key: pw", 'requires key "pw"'),
         (
             "kubernetes/web.yaml",
             "targetPort: http",
             "targetPort: web",
-            "name of a container's port",
+            "name of a container port",
         ),
         (
             "marathon/command.json",
             '"portIndex": 0',
             '"portIndex": 1',
-            "port that the app does not have",
+            "port that does not exist",
         ),
         ("marathon/command.json", "1.15\n}", "1.15\n}{}", "file0"),
         ("marathon/docker.json", '"tcp"', '"http"', "protocol must be one of tcp"),
-        ("chronos/repeat.json", "PT1H", "P1H", "hours, minutes and seconds follow a T"),
-        ("chronos/graph.json", '["extract"]', '["publish"]', "lead in a circle"),
+        ("chronos/repeat.json", "PT1H", "P1H", "hours, minutes, and seconds go after the T"),
+        ("chronos/graph.json", '["extract"]', '["publish"]', "form a cycle"),
         ("chronos/docker.json", "0.05", "0,05", "cpus must be a number"),
-        ("ecs/connect.json", "rates:1", "other:1", "add the file of that task definition"),
+        (
+            "ecs/connect.json",
+            "rates:1",
+            "other:1",
+            "add the file that contains that task definition",
+        ),
     ],
 )
 def test_a_mistake_is_named(name: str, old: str, new: str, message: str) -> None:
@@ -134,7 +139,7 @@ def test_a_mistake_is_named(name: str, old: str, new: str, message: str) -> None
 def test_an_app_waits_for_a_dependency_that_is_not_in_the_files() -> None:
     found = changed("marathon/group.json", "../back", "missing")
     assert [one.job for one in found.group(1).depends_on] == ["market-missing"]
-    assert "it is not in the files" in found.report[-1].reason
+    assert "is not in the imported files" in found.report[-1].reason
 
 
 def test_a_job_whose_schedule_is_switched_off_keeps_its_count() -> None:
@@ -184,7 +189,7 @@ def test_another_revision_of_a_task_definition_is_reported(held: dict[str, objec
 def test_an_ecs_container_that_waits_longer_here_is_reported() -> None:
     needs = [{"containerName": "wait", "condition": "SUCCESS"}]
     text = ecs_task({"name": "db"}, {"name": "wait"}, {"name": "app", "dependsOn": needs})
-    late = [one.path for one in imported("ecs", text).report if "end of wait" in one.reason]
+    late = [one.path for one in imported("ecs", text).report if "exit of wait" in one.reason]
     assert late == ["containerDefinitions[0]"]
 
 
@@ -196,7 +201,7 @@ def test_an_ecs_container_that_waits_longer_here_is_reported() -> None:
             "services: {a: {image: i, volumes: [a_b:/x, a-b:/y]}}\nvolumes: {a_b: , a-b: }",
             'the volume "s-a-b"',
         ),
-        ("compose", "services: {a_b: {image: i}, a-b: {image: i}}", 'the job "s-a-b"'),
+        ("compose", "services: {a_b: {image: i}, a-b: {image: i}}", 'both become job "s-a-b"'),
         (
             "compose",
             "services: {a: {image: i, expose: [1, 2]}, a-2: {image: i, expose: [3]}}",
@@ -295,4 +300,4 @@ def test_a_second_mapping_of_an_ecs_port_drops_no_host_port_in_silence(
     ]
     found = imported("ecs", ecs_task({"name": "a", "portMappings": mappings}))
     assert found.group().networks[0].reserved_ports[0].value == static
-    assert ("it replaces 53" in str(found.report)) is reported
+    assert ("replaces port 53" in str(found.report)) is reported

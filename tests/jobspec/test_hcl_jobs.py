@@ -108,7 +108,7 @@ def test_a_variable_takes_the_strongest_value() -> None:
     assert parse(text, environment={"n": "2"}, files=[first])["Priority"] == 3
     assert parse(text, files=[first, second])["Priority"] == 4
     assert parse(text, files=[first, second], flags={"n": "5"})["Priority"] == 5
-    assert "defines no such variable" in mistakes(text, flags={"m": "5"})
+    assert "does not define that variable" in mistakes(text, flags={"m": "5"})
 
 
 def test_a_variable_is_validated() -> None:

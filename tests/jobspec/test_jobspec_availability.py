@@ -56,5 +56,5 @@ def test_only_services_have_the_block_and_no_window_is_negative() -> None:
 
 def test_a_group_that_no_drain_may_touch_is_warned_of() -> None:
     group = TaskGroup(count=2, availability=Availability(min_up="51%"))
-    assert "lets none of 2" in availability_warnings(group)[0]
+    assert "prevents all 2" in availability_warnings(group)[0]
     assert availability_warnings(TaskGroup(count=3, availability=Availability(min_up="2"))) == []

@@ -95,11 +95,11 @@ def job(name: str = "x", *needs: Dependency, groups: int = 1, **fields: Any) -> 
 @pytest.mark.parametrize(
     ("needs", "fault"),
     [
-        (Dependency(job="a", condition="done"), 'condition "done" is none of "complete"'),
-        (Dependency(job="a", on_failure="no"), 'on_failure "no" is none of "fail"'),
-        (Dependency(job="a", service="s", condition="running"), 'service "s" can only be waited'),
-        (Dependency(job="x"), "name another job: a job cannot wait for itself"),
-        (Dependency(group="g0"), "name another job"),
+        (Dependency(job="a", condition="done"), 'condition "done" must be "complete"'),
+        (Dependency(job="a", on_failure="no"), 'on_failure "no" must be "fail"'),
+        (Dependency(job="a", service="s", condition="running"), 'waiting for service "s" requires'),
+        (Dependency(job="x"), "a job cannot depend on itself; specify another job"),
+        (Dependency(group="g0"), "specify another job"),
     ],
 )
 def test_a_dependency_that_makes_no_sense_is_refused(needs: Dependency, fault: str) -> None:
@@ -109,10 +109,10 @@ def test_a_dependency_that_makes_no_sense_is_refused(needs: Dependency, fault: s
 @pytest.mark.parametrize(
     ("needs", "fault"),
     [
-        (Dependency(group="g0"), "a group cannot wait for itself"),
+        (Dependency(group="g0"), "a group cannot depend on itself"),
         (Dependency(group="other"), 'this job has no group "other"'),
-        (Dependency(), "name a job, or with `group` another group of this one"),
-        (Dependency(group="g1", condition="complete"), "groups of a service job run on"),
+        (Dependency(), "specify a job, or set `group` to another group in this job"),
+        (Dependency(group="g1", condition="complete"), "groups in a service job never complete"),
     ],
 )
 def test_a_group_says_which_other_group_it_waits_for(needs: Dependency, fault: str) -> None:
@@ -124,18 +124,21 @@ def test_there_is_a_limit_to_dependencies_and_none_comes_twice() -> None:
     many = [Dependency(job=f"j{n}") for n in range(MAX_DEPENDENCIES + 1)]
     assert any("more than the limit of 200" in text for text in validate(job("x", *many)))
     twice = Dependency(job="a")
-    assert any('job "a" is named twice' in text for text in validate(job("x", twice, twice)))
+    assert any('job "a" is listed twice' in text for text in validate(job("x", twice, twice)))
 
 
 @pytest.mark.parametrize(
     ("text", "fault"),
     [
         ("parameterized { max_running = -1 }", "max_running must be at least 1"),
-        ('parameterized { concurrency_key = "a" }', "concurrency_key needs max_running"),
-        ('parameterized {\n max_running = 1\n concurrency_key = "a"\n }', '"a" is no metadata'),
+        ('parameterized { concurrency_key = "a" }', "concurrency_key requires max_running"),
+        (
+            'parameterized {\n max_running = 1\n concurrency_key = "a"\n }',
+            '"a" is not one of the job\'s metadata keys',
+        ),
         (
             'periodic {\n crons = ["@daily"]\n max_running = 1\n prohibit_overlap = true\n }',
-            "use one of them",
+            "cannot be used together",
         ),
     ],
 )

@@ -41,13 +41,13 @@ def test_a_share_is_thousandths_of_one_device(share: int) -> None:
 
 @pytest.mark.parametrize("share", [0, -1, -500, 1001, 2**40])
 def test_a_share_that_is_none_or_more_than_the_device_is_refused(share: int) -> None:
-    fault = "device share must be 1 to 1000 thousandths of a device"
+    fault = "device share must be between 1 and 1000 (thousandths of a device)"
     assert fault in faults_of({"Name": "gpu", "Share": share})
 
 
 @pytest.mark.parametrize("count", [0, 2, 5])
 def test_a_share_is_of_one_device(count: int) -> None:
-    fault = "device count must be 1 when a share of a device is asked for"
+    fault = "device count must be 1 when share is set"
     assert fault in faults_of({"Name": "gpu", "Share": 1000, "Count": count})
 
 
@@ -105,19 +105,19 @@ def test_devices_may_be_wanted_beside_the_cores(affinity: str) -> None:
         ({"Affinity": "always"}, "numa affinity must be one of none, prefer, or require"),
         (
             {"Devices": ["gpu"]},
-            "numa affinity must be prefer or require when numa devices are named",
+            "numa affinity must be prefer or require when numa devices are specified",
         ),
         (
             {"Affinity": "none", "Devices": ["gpu"]},
-            "numa affinity must be prefer or require when numa devices are named",
+            "numa affinity must be prefer or require when numa devices are specified",
         ),
         (
             {"Affinity": "require", "Devices": ["nvidia/gpu"]},
-            'numa device "nvidia/gpu" is not one of the devices that the task asks for',
+            'numa device "nvidia/gpu" is not one of the devices that the task requests',
         ),
         (
             {"Affinity": "prefer", "Devices": ["gpu", "fpga"]},
-            'numa device "fpga" is not one of the devices that the task asks for',
+            'numa device "fpga" is not one of the devices that the task requests',
         ),
     ],
 )

@@ -103,7 +103,7 @@ def test_what_is_no_whole_number_is_refused_with_its_place(typed: str) -> None:
 
 
 def test_what_an_editor_does_not_show_is_named() -> None:
-    assert "no-break space" in fault_of("ID: a\nName:\u00a0b\nType: batch")
+    assert "non-breaking space" in fault_of("ID: a\nName:\u00a0b\nType: batch")
     assert "indent with spaces" in fault_of("TaskGroups:\n\t- Name: g")
 
 
@@ -164,9 +164,13 @@ def test_a_key_in_another_spelling_is_recognized(word: str, key: str) -> None:
 @pytest.mark.parametrize(
     ("text", "name", "fault"),
     [
-        ("ID: a\nCount: 1\nID: b", "a.yaml", 'a.yaml:3,1: "ID" stands here and in line 1'),
-        ("ID: a\nid: b", "a.yaml", 'a.yaml:2,1: "id" stands here and in line 1'),
-        ('{"ID": "a",\n "Meta": {"x": "1", "x": "2"}}', "a.json", '"x" stands here and in line 2'),
+        ("ID: a\nCount: 1\nID: b", "a.yaml", 'a.yaml:3,1: duplicate key "ID" (also on line 1)'),
+        ("ID: a\nid: b", "a.yaml", 'a.yaml:2,1: duplicate key "id" (also on line 1)'),
+        (
+            '{"ID": "a",\n "Meta": {"x": "1", "x": "2"}}',
+            "a.json",
+            'duplicate key "x" (also on line 2)',
+        ),
     ],
 )
 def test_a_key_that_stands_twice_is_refused_with_both_lines(
@@ -205,7 +209,8 @@ def test_documents_that_hold_nothing_do_not_count(text: str) -> None:
 
 def test_a_second_job_in_a_file_is_refused_with_its_line() -> None:
     assert (
-        fault_of("ID: a\n---\nID: b\n") == "a.yaml:3,1: a second job begins here; a file holds one"
+        fault_of("ID: a\n---\nID: b\n")
+        == "a.yaml:3,1: found a second job; a file can contain only one"
     )
 
 
@@ -237,7 +242,7 @@ def test_a_file_is_read_in_every_encoding_that_can_be_told(encoding: str, newlin
 
 
 def test_a_file_in_a_legacy_code_page_is_refused_with_the_place_and_without_its_text() -> None:
-    with pytest.raises(ValueError, match="0xe9 in line 2, column 10; save it as UTF-8") as refused:
+    with pytest.raises(ValueError, match="0xe9 at line 2, column 10; save it as UTF-8") as refused:
         read_text(b"ID: a\nName: caf\xe9\n")
     assert "caf" not in str(refused.value)
 

@@ -94,8 +94,8 @@ def test_both_shapes_in_both_languages_are_the_same_job(text: str) -> None:
     ("text", "name", "fault"),
     [
         ("", "job", "job: the job is empty"),
-        ("[1]", "job", "a job is a map of its fields, not a list"),
-        ('{"Job": null}', "job", '"Job" must hold a map of fields, not nothing'),
+        ("[1]", "job", "a job must be a map of fields, not a list"),
+        ('{"Job": null}', "job", '"Job" must be a map of fields, not nothing'),
         ("ID: [", "a.yaml", r"a.yaml:1,6: "),
         (
             "a: !!python/object/apply:os.system ['true']",
@@ -122,7 +122,7 @@ def test_aliases_cannot_grow_without_bound() -> None:
         f"{new}: &{new} [{','.join(['*' + old] * 10)}]\n"
         for old, new in zip("abcdefg", "bcdefgh", strict=True)
     )
-    with pytest.raises(InvalidRequestError, match="too deep or too large"):
+    with pytest.raises(InvalidRequestError, match="too large or nested too deeply"):
         parse(bomb)
     with pytest.raises(InvalidRequestError):
         parse("a: &a [*a]")

@@ -56,7 +56,7 @@ def test_a_batch_job_waits_until_another_one_is_complete() -> None:
     ended, waiting = decision.evaluations
     assert (ended.status, ended.blocked_eval) == ("complete", waiting.id)
     assert waiting.status == "blocked"
-    assert waiting.status_description == 'waits for job "load" to be complete'
+    assert waiting.status_description == 'waits for job "load" to complete'
     assert waiting.queued_allocations is None
     assert ended.queued_allocations == {"group": 1}
     assert not world.allocs(report)
@@ -254,7 +254,7 @@ def test_groups_of_one_job_run_one_after_the_other() -> None:
     job = make_job("etl", *groups, type="batch")
     decision = world.deploy(job)
     assert world.names(job) == ["etl.fetch[0]", "etl.fetch[1]"]
-    text = 'waits for job "etl" group "fetch" to be complete (group "sort"), '
+    text = 'waits for job "etl" group "fetch" to complete (group "sort"), '
     assert decision.evaluations[1].status_description.startswith(text)
     finish(world, job)
     assert world.names(job) == ["etl.sort[0]"]
@@ -345,7 +345,7 @@ def test_a_stopped_dependency_is_waited_for_until_it_is_run_again() -> None:
     world.report(*world.allocs(load), status="complete")
     assert state(world, report, job="load") == (
         "waits",
-        'job "load", which is stopped, to be run again',
+        'job "load", which is stopped, to be started again',
     )
     world.deploy(load)
     finish(world, load)

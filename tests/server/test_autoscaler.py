@@ -96,7 +96,7 @@ async def test_a_service_follows_its_requests_out_at_once_and_in_after_a_cool_do
         await world.until(lambda: count(world) == 5, "five allocations", seconds=20)
         newest = events(world)[0]
         assert newest.message == (
-            'autoscaler: 1 -> 5 because 45 is measured and 10 is the target (check "load")'
+            'autoscaler: 1 -> 5 because measured 45 against a target of 10 (check "load")'
         )
         assert (newest.meta or {})["value"] == "45"
         assert newest.eval_id
@@ -106,7 +106,7 @@ async def test_a_service_follows_its_requests_out_at_once_and_in_after_a_cool_do
         await passed(15)
         found = await shown(world)
         assert (found["Count"], found["Wanted"]) == (5, 2)
-        assert found["Held"] == "waiting whether the load stays low"
+        assert found["Held"] == "waiting to see if the load stays low"
         assert found["Until"] > found["Time"]
         assert found["Checks"][0]["Value"] == 2.4
         await world.until(lambda: count(world) == 2, "two allocations", seconds=15)
@@ -130,7 +130,7 @@ async def test_a_group_without_load_goes_to_zero_and_comes_back_for_the_first_co
         await traffic.report()
         await world.until(lambda: count(world) == 1, "an allocation", seconds=0.5)
         assert events(world)[0].message == (
-            "autoscaler: 0 -> 1 because 1 connection waits for an allocation"
+            "autoscaler: 0 -> 1 because 1 connection is waiting for an allocation"
         )
         traffic.waiting = 0
         reporting = tasks.create_task(traffic.run())

@@ -19,7 +19,7 @@ async def test_a_job_that_waits_is_explained_with_the_evaluation_that_waits() ->
         found = await world.get(jobs.EXPLAIN, "huge")
         (group,) = found["Groups"]
         assert group["Missing"] == 1
-        assert "99,999 MHz is more than any node has" in group["Suggestions"][0]
+        assert "99,999 MHz exceeds the capacity of every node" in group["Suggestions"][0]
         blocked = [e for e in world.state.evals_by_job("default", "huge") if e.status == "blocked"]
         assert found["WaitingEval"] == blocked[0].id
         told = await world.get(evals.EXPLAIN, answer["EvalID"])

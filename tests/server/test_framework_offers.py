@@ -79,7 +79,7 @@ async def test_a_hoarder_delays_only_what_is_beyond_a_jobs_share_and_only_once()
         await world.until(lambda: len(live_of(world, "")) == 10, seconds=1)
         assert "fair share" in str(await world.get(jobs.EXPLAIN, "web"))
         assert (await hoarder.next("RESCIND", 1)).offer_id == offer.id
-        with pytest.raises(ConflictError, match="is not open"):
+        with pytest.raises(ConflictError, match="is no longer valid"):
             await hoarder.accept(offer)
         await world.until(lambda: len(live_of(world, "")) == 15, seconds=OFFER_TIMEOUT_S + 2)
         await world.register(job(count=18))

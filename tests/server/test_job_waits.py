@@ -19,7 +19,7 @@ SIZE = 40
 
 
 def waiting(name: str) -> Evaluation:
-    wait = Wait(job="load", namespace="default", text='job "load" to be complete')
+    wait = Wait(job="load", namespace="default", text='job "load" to complete')
     return Evaluation(
         id=name, namespace="default", job_id=name, type="batch", status="blocked", waits_for=[wait]
     )

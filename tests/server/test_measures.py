@@ -47,7 +47,7 @@ SECOND = 1_000_000_000
         ("nomad-apm", "avg_cpus", r"avg\|min\|max\|sum_cpu"),
         ("nomad-apm", "avg_cpu/web", "is not one of"),
         ("proxy", "max_requests", r"avg\|sum_requests\|connections\[/SERVICE\]"),
-        ("dispatch", "sum_pending", "needs a name: avg|sum_pending/JOB"),
+        ("dispatch", "sum_pending", "requires a name: avg|sum_pending/JOB"),
         ("url", "value", "is not one of"),
     ],
 )

@@ -187,14 +187,14 @@ async def test_servers_marked_nodes_and_those_that_an_operator_drained_stay(scal
         assert sorted(provider.machines) == ["k7", "n0", "s0"]
 
 
-@pytest.mark.parametrize("why", ["drain_timeout", "blocked work", "an operator"])
+@pytest.mark.parametrize("why", ["drain_timeout", "blocked allocations", "an operator"])
 async def test_a_node_whose_tasks_still_run_is_not_removed_and_can_return(scaled, why):
     async with scaled(present=2) as (world, provider):
         await world.register(job(count=2))
         await provider.reaches(nodes=2, allocs=2)
         provider.obeys = False
         node_id = (await world.until(lambda: provider.scaling.removal)).node_id
-        if why == "blocked work":
+        if why == "blocked allocations":
             await world.register(job("more", count=2, cpu=1500))
         elif why == "an operator":
             await world.call(nodes.DRAIN, NodeDrainWrite(node_id=node_id, mark_eligible=True))
@@ -221,7 +221,7 @@ async def test_a_request_that_brings_no_node_is_repeated_under_its_id_ever_more_
 async def test_machines_of_a_call_that_failed_half_way_are_not_ordered_twice(scaled):
     async with scaled(min=3, max=3) as (world, provider):
         provider.fails, provider.boots = ("add",), False
-        await provider.event("adding failed")
+        await provider.event("failed to add nodes")
         (request,) = provider.requests("add")
         await provider.join(f"{request}-n0")
         provider.machines[f"{request}-n1"], provider.fails = None, ()
@@ -277,13 +277,13 @@ async def test_a_new_leader_continues_from_every_phase(scaled):
     async with scaled(3) as (world, provider):
         provider.boots = False
         await world.register(job())
-        for phase in ("asking to add", "to join"):
+        for phase in ("more: ", "to join"):
             await provider.event(phase)
             await change_leader(world)
         provider.boots = True
         await provider.reaches(nodes=1, allocs=1)
         await world.register(job(count=0))
-        for phase in ("draining", "asking to remove", "to be down"):
+        for phase in ("draining", "requesting its removal", "to go down"):
             await provider.event(phase)
             await change_leader(world)
         await provider.reaches(nodes=0, allocs=0)

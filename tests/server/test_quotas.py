@@ -135,9 +135,9 @@ async def test_plan_and_explain_say_which_quota_stands_in_the_way_and_what_helps
         found = await world.get(jobs.EXPLAIN, "web", namespace="team")
         (group,) = found["Groups"]
         assert group["Summary"] == (
-            f'1 of 2 has no place: the quota of namespace "team" has no room. {text}'
+            f'1 of 2 cannot be placed: the quota for namespace "team" is exhausted. {text}'
         )
-        assert "namespaces of quota small" in group["Suggestions"][0]
+        assert "namespaces that share quota small" in group["Suggestions"][0]
 
 
 async def test_a_volume_that_is_too_large_for_the_quota_is_made_nowhere() -> None:

@@ -264,7 +264,7 @@ async def test_a_registration_warns_of_a_policy_that_cannot_be_used():
         assert not (await world.register(sized()))["Warnings"]
         for spec, fault in [
             (sized(policy={"cooldwn": "1h"}), '"cooldown"'),
-            (sized(policy={"check": {"a": {"strategy": 7}}}), "needs one strategy"),
+            (sized(policy={"check": {"a": {"strategy": 7}}}), "requires exactly one strategy"),
             (sized(policy={"check": {"a": {"strategy": percent}}}), "percentile must be"),
             (sized(resources={"CPU": 0, "Cores": 1}), "whole cores"),
         ]:

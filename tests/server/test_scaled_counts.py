@@ -43,13 +43,13 @@ async def test_a_new_image_does_not_undo_the_scaled_count_and_a_new_count_does()
         assert first is not None
         assert first.file_count == 6
         shown = await plan(world, spec(6, Priority=60))
-        assert "keeps the count 19 that it was scaled to" in shown["Warnings"]
+        assert "keeping the scaled count of 19" in shown["Warnings"]
         assert shown["Diff"]["TaskGroups"][0]["Fields"] is None
         answer = await world.register(spec(6, Priority=60), submission=FILE)
         assert (group(world).count, answer["Warnings"].count("19")) == (19, 0)
         shown = await plan(world, spec(8))
         assert (
-            "count 19 -> 8 because the job file's own count changed from 6 to 8"
+            "count 19 -> 8 because the count in the job file changed from 6 to 8"
             in (shown["Warnings"])
         )
         assert "19 -> 8" in (await world.register(spec(8), submission=FILE))["Warnings"]

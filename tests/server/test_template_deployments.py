@@ -126,7 +126,9 @@ async def test_servers_of_an_earlier_release_must_be_upgraded_first() -> None:
 
 async def test_a_job_without_deployments_is_refused() -> None:
     async with running() as world:
-        with pytest.raises(ValidationError, match="max_parallel above 0 in its update block"):
+        with pytest.raises(
+            ValidationError, match="max_parallel greater than 0 in its update block"
+        ):
             await world.register(spec(MaxParallel=0))
 
 

@@ -136,7 +136,7 @@ async def test_a_job_that_one_region_refuses_is_registered_nowhere() -> None:
             (web(1, -1), "negative"),
             (web(1, 1, Strategy={"OnFailure": "all"}), "fail_local"),
             (web(1, 1, Failover={"After": S}), "at least 10s"),
-            ({**web(1, 1, Failover={}), "Type": "batch"}, "service jobs only"),
+            ({**web(1, 1, Failover={}), "Type": "batch"}, "only for service jobs"),
         ):
             with pytest.raises(DefiniteError, match=text):
                 await east.call(jobs.REGISTER, job=job)

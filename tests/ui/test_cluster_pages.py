@@ -104,7 +104,7 @@ def test_a_token_shows_its_secret_once_and_what_it_lacks(
         ("/topology", 'node { policy = "read" }'),
         ("/quotas", 'quota { policy = "read" }'),
         ("/servers", 'operator { policy = "read" }'),
-        ("/administration/tokens", "management rights"),
+        ("/administration/tokens", "management permissions"),
         ("/variables/var/{variable}", "read for variable app/db"),
     ):
         stranger.goto(stage.at(path))

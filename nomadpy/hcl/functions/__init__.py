@@ -1,1 +1,1 @@
-"""The functions of job files, each module with a table of its own."""
+"""Functions available in job files. Each module defines its own function table."""

@@ -1,4 +1,4 @@
-"""Functions of lists, sets, maps and objects."""
+"""Collection functions for lists, sets, maps, and objects."""
 
 from __future__ import annotations
 
@@ -147,7 +147,8 @@ def _slice(value: Any, start: Decimal, end: Decimal) -> tuple[Any, ...]:
     items, first, last = _listed(value), whole(start, "start_index"), whole(end, "end_index")
     if not 0 <= first <= last <= len(items):
         raise FunctionError(
-            f"the start index {first} and the end index {last} must stand in this order and within the length {len(items)}"
+            f"the start index {first} must not be greater than the end index "
+            f"{last}, and both must be within the length {len(items)}"
         )
     return type(items)(items[first:last])
 
@@ -196,7 +197,7 @@ def _range(*values: Decimal) -> ListOf:
     start, end = (Decimal(0), values[0]) if len(values) == 1 else values[:2]
     step = values[2] if len(values) == 3 else Decimal(1 if end >= start else -1)
     if step == 0 or (end - start) * step < 0:
-        raise FunctionError("the step must lead from the start to the end")
+        raise FunctionError("the step must move from the start value toward the end value")
     out: list[Decimal] = []
     while (start < end) if step > 0 else (start > end):
         if len(out) == MAX_RANGE:

@@ -1,4 +1,4 @@
-"""Functions of times, which are text as RFC 3339 has it."""
+"""Date and time functions. Timestamps are RFC 3339 strings."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def _time(value: str) -> datetime:
             return datetime.fromisoformat(value)
         except ValueError:
             pass
-    raise FunctionError("the text is not a time such as 2026-03-05T17:08:09Z")
+    raise FunctionError("the value is not a valid timestamp, such as 2026-03-05T17:08:09Z")
 
 
 def _format(spec: str, timestamp: str) -> str:
@@ -32,7 +32,7 @@ def _format(spec: str, timestamp: str) -> str:
 
 def _part(word: str, at: datetime, timestamp: str) -> str:
     if word == "'":
-        raise FunctionError("a quote of the format is not closed")
+        raise FunctionError("the format string has an unterminated quote")
     if word[0] == "'":
         return word[1:-1].replace("''", "'")
     if not word[0].isalpha():
@@ -66,7 +66,7 @@ def _part(word: str, at: datetime, timestamp: str) -> str:
         "Z": "Z" if offset == "+00:00" else offset,
     }
     if word not in known:
-        raise FunctionError(f'invalid date format verb "{word}"; write text in single quotes')
+        raise FunctionError(f'invalid date format verb "{word}"; put literal text in single quotes')
     return known[word]
 
 
@@ -75,7 +75,9 @@ def _add(timestamp: str, duration: str) -> str:
     try:
         moved = moment + timedelta(microseconds=parse_duration(duration) // 1000)
     except (ValueError, OverflowError) as cause:
-        raise FunctionError("the text is not a duration such as 1h30m, or leads too far") from cause
+        raise FunctionError(
+            "the value is not a valid duration, such as 1h30m, or the result is out of range"
+        ) from cause
     return moved.replace(microsecond=0).isoformat().replace("+00:00", "Z")
 
 

@@ -1,4 +1,4 @@
-"""Functions of encodings and hashes."""
+"""Encoding and hash functions."""
 
 from __future__ import annotations
 
@@ -44,23 +44,23 @@ def _json_decode(value: str) -> Any:
     try:
         return from_plain(json.loads(value, parse_int=number, parse_float=number))
     except (ValueError, ArithmeticError) as cause:
-        raise FunctionError("the text is not JSON") from cause
+        raise FunctionError("the string is not valid JSON") from cause
     except RecursionError as cause:
-        raise FunctionError("the text is nested too deeply") from cause
+        raise FunctionError("the input is nested too deeply") from cause
 
 
 def _csv_decode(value: str) -> ListOf:
     try:
         rows = list(csv.reader(value.splitlines(keepends=True), strict=True))
     except csv.Error as cause:
-        raise FunctionError("the text is not CSV") from cause
+        raise FunctionError("the string is not valid CSV") from cause
     if not rows:
         raise FunctionError("missing header line")
     head, *others = rows
     if len(set(head)) < len(head):
-        raise FunctionError("a column name stands twice in the header line")
+        raise FunctionError("the header line has a duplicate column name")
     if any(row and len(row) != len(head) for row in others):
-        raise FunctionError("a line has another number of fields than the header line")
+        raise FunctionError("a row has a different number of fields than the header line")
     return ListOf(dict(zip(head, row, strict=True)) for row in others if row)
 
 
@@ -100,7 +100,7 @@ def _rsa_decrypt(value: str, key: str) -> str:
             raise FunctionError("the key is not an RSA key")
         return private.decrypt(data, padding.PKCS1v15()).decode()
     except (ValueError, TypeError) as cause:
-        raise FunctionError("the text cannot be decrypted with this key") from cause
+        raise FunctionError("the ciphertext cannot be decrypted with this key") from cause
 
 
 FUNCTIONS = [

@@ -1,4 +1,4 @@
-"""`format` and `formatlist`: Go's verbs."""
+"""`format` and `formatlist`, which use Go's format verbs."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def _format(pattern: str, *values: Any, limit: int) -> str:
             )
         size = int(width) if width and width != "*" else 0
         if max(size, int(precision or 0)) > _MAX_WIDTH:
-            raise FunctionError(f"a width is at most {_MAX_WIDTH}")
+            raise FunctionError(f"the width must not exceed {_MAX_WIDTH}")
         digits = int(precision) if precision else (0 if "." in found.group() else None)
         shown = _verb(verb, values[position], flags, digits, found)
         out.append(_padded(shown, flags, size, numeric=verb not in "sqvt"))

@@ -1,4 +1,4 @@
-"""Text as people count it: an accent belongs to its letter, joined emoji are one."""
+"""Split text into user-perceived characters, so that an accented letter or a joined emoji counts as one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Values as JSON text, written as Go does: sorted keys, no spaces, `<`, `>` and `&` escaped."""
+"""Encode values as JSON the way Go does: sorted keys, no spaces, and `<`, `>`, and `&` escaped."""
 
 from __future__ import annotations
 

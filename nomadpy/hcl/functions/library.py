@@ -1,4 +1,4 @@
-"""All functions of a job file by name."""
+"""The table of all job file functions, by name."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Functions of IP networks."""
+"""IP network functions."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def _network(prefix: str) -> _Network:
             raise ValueError
         return ipaddress.ip_network(prefix, strict=False)
     except ValueError as cause:
-        raise FunctionError("the text is not a network such as 10.0.0.0/8") from cause
+        raise FunctionError("the value is not a valid CIDR prefix, such as 10.0.0.0/8") from cause
 
 
 def _host(prefix: str, number_: Decimal) -> str:
@@ -61,7 +61,8 @@ def _subnets(prefix: str, *new_bits: Decimal) -> ListOf:
         length = network.prefixlen + more
         if more < 1 or length > network.max_prefixlen:
             raise _no_room(
-                "must extend the prefix by at least one bit, within the address", position
+                "must extend the prefix by at least one bit without exceeding the address length",
+                position,
             )
         size = 1 << (network.max_prefixlen - length)
         at = -(-at // size) * size

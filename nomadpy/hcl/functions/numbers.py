@@ -1,4 +1,4 @@
-"""Functions of numbers."""
+"""Numeric functions."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _pow(value: Decimal, power: Decimal) -> Decimal:
     try:
         return _float(math.pow(value, power))
     except (ValueError, OverflowError) as cause:
-        raise FunctionError("the result is no number, or too large") from cause
+        raise FunctionError("the result is not a number or is too large") from cause
 
 
 def _float(value: float) -> Decimal:
@@ -46,7 +46,7 @@ def _parse_int(value: Any, base: Decimal) -> Decimal:
         digits = digits.lower()
     allowed = _DIGITS[:radix]
     if not digits or len(digits) > 512 or any(digit not in allowed for digit in digits):
-        raise FunctionError(f"the text is no whole number of base {radix}")
+        raise FunctionError(f"the string is not a valid base {radix} integer")
     total = 0
     for digit in digits:
         total = total * radix + allowed.index(digit)

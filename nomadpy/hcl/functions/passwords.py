@@ -1,4 +1,4 @@
-"""`bcrypt`: hashes of passwords."""
+"""The `bcrypt` password hashing function."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def bcrypt(random_bytes: Callable[[int], bytes]) -> Function:
         if cost > _MAX_COST:
             raise FunctionError(f"the cost must be between 4 and {_MAX_COST}")
         if len(password.encode()) > 72:
-            raise FunctionError("a password has at most 72 bytes")
+            raise FunctionError("the password must not exceed 72 bytes")
         salt = base64.b64encode(random_bytes(16))[:22].translate(bytes.maketrans(_PLAIN, _OWN))
         return library.hashpw(password.encode(), b"$2a$%02d$%s" % (cost, salt)).decode()
 

@@ -1,4 +1,4 @@
-"""What a function takes, and how it is called."""
+"""Function signatures, argument checking, and calls."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ _WORDS = {"list": "list", "set": "set", "map": "map"}
 
 
 class FunctionError(ValueError):
-    """The function has no result; the message ends a sentence.
+    """A function call failed. The message is a clause that completes a sentence.
 
-    It never repeats an argument, which may come from a secret variable.
+    It never includes an argument, because arguments may come from secret variables.
     """
 
 
 class ArgumentError(Exception):
-    """An argument does not fit. position: which one, from 0. missing: there are too few."""
+    """An argument is invalid. position: its zero-based index. missing: too few arguments were passed."""
 
     def __init__(
         self, text: str, position: int, summary: str = "Invalid function argument"
@@ -37,7 +37,7 @@ class ArgumentError(Exception):
 
 
 class Parameter(NamedTuple):
-    """type: what the argument is converted to."""
+    """A function parameter. The argument is converted to `type`."""
 
     name: str
     type: Type = ANY
@@ -45,7 +45,11 @@ class Parameter(NamedTuple):
 
 
 class Function(NamedTuple):
-    """parameters: those that must be given. rest: what any further ones are. bounded: `run` takes limit=, the characters it may make."""
+    """A function and its signature.
+
+    parameters: the required parameters. rest: the variadic parameter. bounded: `run` accepts limit=, the maximum
+    number of characters to produce.
+    """
 
     name: str
     run: Callable[..., Any]

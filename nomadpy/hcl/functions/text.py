@@ -1,4 +1,4 @@
-"""Functions of text."""
+"""String functions."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def _join(separator: str, *lists: tuple[str, ...], limit: int) -> str:
     if not lists:
         raise FunctionError("at least one list is required")
     if None in items:
-        raise FunctionError("a list holds a null value, which has no text")
+        raise FunctionError("cannot join a list that contains a null value")
     _bounded(len(separator) * len(items) + sum(map(len, items)), limit)
     return separator.join(items)
 
@@ -79,7 +79,7 @@ def _regex_replace(value: str, pattern: str, new: str, *, limit: int) -> str:
     try:
         compiled = regexp.with_groups(pattern)
     except ValueError as cause:
-        raise FunctionError("the pattern is not a regular expression") from cause
+        raise FunctionError("the pattern is not a valid regular expression") from cause
     pieces, length = [], 0
     for piece in regexp.replaced(compiled, value, new):
         length += len(piece)

@@ -1,4 +1,4 @@
-"""YAML text to values and back."""
+"""Decode and encode YAML."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ def _decode(source: str, *, limit: int) -> Any:
         node = yaml.compose(source, Loader=yaml.SafeLoader)
     except yaml.YAMLError as cause:
         mark = getattr(cause, "problem_mark", None)
-        where = f", see its line {mark.line + 1}, column {mark.column + 1}" if mark else ""
-        raise FunctionError(f"the text is not YAML{where}") from cause
+        where = f" at line {mark.line + 1}, column {mark.column + 1}" if mark else ""
+        raise FunctionError(f"the string is not valid YAML{where}") from cause
     except RecursionError as cause:
-        raise FunctionError("the text is nested too deeply") from cause
+        raise FunctionError("the input is nested too deeply") from cause
     return None if node is None else _Reader(limit // 64).value(node, 100)
 
 
 class _Reader:
-    """Nodes to values; aliases may repeat a part, so the nodes are counted."""
+    """Converts YAML nodes to values. Nodes are counted because aliases can repeat a subtree."""
 
     def __init__(self, limit: int) -> None:
         self._left = limit
@@ -45,7 +45,7 @@ class _Reader:
         """The value of a node."""
         self._left -= 1
         if self._left < 0 or depth < 0:
-            raise FunctionError("the text holds too much, or is nested too deeply")
+            raise FunctionError("the input is too large or nested too deeply")
         if node.id == "scalar":
             return _scalar(node)
         if node.id == "sequence":
@@ -53,7 +53,7 @@ class _Reader:
         out: dict[str, Any] = {}
         for key, item in node.value:
             if key.id != "scalar":
-                raise FunctionError("a key must be text")
+                raise FunctionError("keys must be strings")
             inner = self.value(item, depth - 1)
             if key.value == "<<" and isinstance(inner, dict):
                 out = {**inner, **out}

@@ -1,1 +1,1 @@
-"""Configuration files of Apache Aurora."""
+"""Import Apache Aurora configuration files."""

@@ -1,4 +1,4 @@
-"""Read Aurora's jobs: each becomes the job ROLE-ENVIRONMENT-NAME, and each of its processes a task."""
+"""Import Aurora jobs. Each becomes a job named ROLE-ENVIRONMENT-NAME, with one task per process."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ from nomadpy.importers.model import (
 from nomadpy.importers.source import Field
 
 REASONS = {
-    "cluster": "jobs run on the nodes of this cluster",
-    "lifecycle": "tasks are stopped by a signal, not by a request",
-    "logger": "logs stay on the node, for `nomadpy alloc logs`",
+    "cluster": "jobs run on this cluster's nodes",
+    "lifecycle": "tasks are stopped with a signal, not an HTTP request",
+    "logger": "logs are stored on the node; read them with `nomadpy alloc logs`",
     "max_per_shard_failures max_total_failures": "an update fails when no instance becomes healthy in time",
     "expected_response expected_response_code": "a check passes with any status below 400",
-    "coordinator_url": "drains ask no coordinator; use a count or a percentage",
-    "partition_policy": "give the group a disconnect block",
-    "health_check_config": "the job has neither a port called health nor a shell command to check",
+    "coordinator_url": "drains do not consult a coordinator; use a count or a percentage",
+    "partition_policy": "add a disconnect block to the group",
+    "health_check_config": "the job has no port named health and no shell command to check",
 }
 TIERS = {"preferred": 70, "preemptible": 40, "revocable": 20}
 """As priorities. A job may evict those that are at least 10 below it."""
@@ -92,7 +92,9 @@ def _priority(spec: Field) -> int:
     usual = TIERS["preferred" if spec["production"].flag() else "preemptible"]
     within = spec["priority"].integer()
     if within:
-        spec["priority"].differs("it orders jobs within the tier up to 9, and evicts none of them")
+        spec["priority"].differs(
+            "it ranks jobs within their tier (capped at 9) but does not cause preemption within the tier"
+        )
     return spec["tier"].choice(TIERS, usual) + min(within, 9)
 
 
@@ -106,7 +108,7 @@ def _runs_to_its_end(spec: Field, workload: Workload) -> None:
         policy = spec["cron_collision_policy"]
         if policy.choice({"KILL_EXISTING": True, "CANCEL_NEW": False, "RUN_OVERLAP": False}, True):
             (policy or spec["cron_schedule"]).differs(
-                "a launch that still runs is not killed: the new one is left out"
+                "a launch that is still running is not killed; the new launch is skipped"
             )
 
 

@@ -1,4 +1,4 @@
-"""The names that an Aurora file may use without defining them."""
+"""The built-in names available to an Aurora file."""
 
 from __future__ import annotations
 

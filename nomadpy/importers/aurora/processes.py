@@ -1,4 +1,4 @@
-"""Turn the processes of an Aurora task into tasks: their order, and their shares of its resources."""
+"""Convert an Aurora task's processes to tasks, preserving their order and dividing the resources among them."""
 
 from __future__ import annotations
 
@@ -27,12 +27,14 @@ def read_processes(spec: Field) -> list[Container]:
     task = spec["task"]
     processes = {one["name"].required(): one for one in task["processes"]}
     if not processes or len(processes) < len(list(task["processes"])):
-        raise task["processes"].error("needs processes with different names")
+        raise task["processes"].error("must have unique process names")
     containers = {name: _container(one, spec) for name, one in processes.items()}
     ordered = _in_order(task, containers, service=spec["service"].flag())
     main = [one for one in ordered if not one.stage]
     if not main:
-        raise task["processes"].error("needs a process that is neither ephemeral nor final")
+        raise task["processes"].error(
+            "must have at least one process that is neither ephemeral nor final"
+        )
     resources = task["resources"]
     main_process(ordered).gpus = resources["gpu"].integer()
     memory_mb = resources["ram"].number(most=MOST_BYTES) / MIB
@@ -42,7 +44,7 @@ def read_processes(spec: Field) -> list[Container]:
         one.memory_mb, one.memory_limit_mb = memory_mb / sharing, memory_mb
         if sharing > 1 and not one.image:
             resources["ram"].differs(
-                "processes have equal parts of it, unless the cluster allows oversubscription"
+                "memory is split evenly among the processes unless the cluster allows oversubscription"
             )
     lasting = [
         one
@@ -50,9 +52,7 @@ def read_processes(spec: Field) -> list[Container]:
         if one.sidecar and not processes[name]["ephemeral"].flag()
     ]
     if len(main + lasting) > 1 and spec["service"].flag():
-        task["processes"].differs(
-            "each process that no other one follows is restarted when it ends"
-        )
+        task["processes"].differs("each process that has no successor is restarted when it exits")
     return ordered
 
 
@@ -125,11 +125,11 @@ def _in_order(task: Field, containers: dict[str, Container], *, service: bool) -
     for first, second in (pair for order in orders for pair in itertools.pairwise(order)):
         if unknown := [one for one in (first, second) if one not in containers]:
             raise task["constraints"].error(
-                f'name "{unknown[0]}", which is not a process of the task'
+                f'refer to "{unknown[0]}", which is not a process in this task'
             )
         if containers[first].stage.startswith("post") or containers[second].stage == "poststop":
             task["constraints"].differs(
-                "final and ephemeral processes have no order among themselves"
+                "final and ephemeral processes are not ordered relative to each other"
             )
             continue
         needs[second].append(first)
@@ -137,9 +137,7 @@ def _in_order(task: Field, containers: dict[str, Container], *, service: bool) -
     try:
         ordered = [containers[name] for name in TopologicalSorter(needs).static_order()]
     except CycleError as cause:
-        raise task["constraints"].error(
-            f"lead in a circle: {' -> '.join(cause.args[1])}"
-        ) from cause
+        raise task["constraints"].error(f"form a cycle: {' -> '.join(cause.args[1])}") from cause
     late = held_back(containers, needs)
     if service or all(containers[name].sidecar for name in late):
         _start_early(task, containers, late)

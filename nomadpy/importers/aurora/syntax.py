@@ -1,7 +1,8 @@
-"""Compute the values of an Aurora file from its syntax tree.
+"""Evaluate an Aurora file by walking its syntax tree.
 
-The file is Python, and it is never compiled or executed. Only the constructs below have a meaning; names come from library.py
-and methods from values.py. So a file reaches no module, no attribute and no file but those that it includes.
+The file is Python, but it is never compiled or executed. Only the constructs below are supported; names come from
+library.py and methods from values.py. As a result, a file cannot access modules, arbitrary attributes, or files
+other than those it includes.
 """
 
 from __future__ import annotations
@@ -56,14 +57,14 @@ class _File:
     def read(self, scope: Scope, named_by: Field | None = None) -> None:
         text = self._inputs.text(self._path, named_by)
         if len(text) > MAX_LENGTH:
-            raise self._error("the file is longer than 256 KiB")
+            raise self._error("the file is larger than 256 KiB")
         try:
             with warnings.catch_warnings(action="ignore"):
                 tree = ast.parse(text)
             next(self._statements(tree.body, scope), None)
         except SyntaxError as cause:
             self._line = cause.lineno or 1
-            raise self._error(f"{cause.msg} (the syntax of Python 3 is read)") from cause
+            raise self._error(f"{cause.msg} (the file is parsed as Python 3)") from cause
         except (RecursionError, MemoryError) as cause:
             raise self._error("expressions or calls are nested too deeply") from cause
         except LookupError as cause:
@@ -76,7 +77,8 @@ class _File:
 
     def _refuse(self, node: ast.AST) -> InvalidRequestError:
         return self._error(
-            f"this Python ({type(node).__name__}) is not read, because the file is not executed: write out its result"
+            f"this Python construct ({type(node).__name__}) is not supported "
+            "because the file is not executed; replace it with its result"
         )
 
     # -- statements -------------------------------------------------------------------------------
@@ -111,7 +113,9 @@ class _File:
                 self._assign(target, calculate(kind, *both, self._budget), scope)
             case ast.Expr(ast.Call(ast.Name("include"), [name])):
                 if self._depth == MAX_INCLUDE_DEPTH:
-                    raise self._error(f"more than {MAX_INCLUDE_DEPTH} files include each other")
+                    raise self._error(
+                        f"includes are nested more than {MAX_INCLUDE_DEPTH} levels deep"
+                    )
                 path = os.path.join(os.path.dirname(self._path), self._value(name, scope))
                 here = Field(path, self._path, node.lineno, "include")
                 _File(self._inputs, path, self._budget, self._depth + 1).read(scope, here)
@@ -171,7 +175,7 @@ class _File:
             case ast.Name(name):
                 if name not in scope:
                     raise self._error(
-                        f'"{name}" is not known: the file is not executed and imports nothing, so write out the value'
+                        f'"{name}" is not defined; the file is not executed and imports are ignored, so use a literal value'
                     )
                 return scope[name]
             case ast.List(items):
@@ -242,13 +246,13 @@ class _File:
         for one in node.keywords:
             value = self._value(one.value, scope)
             if one.arg in named:
-                raise self._error(f"{one.arg} is given twice: keep one of them")
+                raise self._error(f"{one.arg} is specified twice; remove one")
             named |= {one.arg: value} if one.arg else value
         self._line = node.lineno
         if not isinstance(called, Struct):
             return called(*given, **named)
         if given:
-            raise self._error(f"{called.kind} takes its fields by name")
+            raise self._error(f"{called.kind} accepts only keyword arguments")
         self._budget.spend(len(called.fields))
         places = {one.arg or "": (self._path, one.lineno) for one in node.keywords}
         places[""] = self._path, node.lineno

@@ -1,4 +1,4 @@
-"""Turn the objects of an Aurora file into fields, with their `{{...}}` filled in."""
+"""Convert Aurora objects to fields, expanding their `{{...}}` references."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Scopes = tuple[dict[str, Any], ...]
 
 
 class Filler:
-    """For one job. ports: the labels of those that its texts use."""
+    """Expands the references in one job. `ports` collects the port labels that they use."""
 
     def __init__(self, budget: Budget) -> None:
         self._budget = budget
@@ -55,7 +55,7 @@ class Filler:
 
     def _text(self, value: Any, scopes: Scopes, where: Field, depth: int) -> str:
         if not isinstance(value, str | int | float):
-            raise where.error("needs a text or a number")
+            raise where.error("must be a string or a number")
         if depth > MAX_DEPTH:
             raise where.error("has a {{...}} that refers to itself")
 
@@ -74,7 +74,7 @@ class Filler:
                 # `name = '{{name}}'` means the name of an outer scope.
                 if bound is not None and bound is not value:
                     return self._text(bound, scopes, where, depth + 1)
-            raise where.error(f"uses {found[0]}, which nothing binds: give it a value with .bind()")
+            raise where.error(f"uses {found[0]}, which is not bound; set it with .bind()")
 
         checked = Field(self._budget.text(value), where.file, where.line, where.path)
         return _TEMPLATE.sub(one, checked.text())

@@ -1,4 +1,4 @@
-"""The values of an Aurora file, and the operations on them. Every result is paid for from one budget."""
+"""Values in an Aurora file and the operations on them. Every result is charged against a shared budget."""
 
 from __future__ import annotations
 
@@ -26,7 +26,11 @@ _ARITHMETIC: dict[type[ast.operator], Callable[[Any, Any], Any]] = {
 
 @dataclass(frozen=True, eq=False, repr=False)
 class Struct:
-    """An object such as a Job. places: file and line of each field, and under "" its own. scopes: what `bind` gave it, the first wins."""
+    """An Aurora object, such as a Job.
+
+    places: the file and line of each field, with the object's own under "". scopes: the bindings added by `bind`;
+    the first match wins.
+    """
 
     kind: str
     fields: dict[str, Any] = field(default_factory=dict)
@@ -40,7 +44,7 @@ class Struct:
 
 
 class Budget:
-    """Bounds time and memory."""
+    """Limits evaluation time and memory."""
 
     def __init__(self) -> None:
         self._left = MAX_STEPS
@@ -49,7 +53,7 @@ class Budget:
         """Raises ValueError when nothing is left."""
         self._left -= max(1, steps)
         if self._left < 0:
-            raise ValueError(f"the file takes more than {MAX_STEPS} steps to read")
+            raise ValueError(f"evaluating the file exceeded the limit of {MAX_STEPS} steps")
 
     def pay(self, value: Any) -> Any:
         """Return a value after paying for its whole size, so that comparing or copying it is bounded too."""
@@ -66,7 +70,7 @@ class Budget:
     def text(self, value: Any) -> str:
         """A text or number as text."""
         if not isinstance(value, str | int | float):
-            raise TypeError("only texts and numbers can be put into a text")
+            raise TypeError("only strings and numbers can be interpolated into a string")
         self.pay(value)
         return str(value)
 
@@ -76,7 +80,7 @@ def calculate(kind: ast.operator, left: Any, right: Any, budget: Budget) -> Any:
     if isinstance(kind, ast.Mod) and isinstance(left, str):
         return _percent(left, right, budget)
     if type(kind) not in _ARITHMETIC:
-        raise ValueError("of the operators only + - * / // % are read")
+        raise ValueError("only the operators + - * / // % are supported")
     if isinstance(kind, ast.Div) and isinstance(left, int) and isinstance(right, int):
         return left // right
     for items, times in ((left, right), (right, left)):
@@ -90,7 +94,7 @@ def _percent(template: str, given: Any, budget: Budget) -> str:
 
     def one(found: re.Match[str]) -> str:
         if found[2] is None:
-            raise ValueError("of the formats only %s, %d and %f are read")
+            raise ValueError("only the %s, %d, and %f format specifiers are supported")
         if found[2] == "%":
             return "%"
         value = given[found[1]] if found[1] else waiting.pop(0)
@@ -126,7 +130,7 @@ def method(owner: Any, name: str, budget: Budget) -> Callable[..., Any]:
         (list, "extend"),
     ):
         return lambda *given: getattr(owner, name)(*given)
-    raise ValueError(f".{name} is not read: write out its result")
+    raise ValueError(f".{name} is not supported; replace it with its result")
 
 
 def _join(between: str, parts: list[str], budget: Budget) -> str:

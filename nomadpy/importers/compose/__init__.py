@@ -1,1 +1,1 @@
-"""Compose files, as Docker Compose and Docker Swarm read them."""
+"""Import Compose files, as interpreted by Docker Compose and Docker Swarm."""

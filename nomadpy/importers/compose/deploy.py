@@ -1,4 +1,4 @@
-"""How a Compose service is run: its mode, resources, restarts, updates and placement."""
+"""Import a Compose service's deployment settings: mode, resources, restarts, updates, and placement."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def _restart(service: Field, *, is_job: bool) -> tuple[bool, Restart]:
         return True, Restart(0)
     if found[2] and not is_job:
         said.differs(
-            "it also restarts after exit code 0; for a task that ends, set deploy.mode to replicated-job"
+            "the task also restarts after exit code 0; to run it to completion, set deploy.mode to replicated-job"
         )
     attempts = policy["max_attempts"].integer(int(found[3] or 0))
     return is_job, Restart(attempts or None, policy["delay"].seconds(5))
@@ -74,7 +74,7 @@ def _update(config: Field) -> Update:
     early = config["order"].choice({"stop-first": False, "start-first": True}, False)
     action = config["failure_action"]
     if action.text() == "continue":
-        action.skip("a failed update stops or rolls back")
+        action.skip("a failed update either stops or rolls back")
     return Update(
         parallel,
         extra=parallel * early,
@@ -101,7 +101,7 @@ def _resources(service: Field, container: Container) -> None:
     for device in reserved["devices"]:
         device.accept(driver="nvidia")
         if "gpu" not in device["capabilities"].texts():
-            device.skip("of devices only GPUs are taken")
+            device.skip("GPUs are the only supported devices")
         elif device["count"].text("all") in ("all", "-1"):
             device.differs("the task gets one GPU")
             container.gpus += 1
@@ -131,5 +131,7 @@ def _attribute(name: str, entry: Field) -> str:
     if name.lower().startswith(("node.labels.", "engine.labels.")):
         return f"meta.{name.split('.', 2)[2]}"
     if name.lower() not in ATTRIBUTES:
-        entry.skip("nodes have no role or id of Swarm: use node.labels.NAME, which is their meta")
+        entry.skip(
+            "nodes have no Swarm role or ID; use node.labels.NAME, which maps to node metadata"
+        )
     return ATTRIBUTES.get(name.lower(), "")

@@ -1,4 +1,4 @@
-"""Merge a later Compose file into an earlier one, or a service into the one that it extends."""
+"""Merge a Compose override file into its base file, or a service into the service it extends."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The network of a Compose service: its names, the ports that others reach, and those that it publishes."""
+"""Import a Compose service's networking: hostnames, exposed ports, and published ports."""
 
 from __future__ import annotations
 
@@ -47,7 +47,9 @@ def connect(project: Project, workloads: dict[str, Workload]) -> None:
         for mapping, entry in mappings.items():
             _add(mapping, entry, workload, hosts)
         if not mappings and len(workloads) > 1 and workload.type in ("service", "system"):
-            service.differs("no port of it is known: if other services connect to it, add `expose`")
+            service.differs(
+                "the service declares no ports; add `expose` if other services connect to it"
+            )
 
 
 def _names(name: str, service: Field, group: Group) -> list[str]:
@@ -55,7 +57,7 @@ def _names(name: str, service: Field, group: Group) -> list[str]:
     if mode.text() in ("host", "none"):
         group.network = mode.text()
     elif mode.text() not in ("bridge", "default"):
-        mode.skip("each service has a network of its own; put both tasks into one group")
+        mode.skip("each service has its own network; put both tasks in the same group")
     names = [name, f"tasks.{name}", service["container_name"].text()]
     if group.network == "bridge" and "{{" not in str(service["hostname"].value):
         group.hostname = service["hostname"].text().replace("_", "-")
@@ -63,7 +65,9 @@ def _names(name: str, service: Field, group: Group) -> list[str]:
     for network in service["networks"].entries().values():
         names += network["aliases"].texts()
     if set(service["networks"].entries()) - {"default"}:
-        service["networks"].differs("networks do not keep services apart: all reach each other")
+        service["networks"].differs(
+            "networks do not isolate services; all services can reach each other"
+        )
     return list(dict.fromkeys(filter(None, names)))
 
 
@@ -99,19 +103,22 @@ def _mappings(entry: Field) -> list[_Mapping]:
     inside = _numbers(target, entry)
     outside = [0] * len(inside) if published in ("", "0") else _numbers(published, entry)
     if len(inside) not in (1, len(outside)):
-        raise entry.error("has ranges of different lengths")
+        raise entry.error("has port ranges of different lengths")
     if len(inside) < len(outside):
-        entry.differs("only the first port of the range is published")
+        entry.differs("only the first port in the range is published")
     if address in ("0.0.0.0", "::", "[::]"):  # noqa: S104 - compared, not bound
         address = ""
     if address and on_host:
-        entry.differs("the address is not taken: other machines reach the port")
+        entry.differs("the bind address is ignored, so other machines can reach the port")
     elif address:
         entry.differs(
-            "it is published at each node's loopback, and other machines reach the instance at a dynamic port"
+            "the port is published on each node's loopback interface, and "
+            "other machines can reach the instance on a dynamic port"
         )
     if udp:
-        entry.differs("other services reach a UDP port where it is published, not by name")
+        entry.differs(
+            "other services must use the published UDP port; they cannot reach it by name"
+        )
     return [_Mapping(*pair, udp, address, on_host) for pair in zip(inside, outside, strict=False)]
 
 
@@ -119,7 +126,9 @@ def _numbers(text: str, entry: Field) -> list[int]:
     found = re.fullmatch(r"(\d{1,5})(?:-(\d{1,5}))?", text)
     first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
     if not 0 < first <= last < min(65536, first + MAX_RANGE):
-        raise entry.error(f"needs a port from 1 to 65535, or a range of at most {MAX_RANGE}")
+        raise entry.error(
+            f"must be a port from 1 to 65535, or a range of at most {MAX_RANGE} ports"
+        )
     return list(range(first, last + 1))
 
 

@@ -1,4 +1,4 @@
-"""Put Compose files together as Compose does: variables, overriding files, `extends` and profiles."""
+"""Assemble a project the way Compose does, applying variables, override files, `extends`, and profiles."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MAX_EXTENDS = 20
 
 
 class Project:
-    """The merged document. services: those whose profiles are active."""
+    """The merged Compose document. `services` contains only services whose profiles are active."""
 
     def __init__(self, inputs: Inputs) -> None:
         self.inputs = inputs
@@ -54,7 +54,9 @@ class Project:
     def declared(self, section: str, name: str, where: Field) -> Field:
         """The definition of a volume, secret or config that a service uses."""
         if name not in self.root[section].entries():
-            raise where.error(f'uses "{name}", which is not among the {section} of the file')
+            raise where.error(
+                f'uses "{name}", which is not defined in the file\'s {section} section'
+            )
         return self.root[section][name]
 
     def _load(self, paths: list[str], named_by: Field | None = None) -> list[Field]:
@@ -87,7 +89,7 @@ class Project:
         if not extends:
             return service
         if depth == MAX_EXTENDS:
-            raise extends.error(f"leads in a circle, or through more than {MAX_EXTENDS} services")
+            raise extends.error(f"forms a cycle or a chain of more than {MAX_EXTENDS} services")
         name = (extends if extends.is_text else extends["service"]).required()
         if not extends.is_text and extends["file"]:
             path = self.path(extends["file"].text(), extends)
@@ -95,7 +97,7 @@ class Project:
                 self._extended[path] = functools.reduce(merge, self._load([path], extends))
             services = self._extended[path]["services"].entries()
         if not services.get(name):
-            raise extends.error(f'names the service "{name}", which does not exist')
+            raise extends.error(f'refers to service "{name}", which does not exist')
         base = self._extend(services[name], services, depth + 1)
         merged = merge(copy.deepcopy(base), copy.deepcopy(service), ("services", name))
         merged.file, merged.line, merged.path = service.file, service.line, service.path

@@ -1,4 +1,4 @@
-"""Read a Compose project: each service becomes the job STACK-SERVICE."""
+"""Import a Compose project. Each service becomes a job named STACK-SERVICE."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
 
 REASONS = {
-    "build develop": "images are not built here: push them to a registry that the nodes reach",
-    "networks ipv4_address ipv6_address": "there is no overlay network: services reach each other by name",
-    "rollback_config": "a rollback follows update_config",
-    "include": "name the included files on the command line",
-    "driver driver_opts": "volumes are folders of one node",
+    "build develop": "nomadpy does not build images; push the image to a registry that the nodes can reach",
+    "networks ipv4_address ipv6_address": "there is no overlay network; services reach each other by name",
+    "rollback_config": "rollbacks use the update_config settings",
+    "include": "pass the included files on the command line",
+    "driver driver_opts": "volumes are directories on a single node",
     "volumes_from": "mount the same named volume in both services",
     "secrets configs volumes": "no service uses them",
-    "window": "restarts are counted over the life of the task",
+    "window": "restarts are counted over the task's lifetime",
 }
 LISTS = {
     "cap_add": "cap_add",
@@ -81,13 +81,13 @@ def _waits(project: Project, service: Field) -> list[Wait]:
                 Wait(project.scoped(name), entry["condition"].choice(CONDITIONS, "running"))
             )
         elif required:
-            raise entry.error("is not a service of the project, or its profile is not active")
+            raise entry.error("is not a service in this project, or its profile is not active")
     return found
 
 
 def _container(project: Project, name: str, service: Field) -> Container:
     if service["build"] and not service["image"]:
-        raise service.error("has no image: build it, push it to a registry, and name it in `image`")
+        raise service.error("has no image; build one, push it to a registry, and set `image`")
     container = Container(
         slug(name),
         image=service["image"].required(),
@@ -114,13 +114,13 @@ def _environment(project: Project, service: Field) -> dict[str, str]:
             found |= project.env_file(path, entry)
     for name, entry in service["environment"].entries().items():
         if ".Task.Slot" in entry.text():
-            entry.differs("instances are counted from 0, and Swarm's slots from 1")
+            entry.differs("instance indexes start at 0, while Swarm slots start at 1")
         if entry or name in project.variables:
             found[name] = _PLACEHOLDER.sub(
                 _placeholder, entry.text(project.variables.get(name, ""))
             )
         elif not PLAIN_NAME.fullmatch(name):
-            entry.remarks.append((NOT_TAKEN, "an item of this list is written NAME=VALUE"))
+            entry.remarks.append((NOT_TAKEN, "list items must have the form NAME=VALUE"))
         elif name not in found:
             entry.remarks.append(("differs", UNSET))
     service["environment"].asked.update(service["environment"].entries())

@@ -1,4 +1,4 @@
-"""Volumes, secrets and configs of a Compose service."""
+"""Import a Compose service's volumes, secrets, and configs."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def _volume(project: Project, entry: Field, container: Container) -> Mount | Fil
     if entry.is_text:
         source, target, modes = _short(entry)
         if modes - {"ro", "rw", "nocopy", "cached", "delegated", "consistent"}:
-            entry.differs("of its options only ro and rw are taken")
+            entry.differs("only the ro and rw options are imported")
         read_only = "ro" in modes
         kind = "bind" if source.startswith((".", "/", "~")) else "volume"
     else:
@@ -73,15 +73,15 @@ def _volume(project: Project, entry: Field, container: Container) -> Mount | Fil
         size = size_bytes(entry["tmpfs"]["size"])
         container.options["tmpfs"].append(f"{target}:size={size}" if size else target)
     elif kind != "volume":
-        entry.skip("only volumes, binds and tmpfs can be mounted")
+        entry.skip("only volume, bind, and tmpfs mounts are supported")
     elif not source:
-        entry.skip("a volume without a name is not made: the files stay in the container")
+        entry.skip("anonymous volumes are not created; the files stay in the container")
     else:
         volume = project.declared("volumes", source, entry)
         volume.accept(driver="local")
         name = volume["name"].text()
         if _is_external(volume):
-            volume.differs("a node needs a host volume of this name")
+            volume.differs("a node must have a host volume with this name")
             if not volume["external"].is_text:
                 name = volume["external"]["name"].text(name)
             return Mount("external", name or source, target, read_only)
@@ -94,7 +94,7 @@ def _short(entry: Field) -> tuple[str, str, set[str]]:
     parts = entry.text().split(":")
     source, target, *rest = parts if len(parts) > 1 else ["", *parts]
     if len(rest) > 1 or not target.startswith("/"):
-        raise entry.invalid("[SOURCE:]/PATH[:ro] with paths of Linux")
+        raise entry.invalid("[SOURCE:]/PATH[:ro] with Linux paths")
     return source, target, set(rest[0].split(",")) if rest else set()
 
 
@@ -138,7 +138,7 @@ def _content(project: Project, declared: Field) -> bytes | None:
         return declared["content"].text().encode()
     if variable := declared["environment"].text():
         if variable not in project.variables:
-            raise declared.error(f"needs the variable {variable}: set it, or add it to .env")
+            raise declared.error(f"requires the variable {variable}; set it or add it to .env")
         return os.fsencode(project.variables[variable])
     file = declared["file"]
     return project.inputs.content(project.path(file.required(), file), file)

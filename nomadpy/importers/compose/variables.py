@@ -1,4 +1,4 @@
-"""Compose's `${NAME:-default}` and its files of environment variables."""
+"""Compose variable interpolation (`${NAME:-default}`) and env files."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from nomadpy.importers.source import Field
 
 MAX_NESTING = 20
 MAX_LENGTH = 1024 * 1024
-UNSET = "it has no value and no such variable is set, so it is left out"
+UNSET = "it has no value and the variable is not set, so it is omitted"
 _TOKEN = re.compile(r"\$\$|\$([A-Za-z_]\w*)|\$\{", re.ASCII)
 _INSIDE = re.compile(r"([A-Za-z_]\w*)(?:(:?)([-+?])(.*))?", re.ASCII | re.DOTALL)
 _BRACE = re.compile(r"[{}]")
@@ -37,7 +37,7 @@ def substitute(text: str, known: Mapping[str, str], where: Field, depth: int = 0
         else:
             result += _value(found[1], known, where, depth) if found[1] else "$"
         if len(result) > MAX_LENGTH:
-            raise where.error("is longer than 1 MiB with its variables")
+            raise where.error("exceeds 1 MiB after variable expansion")
     return result + text[at:]
 
 
@@ -47,15 +47,15 @@ def _closing(text: str, start: int, where: Field) -> int:
         opened += 1 if brace[0] == "{" else -1
         if not opened:
             return brace.start()
-    raise where.error("has a ${ without its }: write $$ for a dollar sign")
+    raise where.error("has a ${ with no closing }; use $$ for a literal dollar sign")
 
 
 def _value(inside: str, known: Mapping[str, str], where: Field, depth: int) -> str:
     found = _INSIDE.fullmatch(inside)
     if found is None:
-        raise where.error("has a ${...} that names no variable: write $$ for a dollar sign")
+        raise where.error("has a ${...} with no variable name; use $$ for a literal dollar sign")
     if depth > MAX_NESTING:
-        raise where.error(f"has more than {MAX_NESTING} variables within each other")
+        raise where.error(f"has variables nested more than {MAX_NESTING} levels deep")
     name, colon, operator, other = found.groups("")
     is_set = bool(known.get(name)) if colon else name in known
     if operator == "+":
@@ -63,11 +63,13 @@ def _value(inside: str, known: Mapping[str, str], where: Field, depth: int) -> s
     if is_set:
         return known[name]
     if operator == "?":
-        raise where.error(f"needs the variable {name}: {other or 'set it, or add it to .env'}")
+        raise where.error(f"requires the variable {name}: {other or 'set it or add it to .env'}")
     if not operator:
         # What follows a $ in a password is a part of it.
-        shown = f"the variable {name}" if name.isupper() else "a variable in it"
-        where.differs(f"{shown} is not set, so it is empty; write $$ for a dollar sign")
+        shown = f"the variable {name}" if name.isupper() else "a variable in this value"
+        where.differs(
+            f"{shown} is not set and expands to an empty string; use $$ for a literal dollar sign"
+        )
     return substitute(other, known, where, depth + 1)
 
 
@@ -83,7 +85,7 @@ def read_env(
         entry = _ENTRY.match(text, blank.end())
         where = Field({}, path, line, entry["name"] if entry else "the line")
         if entry is None:
-            raise where.error("is not NAME=VALUE, or a quote is not closed")
+            raise where.error("is not in NAME=VALUE format or has an unterminated quote")
         reported.append(where)
         if (value := _entry_value(entry, visible, where)) is not None:
             found[entry["name"]] = value

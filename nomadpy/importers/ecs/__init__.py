@@ -1,1 +1,1 @@
-"""Task definitions and services of Amazon ECS."""
+"""Import Amazon ECS task definitions and services."""

@@ -1,4 +1,7 @@
-"""Read ECS files: a service becomes a job of its name, and a task definition without a service a batch job."""
+"""Import ECS files.
+
+A service becomes a job with the same name, and a task definition with no service becomes a batch job.
+"""
 
 from __future__ import annotations
 
@@ -21,16 +24,16 @@ from nomadpy.importers.model import (
 from nomadpy.importers.source import Field
 
 REASONS = {
-    "executionRoleArn taskRoleArn role roleArn": "there is no IAM: tasks have an identity of their own",
-    "logConfiguration firelensConfiguration": "logs stay on the node, for `nomadpy alloc logs`",
+    "executionRoleArn taskRoleArn role roleArn": "IAM is not supported; tasks use workload identities",
+    "logConfiguration firelensConfiguration": "logs are stored on the node; read them with `nomadpy alloc logs`",
     "cluster clusterArn launchType requiresCompatibilities platformVersion capacityProviderStrategy": (
-        "jobs run on the nodes of this cluster"
+        "jobs run on this cluster's nodes"
     ),
-    "networkConfiguration": "there are no subnets and security groups",
-    "serviceRegistries": "the job is registered as a service of its own name",
-    "efsVolumeConfiguration": "the volume is an empty folder of one node",
-    "environmentFiles": "files in S3 are not read: add their lines to environment",
-    "repositoryCredentials": "give the task or the docker plugin an auth block",
+    "networkConfiguration": "subnets and security groups are not supported",
+    "serviceRegistries": "the job is registered as a service under its own name",
+    "efsVolumeConfiguration": "the volume is an empty directory on a single node",
+    "environmentFiles": "files in S3 are not read; add their contents to environment",
+    "repositoryCredentials": "add an auth block to the task or the docker plugin",
 }
 _STATUS = (
     "serviceArn status runningCount pendingCount deployments events createdAt createdBy".split()
@@ -58,7 +61,7 @@ def read(inputs: Inputs) -> list[Workload]:
                 continue
             task = one["taskDefinition"] or one
             if tasks.setdefault(task["family"].required(), task) is not task:
-                raise task["family"].error("is defined twice: keep one revision")
+                raise task["family"].error("is defined twice; keep only one revision")
     found = [_service(one, tasks) for one in services]
     used = {_family(one) for one in services}
     return found + [_single_run(task) for family, task in tasks.items() if family not in used]
@@ -70,7 +73,7 @@ def _lower_keys(document: Field) -> None:
         if isinstance(one.value, dict) and not one.path.lower().endswith("labels"):
             lowered = {key[:1].lower() + key[1:]: value for key, value in one.value.items()}
             if len(lowered) < len(one.value):
-                raise one.error("has a key twice, with a small and with a capital letter")
+                raise one.error("has two keys that differ only in capitalization")
             one.value = lowered
 
 
@@ -86,19 +89,25 @@ def _check_revision(wanted: Field, task: Field) -> None:
     """A definition that was never registered has no revision, and stands for any."""
     held = task["revision"].text() or _revision(task["taskDefinitionArn"])
     if held and _revision(wanted) not in ("", held):
-        wanted.skip(f"the files lack this revision: the job runs revision {held} of {task.place}")
+        wanted.skip(
+            f"this revision is not in the imported files, so the job runs revision {held} from {task.place}"
+        )
 
 
 def _single_run(task: Field) -> Workload:
     group = read_task(task)
     group.restart = Restart(0)
     _constraints(task["placementConstraints"], group)
-    task["family"].differs("no service in the files runs it, so it runs once, as by run-task")
+    task["family"].differs(
+        "no service in the imported files uses it, so it runs once, like run-task"
+    )
     main = [one for one in group.containers if not one.stage]
     if main and len(group.containers) > 1:
         main[0].leader = True
     if len(main) > 1:
-        task["family"].differs(f'it ends with "{main[0].name}", not with any essential container')
+        task["family"].differs(
+            f'the task stops when "{main[0].name}" exits, not when any essential container exits'
+        )
     return Workload(group.name, task, [group], "batch")
 
 
@@ -106,7 +115,7 @@ def _service(service: Field, tasks: dict[str, Field]) -> Workload:
     task = tasks.get(_family(service))
     if task is None:
         raise service["taskDefinition"].error(
-            f'names "{_family(service)}": add the file of that task definition'
+            f'refers to "{_family(service)}"; add the file that contains that task definition'
         )
     _check_revision(service["taskDefinition"], task)
     service.ignore(*_STATUS, "enableExecuteCommand")
@@ -123,7 +132,7 @@ def _service(service: Field, tasks: dict[str, Field]) -> Workload:
         if one["type"].text() == "spread":
             group.spreads.append(_attribute(one["field"].required()))
         else:
-            one.skip("the scheduler's own algorithm chooses among the nodes")
+            one.skip("the scheduler uses its own algorithm to choose nodes")
     group.update = _update(service["deploymentConfiguration"], group)
     group.meta |= {one["key"].required(): one["value"].text() for one in service["tags"]}
     for check in (one for container in group.containers for one in container.checks):
@@ -149,7 +158,7 @@ def _endpoints(service: Field, name: str, group: Group) -> None:
         one["containerPort"].required()
         balanced.add(group.port(one["containerPort"].port()))
         one.differs(
-            "no load balancer is changed: the nodes answer at the container's port, or its hostPort"
+            "no load balancer is configured; the nodes listen on the container's port or its hostPort"
         )
     for at, (label, port) in enumerate(group.ports.items()):
         published = label in balanced and not port.static and group.network != "host"
@@ -176,7 +185,9 @@ def _endpoints(service: Field, name: str, group: Group) -> None:
         ]
         for host, number in aliases or [(usual, group.ports[label].inside)]:
             if ":" in host:
-                raise one.error("needs a dnsName in clientAliases, because the namespace is an ARN")
+                raise one.error(
+                    "requires a dnsName in clientAliases because the namespace is an ARN"
+                )
             group.endpoints.append(Endpoint(slug(name, host, number), label, number, [host]))
 
 
@@ -197,7 +208,7 @@ def _constraints(constraints: Field, group: Group) -> None:
         if all(clauses):
             group.rules += [_rule(clause) for clause in clauses if clause]
         else:
-            one.skip("only comparisons of attributes are taken, joined by `and`")
+            one.skip("only attribute comparisons joined by `and` are supported")
 
 
 def _rule(clause: re.Match[str]) -> Rule:

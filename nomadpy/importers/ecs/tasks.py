@@ -1,4 +1,4 @@
-"""Read a task definition into a group."""
+"""Convert an ECS task definition to a group."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def read_task(task: Field) -> Group:
     )
     specs = {one["name"].required(): one for one in task["containerDefinitions"]}
     if not specs or len(specs) < len(list(task["containerDefinitions"])):
-        raise task["containerDefinitions"].error("needs containers with different names")
+        raise task["containerDefinitions"].error("must have unique container names")
     containers = {name: _container(one, task) for name, one in specs.items()}
     for spec in specs.values():
         _ports(spec, group, own_address=task["networkMode"].text().lower() == "awsvpc")
@@ -53,7 +53,9 @@ def read_task(task: Field) -> Group:
             containers[name].mounts += [
                 one._replace(read_only=read_only or one.read_only) for one in mounts
             ]
-            source.differs("its mount points are shared, and volumes of its image are not")
+            source.differs(
+                "the container's mount points are shared, but volumes declared by its image are not"
+            )
     _resources(task, specs, containers)
     group.containers = _in_order(specs, containers)
     group.disk_mb = task["ephemeralStorage"]["sizeInGiB"].integer() * 1024
@@ -66,7 +68,7 @@ def read_task(task: Field) -> Group:
 
 def _known(name: Field, specs: dict[str, Field]) -> str:
     if name.text() not in specs:
-        raise name.invalid("the name of a container of the task")
+        raise name.invalid("the name of a container in the task")
     return name.text()
 
 
@@ -174,7 +176,8 @@ def _ports(spec: Field, group: Group, *, own_address: bool) -> None:
         inside = one["containerPort"].port()
         if inside in others:
             raise one.error(
-                f"has port {inside} as another container does, and here they share a network"
+                f"uses port {inside}, which conflicts with another container "
+                "because the task's containers share a network"
             )
         if inside:
             one.ignore("appProtocol", "hostPort")
@@ -219,7 +222,7 @@ def _in_order(specs: dict[str, Field], containers: dict[str, Container]) -> list
             needed.sidecar = stays and (needed.sidecar or not needed.stage)
             needed.stage = "prestart"
             if condition.text().upper() in ("HEALTHY", "COMPLETE"):
-                condition.differs(f"it counts as {'START' if stays else 'SUCCESS'}")
+                condition.differs(f"it is treated as {'START' if stays else 'SUCCESS'}")
     for name, container in containers.items():
         essential = specs[name]["essential"]
         if not essential.flag(True) and not container.stage:
@@ -235,7 +238,7 @@ def _in_order(specs: dict[str, Field], containers: dict[str, Container]) -> list
     except CycleError as cause:
         circle = cause.args[1]
         raise specs[circle[0]]["dependsOn"].error(
-            f"leads in a circle: {' -> '.join(circle)}"
+            f"forms a cycle: {' -> '.join(circle)}"
         ) from cause
 
 

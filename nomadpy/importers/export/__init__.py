@@ -1,1 +1,1 @@
-"""Write jobs as the files of other orchestrators."""
+"""Export jobs to other orchestrators' formats."""

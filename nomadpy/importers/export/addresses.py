@@ -1,4 +1,6 @@
-"""The host names and ports at which exported tasks call services, and the report of those that a target loses."""
+"""Find the hostnames and ports that exported tasks use to call services, and report those that the target format
+cannot preserve.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,7 @@ from nomadpy.models.proxy import REDIRECTED_PREFIX
 
 
 class Address(NamedTuple):
-    """`caller` connects to `host` and `port`, and reaches the port `inside` of `target`."""
+    """`caller` connects to `host` and `port`, which routes to port `inside` on `target`."""
 
     caller: Unit
     host: str
@@ -36,7 +38,7 @@ def carry_addresses(units: list[Unit], keep: Callable[[Address], bool]) -> None:
             bound, port = upstream["LocalBindAddress"].text(), upstream["LocalBindPort"].port()
             if not bound.startswith(REDIRECTED_PREFIX) or bound not in hosts:
                 upstream.skip(
-                    "nothing listens at its local port there: call the service by its name"
+                    "nothing listens on the upstream's local port after export; connect to the service by name"
                 )
                 continue
             lost = [
@@ -45,8 +47,8 @@ def carry_addresses(units: list[Unit], keep: Callable[[Address], bool]) -> None:
                 if not sum(keep(Address(unit, host, port, *one)) for one in targets)
             ]
             if lost:
-                why = "" if targets else ", because the service is not exported"
-                upstream.differs(f"the task cannot reach {', '.join(lost)} there{why}")
+                why = "" if targets else " because the service is not exported"
+                upstream.differs(f"the exported task cannot reach {', '.join(lost)}{why}")
 
 
 def own_names(unit: Unit) -> list[str]:
@@ -70,5 +72,5 @@ def _upstreams(unit: Unit) -> Iterator[Field]:
     for service in unit.services:
         upstreams = list(service["Connect"]["SidecarService"]["Proxy"]["Upstreams"])
         if not upstreams:
-            service["Connect"].skip("there is no service mesh")
+            service["Connect"].skip("the exported files have no service mesh")
         yield from upstreams

@@ -1,4 +1,4 @@
-"""Write jobs as a Compose file: each main container becomes a service."""
+"""Export jobs as a Compose file, with one service per main container."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ def documents(units: list[Unit]) -> list[Block]:
         service = _service(unit, first, project) | _network(unit, name, hosts[unit])
         project["services"][name] = service | given(depends_on=_dependencies(unit, names))
         for task in others:
-            task.differs("it shares the network of the first task, which Swarm does not do")
+            task.differs("the task shares the first task's network, which Swarm does not support")
             beside = _service(unit, task, project) | {"network_mode": f"service:{name}"}
             its_name = slug(name, task["Name"].text())
             taken.take("service", its_name, f"{unit.name}/{task['Name'].text()}", task)
             project["services"][its_name] = beside
         for task in unit.tasks:
             if task["Lifecycle"]:
-                task.skip("a service has no tasks before, beside or after it")
+                task.skip("Compose services have no prestart, sidecar, or poststop tasks")
     return [_escaped(given(**project))]
 
 
@@ -100,7 +100,7 @@ def _health(unit: Unit, task: Field) -> Block:
     )
     for check, _ in unit.checks(task):
         if "test" in found or check["Type"].text() != "script":
-            check.skip("a service has one check, which is a command")
+            check.skip("a Compose service supports only one health check, and it must be a command")
             continue
         found = {
             "test": ["CMD", *unit.words(check["Command"], check["Args"])],
@@ -127,7 +127,7 @@ def _storage(unit: Unit, task: Field, project: Block) -> Block:
         if bind.source.startswith("/"):
             volumes.append(f"{bind.source}:{bind.target}{':ro' * bind.read_only}")
         else:
-            bind.origin.skip("there is no folder of the allocation")
+            bind.origin.skip("Compose has no allocation directory")
     for mount in task["VolumeMounts"]:
         name = unit.volume(mount)
         project["volumes"][name] = {"name": name}
@@ -179,7 +179,7 @@ def _dependencies(unit: Unit, names: dict[Unit, str]) -> Block:
             if one.job["ID"].text() == job and group in ("", one.group["Name"].text())
         ]
         if not others:
-            wait.skip("the other job is not exported with it")
+            wait.skip("the other job is not part of this export")
         for other in others:
             usual = "complete" if "batch" in other.job["Type"].text() else "running"
             found[names[other]] = {
@@ -236,5 +236,7 @@ def _placement(unit: Unit) -> Block:
         elif name and operator in ("=", "==", "!="):
             found.setdefault("constraints", []).append(f"{name}{operator[0]}={value}")
         else:
-            field.skip("Swarm compares only a node's name, system and labels, for equality")
+            field.skip(
+                "Swarm supports only equality constraints on a node's name, platform, and labels"
+            )
     return found

@@ -1,4 +1,4 @@
-"""A job as fields that record being read, and the parts of it that every target reads in the same way."""
+"""Wrap a job in fields that track reads, and parse the parts that all export targets share."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def given(**values: Any) -> dict[str, Any]:
 
 
 class Bind(NamedTuple):
-    """An entry of a container's `volumes`."""
+    """An entry in a container's `volumes`."""
 
     source: str
     target: str
@@ -96,7 +96,7 @@ class Bind(NamedTuple):
 
 
 class Unit:
-    """A group with its containers. ports: inside, by label. static: those of the node."""
+    """A group and its containers. ports: container ports by label. static: static host ports."""
 
     def __init__(self, job: Field, group: Field) -> None:
         self.job, self.group = job, group
@@ -108,7 +108,7 @@ class Unit:
             task["Config"].ignore("ports")
             _accept_defaults(task["RestartPolicy"], group["RestartPolicy"])
             if task not in self.tasks:
-                task.skip("only tasks of the docker driver have an image")
+                task.skip("only docker tasks have an image")
         self.ports: dict[str, int] = {}
         self.static: dict[str, int] = {}
         for network in group["Networks"]:
@@ -132,7 +132,7 @@ class Unit:
         """A text as the task gets it, as far as that is known before it runs."""
         known = _FOLDERS | self._port_variables()
         if any(one.startswith(_OF_NODES) and one not in known for one in references(field.text())):
-            field.differs("nothing fills in its ${...} there")
+            field.differs("${...} references are not interpolated after export")
         return interpolate(field.text(), known)
 
     def _port_variables(self) -> dict[str, str]:
@@ -166,7 +166,9 @@ class Unit:
         for one in task["Templates"]:
             data = one["EmbeddedTmpl"].text()
             if not data or one["Envvars"].flag() or (one["LeftDelim"].text() or "{{") in data:
-                one.skip("nothing renders a template there; variables are never exported")
+                one.skip(
+                    "templates are not rendered after export, and variables are never exported"
+                )
             else:
                 files[posixpath.join("/", self.text(one["DestPath"]))] = data
         binds = []
@@ -218,9 +220,9 @@ def units_of(jobs: list[Field]) -> list[Unit]:
     found: dict[str, Unit] = {}
     for unit in (Unit(job, group) for job in jobs for group in job["TaskGroups"]):
         if all(one["Lifecycle"] for one in unit.tasks):
-            unit.group.skip("only tasks of the docker driver have an image")
+            unit.group.skip("only docker tasks have an image")
         elif found.setdefault(unit.name, unit) is not unit:
-            raise unit.group.error(f'would be the second "{unit.name}": export them apart')
+            raise unit.group.error(f'would create a second "{unit.name}"; export them separately')
     _check_names(list(found.values()))
     return list(found.values())
 

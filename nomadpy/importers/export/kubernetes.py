@@ -1,4 +1,7 @@
-"""Write jobs as Kubernetes manifests: each group becomes a pod template, with its Services, ConfigMap and claims."""
+"""Export jobs as Kubernetes manifests.
+
+Each group becomes a pod template with its Services, ConfigMap, and volume claims.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ def _escaped(text: str) -> str:
 
 
 class _Manifests:
-    """The objects of one group."""
+    """The Kubernetes objects for one group."""
 
     def __init__(self, unit: Unit) -> None:
         self._unit = unit
@@ -90,7 +93,7 @@ class _Manifests:
     def _job(self, template: Block) -> Block:
         job, group = self._unit.job, self._unit.group
         if job["Type"].text() == "sysbatch":
-            job["Type"].differs("a Job runs once, not on every node")
+            job["Type"].differs("a Kubernetes Job runs once, not on every node")
         template["spec"]["restartPolicy"] = "Never"
         restarts, moves = (
             group[key]["Attempts"].integer() for key in ("RestartPolicy", "ReschedulePolicy")
@@ -109,7 +112,7 @@ class _Manifests:
         schedule = next(iter(periodic["Specs"]), periodic["Spec"])
         text = schedule.text().strip()
         if not re.fullmatch(r"@\w+|((?:[\d*?,/-]|[A-Za-z]{3})+(\s+|$)){5}", text):
-            raise schedule.invalid("five plain fields of cron for a CronJob")
+            raise schedule.invalid("a standard five-field cron expression for a CronJob")
         cron = given(
             schedule=text,
             timeZone=periodic["TimeZone"].text(),
@@ -131,7 +134,7 @@ class _Manifests:
                     | given(restartPolicy=task["Lifecycle"]["Sidecar"].flag() and "Always")
                 )
             elif hook:
-                task.skip("a pod has no containers that start after its main ones")
+                task.skip("a pod cannot start containers after its main containers")
             else:
                 main.append(self._container(task) | self._probes(task))
             task["Config"].accept(network_mode="host")
@@ -160,7 +163,7 @@ class _Manifests:
             if label and operator in ("=", "=="):
                 found[label] = value
             else:
-                field.skip("only constraints that fit a nodeSelector are written")
+                field.skip("only constraints that map to a nodeSelector are exported")
         return found
 
     def _container(self, task: Field) -> Block:
@@ -198,7 +201,7 @@ class _Manifests:
             found.append(given(name="config-files", mountPath=target, subPath=key))
         for bind in binds:
             if not bind.source.startswith(("/", "../alloc/")):
-                bind.origin.skip("there is no folder of the task")
+                bind.origin.skip("pods have no task directory")
                 continue
             on_node = bind.source.startswith("/")
             name = slug(identifier(bind.source))
@@ -217,7 +220,7 @@ class _Manifests:
 
     def _claim(self, mount: Field) -> str:
         name, volume = self._unit.volume(mount), self._unit.group["Volumes"][mount["Volume"].text()]
-        volume.differs("the claim asks for 1Gi, and begins empty")
+        volume.differs("the claim requests 1Gi and starts out empty")
         if self._unit.job["Type"].text() == "service" and volume["PerAlloc"].flag():
             self._member_claims.add(name)
         else:
@@ -243,7 +246,7 @@ class _Manifests:
             if "livenessProbe" in new:
                 new["livenessProbe"]["initialDelaySeconds"] = seconds(restart["Grace"])
             if not new:
-                check.skip("a container has one probe of each kind")
+                check.skip("a container supports only one probe of each kind")
             found |= new
         return found
 
@@ -273,7 +276,7 @@ def _command(unit: Unit, config: Field) -> Block:
         # Docker's way to drop the entrypoint of the image. In a pod, any command does that.
         command, args = args, []
         if not command:
-            config["entrypoint"].skip("without a command, a pod runs the entrypoint of the image")
+            config["entrypoint"].skip("without a command, the pod runs the image's entrypoint")
     return {"command": list(map(_escaped, command)), "args": list(map(_escaped, args))}
 
 
@@ -281,7 +284,7 @@ def _security(task: Field) -> Block:
     config = task["Config"]
     ids = re.fullmatch(r"(\d{1,10})?(?::(\d{1,10}))?", task["User"].text())
     if ids is None:
-        task["User"].skip("Kubernetes takes the number of a user, not a name")
+        task["User"].skip("Kubernetes requires a numeric user ID, not a name")
     user, group = (int(one) if one else None for one in (ids.groups() if ids else ("", "")))
     capabilities = {
         key: [one.upper() for one in config[f"cap_{key}"].texts()] for key in ("add", "drop")
@@ -303,5 +306,5 @@ def _report_start_order(tasks: list[Field]) -> None:
             continue
         after = task["Meta"][START_AFTER].text().split()
         if previous and previous not in after:
-            task["Lifecycle"].differs(f"as an init container it starts when {previous} has ended")
+            task["Lifecycle"].differs(f"as an init container, it starts after {previous} exits")
         previous = "" if task["Lifecycle"]["Sidecar"].flag() else task["Name"].text()

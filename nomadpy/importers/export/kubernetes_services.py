@@ -1,4 +1,4 @@
-"""The Services of exported groups: one for each registered service, and for each host name that tasks call."""
+"""Generate Services for exported groups: one per registered service and one per hostname that tasks call."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _HOST = re.compile(
 
 
 class Services:
-    """specs: of each group by name, without their selector."""
+    """The generated Services. `specs` holds each group's specs by name, without selectors."""
 
     def __init__(self, units: list[Unit]) -> None:
         self.specs: dict[Unit, dict[str, dict[str, Any]]] = {unit: {} for unit in units}
@@ -34,11 +34,11 @@ class Services:
         name, proxy = slug(service["Name"].text()), service["Proxy"]
         inside = unit.port(service["PortLabel"])
         if "${" in service["Name"].text():
-            service.skip("a Service needs a fixed name")
+            service.skip("a Service requires a static name")
         elif inside:
             port, udp = proxy["Port"].port() or inside, proxy["Protocol"].text().lower() == "udp"
             if not self._add(unit, name, port, inside, udp=udp):
-                service.skip(f'the Service "{name}" already leads to another group or port')
+                service.skip(f'Service "{name}" already points to another group or port')
             elif proxy["Publish"].flag():
                 self.specs[unit][name]["type"] = "LoadBalancer"
 

@@ -1,4 +1,4 @@
-"""Every format that jobs can be written in."""
+"""The registry of export formats."""
 
 from __future__ import annotations
 
@@ -31,10 +31,12 @@ def export(name: str, jobs: list[dict[str, Any]]) -> tuple[str, list[Finding]]:
     """The YAML for jobs in wire case, and the report. Raises InvalidRequestError."""
     write = TARGETS.get(ALIASES.get(name.lower(), name.lower()))
     if write is None:
-        raise InvalidRequestError(f'"{name}" is not a format; use one of {", ".join(TARGETS)}')
+        raise InvalidRequestError(f'unknown format "{name}"; use one of {", ".join(TARGETS)}')
     fields = [job_fields(one) for one in jobs]
     units = units_of(fields)
     if not units:
-        raise InvalidRequestError("no main task has the docker driver, so there is no image to run")
+        raise InvalidRequestError(
+            "no main task uses the docker driver, so there is no image to run"
+        )
     text = yaml.dump_all(write(units), Dumper=_Dumper, sort_keys=False, width=120)
-    return text, findings(fields, {}, usual="it is not exported")
+    return text, findings(fields, {}, usual="this setting is not exported")

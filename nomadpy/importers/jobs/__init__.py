@@ -1,1 +1,1 @@
-"""Write the intermediate form as job files, with their variables and volumes."""
+"""Generate job files, variables, and volumes from the intermediate representation."""

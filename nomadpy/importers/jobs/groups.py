@@ -1,4 +1,4 @@
-"""Write a group as a `group` block: placement, policies, network and services."""
+"""Generate a `group` block: placement, policies, network, and services."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Write blocks as HCL in the layout of `nomadpy fmt`, so that every text is read back as it was."""
+"""Write blocks as HCL in `nomadpy fmt` style, escaping strings so that they round-trip."""
 
 from __future__ import annotations
 
@@ -19,13 +19,16 @@ _ESCAPES = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "\r": "\\r", "\t": "\\t"}
 
 
 class Verbatim(str):
-    """A text in which nodes replace no `${...}`, such as a template. All others are escaped for the nodes as well."""
+    """A string in which clients do not interpolate `${...}`, such as a template.
+
+    All other strings are also escaped against runtime interpolation.
+    """
 
     __slots__ = ()
 
 
 class Block:
-    """A block. Attributes that are None or empty are left out; 0 and false are written."""
+    """An HCL block. Attributes that are None or empty are omitted; 0 and false are written."""
 
     def __init__(self, kind: str, label: str = "", /, **attributes: Any) -> None:
         self._head = f"{kind} {_quoted(Verbatim(label))}" if label else kind
@@ -95,7 +98,9 @@ def _pieces(text: str) -> Iterator[str]:
         if at % 2 == 0:
             yield _escaped(part.replace("${", "$${"))
         elif parts[at - 1].endswith("$"):
-            raise InvalidRequestError(f"a job cannot have a $ right before the value of {part}")
+            raise InvalidRequestError(
+                f"a job cannot contain a $ immediately before the value of {part}"
+            )
         else:
             yield f"${{{part}}}" if _PATH.fullmatch(part) else _escaped(f"${{{part}}}")
 

@@ -1,7 +1,8 @@
-"""Let imported containers reach each other by the host names and ports that they had at home.
+"""Let imported containers reach each other using their original hostnames and ports.
 
-There is no overlay network. Each name gets a loopback address in every allocation's /etc/hosts, and each of its ports an upstream
-of the node's proxy at that address. So two services can both have port 80, on any nodes.
+There is no overlay network. Each hostname gets a loopback address in every allocation's /etc/hosts, and each of its
+ports gets a node proxy upstream on that address. This allows two services to both use port 80, regardless of
+placement.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ MAX_ROUTES = 500
 
 
 class Route(NamedTuple):
-    """A host name and port, and the service behind them."""
+    """A hostname and port, and the service they route to."""
 
     host: str
     port: int
@@ -26,7 +27,10 @@ class Route(NamedTuple):
 
 
 class Names(NamedTuple):
-    """What one group needs. hosts: as Docker's `NAME:ADDRESS`. upstreams: by address and port."""
+    """The name resolution that one group needs.
+
+    hosts: entries in Docker's `NAME:ADDRESS` format. upstreams: keyed by address and port.
+    """
 
     hosts: list[str]
     upstreams: dict[tuple[str, int], Route]
@@ -47,7 +51,7 @@ def routes_of(workloads: list[Workload]) -> list[Route]:
             services.add(route.service)
             if len(services) > MAX_ROUTES:
                 raise InvalidRequestError(
-                    f"more than {MAX_ROUTES} ports are reached by name: import the files in parts"
+                    f"more than {MAX_ROUTES} ports are accessed by name; import the files in smaller batches"
                 )
     return sorted(found)
 

@@ -1,4 +1,4 @@
-"""Write workloads as job files, and check each as `job run` and the servers would."""
+"""Generate job files from workloads, and validate each one the way `job run` and the servers would."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ MAX_VARIABLE_BYTES = 64 * 1024
 
 
 class JobText(NamedTuple):
-    """text: the file. job: the same as the API takes it."""
+    """A generated job. text: the job file. job: the same job in API form."""
 
     id: str
     namespace: str
@@ -36,7 +36,7 @@ class JobText(NamedTuple):
 
 
 class Stack(NamedTuple):
-    """All that an import makes. jobs: each after those that it waits for."""
+    """Everything an import generates. `jobs` is in dependency order."""
 
     name: str
     jobs: list[JobText]
@@ -47,7 +47,9 @@ class Stack(NamedTuple):
 def stack_of(name: str, workloads: list[Workload]) -> Stack:
     """Raises InvalidRequestError that names the workload which cannot be a job."""
     if len(workloads) > MAX_JOBS:
-        raise InvalidRequestError(f"an import makes at most {MAX_JOBS} jobs: split the files")
+        raise InvalidRequestError(
+            f"an import can create at most {MAX_JOBS} jobs; import the files in smaller batches"
+        )
     _check_published(workloads)
     routes = routes_of(workloads)
     stack = Stack(name, [], [], volume_sets(workloads))
@@ -62,9 +64,11 @@ def stack_of(name: str, workloads: list[Workload]) -> Stack:
         except HclFaultsError as cause:
             # The further lines quote the job, whose environment may hold a password.
             first = cause.message.partition("\n")[0]
-            raise workload.origin.error(f"cannot become a job: {first}") from cause
+            raise workload.origin.error(f"cannot be converted to a job: {first}") from cause
         except NomadError as cause:
-            raise workload.origin.error(f"cannot become a job: {cause.message.strip()}") from cause
+            raise workload.origin.error(
+                f"cannot be converted to a job: {cause.message.strip()}"
+            ) from cause
         stack.jobs.append(JobText(workload.id, workload.namespace, text, job))
     return stack
 
@@ -76,7 +80,7 @@ def _ordered(workloads: list[Workload]) -> list[Workload]:
         first = known.setdefault((one.namespace, one.id), one)
         if first is not one:
             raise one.origin.error(
-                f'and {first.origin.place} both become the job "{one.id}": rename one'
+                f'and {first.origin.place} both become job "{one.id}"; rename one'
             )
         waits = [(one.namespace, wait.job) for group in one.groups for wait in group.waits]
         order.add((one.namespace, one.id), *waits)
@@ -95,7 +99,8 @@ def _check_published(workloads: list[Workload]) -> None:
             holder = holders.setdefault((one.published, one.udp), (job.namespace, one.service))
             if holder != (job.namespace, one.service):
                 raise job.origin.error(
-                    f'publishes port {one.published}, as "{holder[1]}" does: all nodes answer it, so choose another one'
+                    f'publishes port {one.published}, which "{holder[1]}" also publishes; '
+                    "every node listens on a published port, so choose a different one"
                 )
 
 
@@ -104,9 +109,13 @@ def _adapt(workload: Workload) -> None:
     for group in workload.groups:
         if workload.type == "system" and (group.spreads or any(one.weight for one in group.rules)):
             group.spreads, group.rules = [], [one for one in group.rules if not one.weight]
-            workload.origin.differs("it runs on every node, so preferences for nodes are left out")
+            workload.origin.differs(
+                "the job runs on every node, so placement preferences are omitted"
+            )
         if further := scratch_names(group)[len(OPEN_FOLDERS) :]:
-            workload.origin.differs(f"only root can write to the folders {', '.join(further)}")
+            workload.origin.differs(
+                f"only root can write to these directories: {', '.join(further)}"
+            )
 
 
 def _job_block(workload: Workload, routes: list[Route], stack: Stack) -> Block:
@@ -131,6 +140,6 @@ def _job_block(workload: Workload, routes: list[Route], stack: Stack) -> Block:
         names = names_for(group, workload.namespace, routes)
         block.blocks.append(group_block(group, workload, names, variables))
         if sum(len((k + v).encode()) for k, v in variables.imported.items()) > MAX_VARIABLE_BYTES:
-            raise InvalidRequestError("its secrets are larger than the 64 KiB of a variable")
+            raise InvalidRequestError("its secrets exceed the 64 KiB size limit for a variable")
         stack.variables.append(variables)
     return block

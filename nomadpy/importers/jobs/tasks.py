@@ -1,4 +1,4 @@
-"""Write a container as a `task` block, and collect the items of its variables."""
+"""Generate a `task` block for a container, and collect its variable items."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ _YEAR_S = 365 * 86400
 
 @dataclass
 class Variables:
-    """The two variables of a group; its tasks may read both without a policy.
+    """A group's two variables, both readable by its tasks without a policy.
 
-    The import writes and removes the one at `imported_path`. The user writes the one at `supplied_path`.
+    The importer manages the one at `imported_path`. The user supplies the one at `supplied_path`.
     """
 
     namespace: str
@@ -60,7 +60,7 @@ class Variables:
             return self.supplied_path
         stored = secret.content if _is_text(secret.content) else base64.b64encode(secret.content)
         if self.imported.setdefault(key, stored.decode()) != stored.decode():
-            raise InvalidRequestError(f'two different secrets are called "{key}": rename one')
+            raise InvalidRequestError(f'two different secrets are named "{key}"; rename one')
         return self.imported_path
 
 
@@ -163,7 +163,7 @@ def _binds(container: Container, group: Group) -> list[str]:
             binds.append((f"../alloc/{folder}", one.target, one.read_only))
     for source, target, _ in binds:
         if ":" in source + target:
-            raise InvalidRequestError(f"the mount at {target} has a colon in a path")
+            raise InvalidRequestError(f"the mount at {target} has a path that contains a colon")
     return [f"{source}:{target}{':ro' * read_only}" for source, target, read_only in binds]
 
 

@@ -1,4 +1,4 @@
-"""Find the host volumes that workloads need, and which of them have to be on the same node."""
+"""Find the host volumes that workloads need, and which volumes must share a node."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _ACCESS, _ATTACHMENT = "single-node-writer", "file-system"
 
 
 class VolumeSet(NamedTuple):
-    """Volumes for one node that meets the rules; with `everywhere`, for each node."""
+    """Volumes to create on one node that satisfies the rules, or on every node if `everywhere` is set."""
 
     namespace: str
     names: frozenset[str]
@@ -44,12 +44,12 @@ class VolumeSet(NamedTuple):
         body.add("parameters", **_PARAMETERS)
         body.blocks += map(rule_block, sorted(self.rules))
         advice = (
-            "# Create it on every node, with node_id.\n"
+            "# Create this volume on every node by setting node_id.\n"
             if self.everywhere
-            else "# In a cluster with several node pools, add the node_pool of its jobs.\n"
+            else "# If the cluster has multiple node pools, set node_pool to the pool of the jobs that use it.\n"
         )
         if others := sorted(self.names - {name}):
-            advice += f"# Give it the same node_id as {', '.join(others)}.\n"
+            advice += f"# Use the same node_id as {', '.join(others)}.\n"
         return advice + body.text()
 
 

@@ -1,1 +1,1 @@
-"""Kubernetes manifests."""
+"""Import Kubernetes manifests."""

@@ -1,4 +1,4 @@
-"""The objects of manifests by kind and name, their quantities and their selectors."""
+"""Index manifest objects by kind and name, and parse their quantities and selectors."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _UNITS |= {"Ki": 2**10, "Mi": 2**20, "Gi": 2**30, "Ti": 2**40}
 
 
 class Objects:
-    """All objects of the files."""
+    """All objects in the imported files."""
 
     def __init__(self, inputs: Inputs) -> None:
         self._namespace = inputs.namespace or "default"
@@ -42,7 +42,7 @@ class Objects:
             one.path = f"{kind}/{name} {one.path[start:].lstrip('.')}".strip()
         first = self._all.setdefault((kind, self.namespace(document), name), document)
         if first is not document:
-            raise document.error(f"is also defined at {first.place}: keep one of them")
+            raise document.error(f"is also defined at {first.place}; remove one")
 
     def namespace(self, document: Field) -> str:
         """That of an object."""
@@ -66,7 +66,11 @@ class Objects:
         for (kind, _, _), one in self._all.items():
             if one not in self._used:
                 known = kind in ("ConfigMap", "Secret", "PersistentVolumeClaim")
-                one.skip("no pod in the files uses it" if known else "this kind is not imported")
+                one.skip(
+                    "no pod in the imported files uses it"
+                    if known
+                    else "this kind is not supported"
+                )
 
 
 def name_of(document: Field) -> str:
@@ -85,7 +89,7 @@ def data_of(document: Field) -> dict[str, bytes]:
         try:
             found[key] = base64.b64decode("".join(item.text().split()), validate=True)
         except ValueError:
-            raise item.error(f"is not base64: encode it, or put it below {plain}") from None
+            raise item.error(f"is not valid base64; encode it or move it to {plain}") from None
     return found | {key: value.encode() for key, value in document[plain].mapping().items()}
 
 

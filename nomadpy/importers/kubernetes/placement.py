@@ -1,4 +1,4 @@
-"""Where a pod may run: selectors, affinities and spreads. Labels of nodes are their meta here."""
+"""Import pod placement: selectors, affinities, and topology spread. Node labels map to node metadata."""
 
 from __future__ import annotations
 
@@ -51,14 +51,14 @@ def _attribute(label: str) -> str:
 def _topology(term: Field, labels: dict[str, str]) -> str:
     if selects(term["labelSelector"], labels):
         return _attribute(term["topologyKey"].required())
-    term.skip("only the instances of one job can be kept apart")
+    term.skip("anti-affinity is supported only between instances of the same job")
     return ""
 
 
 def _node_affinity(affinity: Field, group: Group) -> None:
     for at, term in enumerate(affinity[_REQUIRED]["nodeSelectorTerms"]):
         if at:
-            term.skip("constraints have no alternatives, so only the first term counts")
+            term.skip("constraints cannot be combined with OR, so only the first term is used")
         else:
             group.rules += _rules(term)
     for entry in affinity[_PREFERRED]:
@@ -67,7 +67,7 @@ def _node_affinity(affinity: Field, group: Group) -> None:
             weight = entry["weight"].integer(50, least=1, most=100)
             group.rules += [one._replace(weight=weight) for one in rules]
         else:
-            entry.skip("an affinity needs a value to compare with")
+            entry.skip("an affinity requires a value to compare against")
 
 
 def _rules(term: Field) -> list[Rule]:

@@ -1,4 +1,4 @@
-"""What a container gets from other objects: its environment, files and volumes."""
+"""Import the data that a container gets from other objects: environment variables, files, and volumes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ _VARIABLE = re.compile(r"\$\$|\$\(([^()]*)\)")
 
 @dataclass
 class Pod:
-    """A pod template that is being read. claims: the volume of each claim template. ports: labels by their names in the pod."""
+    """A pod template being imported.
+
+    claims: the volume for each claim template. ports: maps pod port names to labels.
+    """
 
     objects: Objects
     namespace: str
@@ -32,7 +35,7 @@ class Pod:
         if port.required().isdecimal():
             return self.group.port(port.integer(least=1, most=65535))
         if port.text() not in self.ports:
-            raise port.invalid("a number or the name of a container's port")
+            raise port.invalid("a port number or the name of a container port")
         return self.ports[port.text()]
 
     def items(self, kind: str, source: Field, keys: list[str]) -> dict[str, bytes | Secret]:
@@ -43,14 +46,18 @@ class Pod:
         prefix = name.replace("-", "_")
         if document is None:
             if optional:
-                source.skip(f"this optional {kind} is not in the files")
+                source.skip(f"this optional {kind} is not in the imported files")
                 return {}
             if not keys:
-                raise source.error(f'needs all items of the {kind} "{name}": add its file')
+                raise source.error(
+                    f'requires every key of {kind} "{name}"; add the file that defines it'
+                )
             return {key: Secret(f"{prefix}__{key}", None, f"{kind}/{name}/{key}") for key in keys}
         data = data_of(document)
         if not optional and (missing := [key for key in keys if key not in data]):
-            raise source.error(f'needs the item "{missing[0]}", which the {kind} "{name}" lacks')
+            raise source.error(
+                f'requires key "{missing[0]}", which is missing from {kind} "{name}"'
+            )
         return {
             key: Secret(f"{prefix}__{key}", value, f"{kind}/{name}/{key}")
             if kind == "Secret"
@@ -63,7 +70,7 @@ class Pod:
 def expand(text: Field, env: dict[str, str]) -> str:
     """Replace `$(NAME)` where it is known, and `$$` by `$`."""
     if sum(len(env.get(name, "")) for name in _VARIABLE.findall(text.text())) > MAX_VALUE:
-        raise text.error("is longer than 1 MiB with its variables")
+        raise text.error("exceeds 1 MiB after variable expansion")
     return _VARIABLE.sub(
         lambda one: "$" if one[1] is None else env.get(one[1], one[0]), text.text()
     )
@@ -87,14 +94,14 @@ def add_environment(pod: Pod, spec: Field, container: Container) -> None:
         elif fact := _fact(pod, origin["fieldRef"]):
             env[name] = fact
         else:
-            entry.skip("tasks are not told this value")
+            entry.skip("this value is not available to tasks")
 
 
 def _as_text(item: bytes | Secret, container: Container, entry: Field) -> str:
     content = (item.content or b"") if isinstance(item, Secret) else item
     text = content.decode(errors="ignore")
     if "\0" in text or text.encode() != content:
-        raise entry.error("puts binary data into the environment: mount it as a file")
+        raise entry.error("puts binary data in an environment variable; mount it as a file instead")
     return container.reveal(item) if isinstance(item, Secret) else text
 
 
@@ -154,7 +161,9 @@ def _add_volume(pod: Pod, volume: Field, entry: Field, mount: Mount, container: 
         if document := pod.objects.find("PersistentVolumeClaim", pod.namespace, name):
             read_claim(document)
         else:
-            claim.differs("the claim is not in the files: a node needs a host volume of this name")
+            claim.differs(
+                "the claim is not in the imported files, so a node must have a host volume with this name"
+            )
         container.mounts.append(
             _part(mount._replace(kind="volume" if document else "external"), entry)
         )
@@ -166,13 +175,13 @@ def _add_volume(pod: Pod, volume: Field, entry: Field, mount: Mount, container: 
         volume["emptyDir"].accept(medium="")
         container.mounts.append(_part(mount, entry))
     else:
-        entry.skip("this kind of volume cannot be mounted")
+        entry.skip("this volume type is not supported")
 
 
 def _part(mount: Mount, entry: Field) -> Mount:
     if not entry["subPath"].text():
         return mount
-    entry["subPath"].differs("the folder becomes a volume of its own")
+    entry["subPath"].differs("the subdirectory becomes a separate volume")
     part = entry["subPath"].text()
     original = posixpath.normpath(f"{mount.original or mount.source}/{part}")
     return mount._replace(source=slug(mount.source, part), original=original)
@@ -183,7 +192,7 @@ def read_claim(claim: Field) -> None:
     claim.ignore("apiVersion", "kind", "status")
     spec = claim["spec"]
     spec.accept(volumeMode="Filesystem")
-    spec["resources"].skip("the volume is a folder of one node, whose size is not limited")
+    spec["resources"].skip("the volume is a directory on a single node and has no size limit")
     if any(mode.endswith("Many") for mode in spec["accessModes"].texts()):
         spec["accessModes"].differs("all pods that use the volume run on its node")
 
@@ -202,7 +211,7 @@ def _files(pod: Pod, volume: Field, entry: Field, mode: int) -> list[File]:
     items = pod.items("Secret" if volume["secret"] else "ConfigMap", source, keys)
     paths = chosen or {key: (key, mode) for key in items}
     if part and part not in paths:
-        entry.skip("subPath names no item of the volume")
+        entry.skip("subPath does not match any item in the volume")
     return [
         File(target if part else posixpath.join(target, path), items[key], its_mode)
         for path, (key, its_mode) in paths.items()

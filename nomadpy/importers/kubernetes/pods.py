@@ -1,4 +1,4 @@
-"""Read the specification of a pod into a group: containers, ports, resources and probes."""
+"""Convert a pod spec to a group: containers, ports, resources, and probes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def read_pod(pod: Pod) -> None:
     )
     if spec["hostNetwork"].flag():
         group.network, group.hostname = "host", ""
-        spec["hostNetwork"].differs("in the node's network, services are not found by their names")
+        spec["hostNetwork"].differs("service names do not resolve in host network mode")
     else:
         group.hostname = group.hostname or spec["hostname"].text()
     if not list(spec["containers"]):
@@ -96,7 +96,9 @@ def _security(own: Field, shared: Field, container: Container) -> None:
         "group_add": [*shared["supplementalGroups"].texts(), *shared["fsGroup"].texts()],
         "security_opt": [] if own["allowPrivilegeEscalation"].flag(True) else ["no-new-privileges"],
     }
-    shared["fsGroup"].differs("the user gets this group; the owner of files is not changed")
+    shared["fsGroup"].differs(
+        "the group is added to the user's groups, but file ownership is not changed"
+    )
 
 
 def _resources(spec: Field, container: Container) -> None:
@@ -106,7 +108,7 @@ def _resources(spec: Field, container: Container) -> None:
     limits["cpu"].differs("CPU is shared by weight, without a hard limit")
     for memory in (requests["memory"], limits["memory"]):
         if 0 < quantity(memory) < MIB:
-            raise memory.invalid("at least 1Mi (a small m means thousandths of a byte)")
+            raise memory.invalid("at least 1Mi (a lowercase m means thousandths of a byte)")
     container.set_memory(quantity(requests["memory"]) / MIB, quantity(limits["memory"]) / MIB, spec)
     container.gpus = max(one["nvidia.com/gpu"].integer() for one in (requests, limits))
 
@@ -120,7 +122,7 @@ def _probes(pod: Pod, spec: Field, container: Container) -> None:
             first = _check(pod, startup, restarts=False)
             container.checks[-1].grace_s += first.grace_s + first.failures * first.interval_s
             startup.differs(
-                "it is not run; the liveness probe restarts nothing for as long as it may take"
+                "the probe is not run; instead, the liveness probe's grace period is extended by its maximum duration"
             )
 
 
@@ -143,5 +145,5 @@ def _check(pod: Pod, probe: Field, *, restarts: bool) -> Check:
         check.https = http["scheme"].choice({"HTTP": False, "HTTPS": True}, False)
         check.headers = {one["name"].required(): one["value"].text() for one in http["httpHeaders"]}
     if not check.port and not check.command:
-        raise probe.error("needs one of httpGet, tcpSocket, grpc and exec")
+        raise probe.error("requires one of httpGet, tcpSocket, grpc, or exec")
     return check

@@ -18,7 +18,7 @@ def add_service(service: Field, targets: Targets) -> None:
     selector = spec["selector"].mapping()
     chosen = [one for one in targets if selector and selector.items() <= one[1].labels.items()]
     if not chosen:
-        service.skip("it selects no pod in the files")
+        service.skip("it selects no pod in the imported files")
     spec.accept(
         clusterIP="None",
         sessionAffinity="None",
@@ -55,13 +55,13 @@ def _endpoint(spec: Field, port: Field, pod: Pod) -> Endpoint:
     found = Endpoint("", pod.port(port["targetPort"] or port["port"]), port["port"].port())
     found.udp = port["protocol"].choice({"TCP": False, "UDP": True}, False)
     if found.udp:
-        port.differs("pods reach a UDP port where it is published, not by name")
+        port.differs("pods must use the published UDP port; they cannot reach it by name")
     kind = spec["type"].choice(_TYPES, "ClusterIP")
     if kind == "NodePort" and port["nodePort"]:
         found.published = port["nodePort"].port()
     elif kind in ("NodePort", "LoadBalancer"):
         found.published = found.port
-        port.differs(f"every node answers at port {found.port}")
+        port.differs(f"every node listens on port {found.port}")
     return found
 
 
@@ -75,7 +75,7 @@ def add_autoscaler(autoscaler: Field, targets: Targets) -> None:
         pod.group for job, pod in targets if (job.origin["kind"].text(), name_of(job.origin)) == key
     ]
     if not groups:
-        autoscaler.skip("its target is not in the files")
+        autoscaler.skip("its target is not in the imported files")
     for group in groups:
         spec["maxReplicas"].required()
         least, most = spec["minReplicas"].integer(1), spec["maxReplicas"].integer()
@@ -93,7 +93,9 @@ def _metrics(spec: Field) -> dict[str, float]:
         name, target = resource["name"].text(), resource["target"]
         target.ignore("type")
         if metric["type"].text() != "Resource" or name not in ("cpu", "memory"):
-            metric.skip("only CPU and memory are taken; a scaling block can have other sources")
+            metric.skip(
+                "only CPU and memory metrics are imported; use a scaling block for other sources"
+            )
         elif percent := target["averageUtilization"] or resource["targetAverageUtilization"]:
             found[f"avg_{name}-allocated"] = percent.integer()
         else:
@@ -111,9 +113,9 @@ def add_budget(budget: Field, targets: Targets) -> None:
         if job.type == "service" and selects(spec["selector"], pod.labels)
     ]
     if not groups:
-        budget.skip("it selects no Deployment or StatefulSet in the files")
+        budget.skip("it selects no Deployment or StatefulSet in the imported files")
     elif len(groups) > 1:
-        budget.differs("it holds for each job on its own")
+        budget.differs("the budget applies to each job separately")
     for group in groups:
         least = spec["minAvailable"].text()
         least = least or str(

@@ -1,4 +1,4 @@
-"""Read Kubernetes manifests: each object with pods becomes a job of the same name and namespace."""
+"""Import Kubernetes manifests. Each workload becomes a job with the same name and namespace."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from nomadpy.importers.model import Group, Restart, Schedule, Update, Workload, 
 from nomadpy.importers.source import Field
 
 REASONS = {
-    "annotations labels": "only the labels of pods are kept, as meta of the group",
-    "serviceAccountName serviceAccount": "tasks have an identity of their own, and there is no Kubernetes API",
-    "imagePullSecrets": "give the task or the docker plugin an auth block",
-    "tolerations": "nodes have no taints; node pools keep jobs apart",
-    "storageClassName volumeName": "volumes are folders of one node",
-    "lifecycle": "hooks do not run in a container; use a poststart or poststop task",
-    "podAffinity": "put tasks that belong together into one group",
+    "annotations labels": "only pod labels are imported, as group metadata",
+    "serviceAccountName serviceAccount": "tasks use workload identities, and there is no Kubernetes API",
+    "imagePullSecrets": "add an auth block to the task or the docker plugin",
+    "tolerations": "nodes have no taints; use node pools to separate jobs",
+    "storageClassName volumeName": "volumes are directories on a single node",
+    "lifecycle": "container lifecycle hooks are not supported; use a poststart or poststop task",
+    "podAffinity": "put tasks that must run together in the same group",
     "priorityClassName": "set priority in the job",
-    "clusterIP clusterIPs loadBalancerIP": "services have names and ports, not addresses of their own",
+    "clusterIP clusterIPs loadBalancerIP": "services have names and ports but no dedicated IP addresses",
     "revisionHistoryLimit successfulJobsHistoryLimit failedJobsHistoryLimit ttlSecondsAfterFinished": (
-        "the servers' garbage collection decides what is kept"
+        "retention is controlled by the servers' garbage collection settings"
     ),
-    "startingDeadlineSeconds": "a launch that was missed is made up once",
-    "whenUnsatisfiable maxSkew": "a spread is a preference",
+    "startingDeadlineSeconds": "a missed launch runs once",
+    "whenUnsatisfiable maxSkew": "spreading is a preference, not a requirement",
 }
 _REFERRING = {
     "Service": add_service,
@@ -42,7 +42,7 @@ def read(inputs: Inputs) -> list[Workload]:
             add(one, [pair for pair in found if pair[1].namespace == objects.namespace(one)])
     for one in objects.of_kind("Namespace"):
         if all(pod.namespace != name_of(one) for _, pod in found):
-            one.skip("no pod in the files is in it")
+            one.skip("no pod in the imported files belongs to it")
     objects.report_unused()
     return [workload for workload, _ in found]
 
@@ -75,7 +75,7 @@ def _deployment(spec: Field, _: Workload, pod: Pod) -> None:
         extra = share(rolling["maxSurge"], count, "25%", up=True)
         if not parallel and extra < count:
             rolling.differs(
-                "after the extra instances are healthy, the others are replaced one by one"
+                "once the surge instances are healthy, the rest are replaced one at a time"
             )
     pod.group.update = Update(
         parallel,
@@ -90,7 +90,7 @@ def _stateful_set(spec: Field, workload: Workload, pod: Pod) -> None:
     pod.group.hostname = f"{workload.id}-{reference('NOMAD_ALLOC_INDEX')}"
     _rolling(spec, pod.group)
     if spec["podManagementPolicy"].text() != "Parallel" and pod.group.count > 1:
-        spec["replicas"].differs("the instances start together, not in order")
+        spec["replicas"].differs("the instances start in parallel, not in order")
     for claim in spec["volumeClaimTemplates"]:
         read_claim(claim)
         pod.claims[name_of(claim)] = slug(name_of(claim), workload.id)
@@ -115,12 +115,14 @@ def _job(spec: Field, workload: Workload, pod: Pod) -> None:
     parallel = spec["parallelism"].integer(1)
     group.count = spec["completions"].integer(parallel)
     if parallel < group.count:
-        spec["completions"].differs("all run at once where there is room")
+        spec["completions"].differs("all completions run in parallel, capacity permitting")
     if spec["suspend"].flag():
         spec["suspend"].differs("the job has a count of 0")
         group.count = 0
     group.longest_s = spec["activeDeadlineSeconds"].integer()
-    spec["activeDeadlineSeconds"].differs("an allocation that is ended by it counts as complete")
+    spec["activeDeadlineSeconds"].differs(
+        "an allocation that is stopped at the deadline counts as complete"
+    )
     attempts = spec["backoffLimit"].integer(6)
     in_place = pod.spec["restartPolicy"].choice({"OnFailure": True, "Never": False}, False)
     group.restart = Restart(attempts if in_place else 0, 10)
@@ -132,7 +134,7 @@ def _cron_job(spec: Field, workload: Workload, pod: Pod) -> None:
     policy = spec["concurrencyPolicy"]
     overlap = policy.choice({"Allow": True, "Forbid": False, "Replace": False}, True)
     if policy.text().lower() == "replace":
-        policy.differs("the running launch goes on, and the new one is left out")
+        policy.differs("the running launch continues, and the new launch is skipped")
     schedule, zone = spec["schedule"].required(), spec["timeZone"].text()
     if schedule.startswith(("CRON_TZ=", "TZ=")):
         zone, _, schedule = schedule.partition("=")[2].partition(" ")

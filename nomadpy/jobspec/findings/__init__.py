@@ -1,5 +1,6 @@
-"""Find the parts of a valid job that will not work here. Pure.
+"""Find the parts of a valid job that will not work on nomadpy. Pure.
 
-A finding is one line: its place in the job, what is wrong, and the fix, as in `group "g": task "t": driver "java" is ...`.
-The command line turns the place and the first quoted text after it into a line number (cli/files/job_lines.py).
+A finding is one line that gives the location in the job, the problem, and the fix, as in
+`group "g": task "t": driver "java" is ...`. The CLI uses the location and the first quoted string after it to find
+the line number (cli/files/job_lines.py).
 """

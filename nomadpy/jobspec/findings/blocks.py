@@ -30,7 +30,11 @@ CHILDREN: dict[str, dict[str, tuple[str, str]]] = {
 
 
 class Block(NamedTuple):
-    """kind: as in HCL. fields: in wire case. place: the prefix of its findings. group, task: the enclosing names."""
+    """A block in a job.
+
+    kind: its HCL name. fields: in wire case. place: the prefix for its findings. group, task: the enclosing group
+    and task.
+    """
 
     kind: str
     fields: Fields

@@ -1,4 +1,4 @@
-"""What the checks may know about the cluster. The defaults know nothing, as when no agent is reachable."""
+"""Cluster information available to the checks. By default everything is unknown, as when no agent is reachable."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ BlockCheck = Callable[[Block], Iterable[str]]
 
 
 class Cluster:
-    """Each answer is None when it is unknown, or when the caller may not learn it."""
+    """Cluster lookups. Each returns None if the answer is unknown or the caller lacks permission to see it."""
 
     def has(self, kind: str, name: str) -> bool | None:  # noqa: ARG002
         """Whether any node has something. kind: driver | attr | meta | volume | network | host_network."""

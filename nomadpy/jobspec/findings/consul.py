@@ -1,4 +1,4 @@
-"""Find what a job expects from Consul or Vault: DNS names, API addresses, and the tags and fields of services."""
+"""Find a job's dependencies on Consul or Vault: DNS names, API addresses, and service tags and fields."""
 
 from __future__ import annotations
 
@@ -62,8 +62,8 @@ def in_text(text: str) -> Iterator[str]:
         )
     for found in _AGENT_SERVICE.finditer(text):
         yield (
-            f"{quoted(found[1])} is a service that agents register in Consul, so it has no instances here; "
-            "use a fixed address, or ${NOMAD_UNIX_ADDR} for the cluster's API"
+            f"{quoted(found[1])} is a service that Nomad agents register in Consul, so it has no instances "
+            "here; use a fixed address, or ${NOMAD_UNIX_ADDR} for the cluster's API"
         )
 
 
@@ -97,7 +97,7 @@ def in_service(service: Block) -> Iterator[str]:
     if connect.get("SidecarTask"):
         yield "sidecar_task has no effect: the node's own proxy replaces Consul's Envoy sidecar; remove it"
     if ((connect.get("SidecarService") or {}).get("Proxy") or {}).get("Config"):
-        yield "config of the Connect proxy has no effect: it configures Consul's Envoy sidecar; remove it"
+        yield "the Connect proxy's config has no effect because it configures Consul's Envoy sidecar; remove it"
 
 
 def _first(tags: list[str], prefix: str) -> str:

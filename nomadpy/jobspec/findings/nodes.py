@@ -1,4 +1,4 @@
-"""Find what a job needs from nodes and does not get: drivers, volumes, networks and attributes."""
+"""Find job requirements that no node meets: drivers, volumes, networks, and attributes."""
 
 from __future__ import annotations
 

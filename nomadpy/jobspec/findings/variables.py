@@ -1,4 +1,4 @@
-"""Find templates and secret blocks that will fail or wait: unsupported functions, and variables that cannot be read."""
+"""Find templates and secret blocks that will fail or block because of unsupported functions or unreadable variables."""
 
 from __future__ import annotations
 

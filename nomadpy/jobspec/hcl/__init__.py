@@ -1,1 +1,1 @@
-"""Job files in HCL: the mapping of blocks and attributes to the API's JSON."""
+"""HCL job files: map blocks and attributes to the API's JSON."""

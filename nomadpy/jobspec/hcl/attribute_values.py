@@ -1,4 +1,4 @@
-"""Values of expressions as the API's JSON has them, by the type of their field."""
+"""Convert expression values to the API's JSON according to each field's type."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def duration(value: Any, node: ast.Node) -> int:
         except ValueError as cause:
             start, end = first_part(node)
             # Only what is written out in the file is repeated: other values may be secret.
-            said = cause if isinstance(node, ast.Literal) else 'expected text such as "30s"'
+            said = cause if isinstance(node, ast.Literal) else 'expected a string such as "30s"'
             raise FaultError(
                 start, end, "Unsuitable value type", f"Unsuitable duration value: {said}"
             ) from cause

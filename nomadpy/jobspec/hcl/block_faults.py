@@ -1,4 +1,4 @@
-"""Mistakes in names and labels of blocks, in the words of Nomad."""
+"""Errors in block names and labels, worded to match Nomad's."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Read blocks of a job file by their schema into the API's JSON. Every mistake is collected."""
+"""Decode a job file's blocks into the API's JSON according to their schemas, collecting every error."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _ALSO_ATTRIBUTES = {("Job", "meta"), ("TaskGroup", "meta"), ("Task", "meta"), ("
 
 
 class BlockReader:
-    """Reads the blocks of one file. is_json: its blocks are written as attributes."""
+    """Decodes the blocks in one file. If `is_json` is set, blocks are written as attributes."""
 
     def __init__(self, *, is_json: bool = False) -> None:
         self.faults: list[Fault] = []
@@ -157,7 +157,7 @@ class BlockReader:
                 node.start,
                 node.end,
                 "Invalid dynamic block label",
-                "The labels must be a list of text.",
+                "The labels must be a list of strings.",
             )
         return [ast.Label(text, node.start, node.end) for text in texts]
 

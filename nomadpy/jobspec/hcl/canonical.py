@@ -1,6 +1,6 @@
-"""Fill in the defaults that Nomad's client library fills in, as `/v1/jobs/parse` does with `Canonicalize`.
+"""Apply the same defaults as Nomad's client library, as `/v1/jobs/parse` does with `Canonicalize`.
 
-The servers fill in more when the job is registered (nomadpy/jobspec/canonicalize.py).
+The servers apply more defaults when the job is registered (nomadpy/jobspec/canonicalize.py).
 """
 
 from __future__ import annotations

@@ -22,7 +22,9 @@ from nomadpy.jobspec.hcl.variables import Assignment, Scope, given_in_file
 MAX_LENGTH = 4 * 1024 * 1024
 """Characters of the longest file."""
 
-_TOO_DEEP = Fault(-1, -1, "Nested too deeply", "An expression of the file has too many levels.")
+_TOO_DEEP = Fault(
+    -1, -1, "Nested too deeply", "An expression in the file exceeds the maximum nesting depth."
+)
 _TOP = {"job": "name", "variable": "name", "variables": "", "locals": ""}
 
 
@@ -46,7 +48,7 @@ def parse_job(
     try:
         if len(source.text) > MAX_LENGTH:
             raise FaultError(
-                0, 0, "File too long", f"A job file has at most {MAX_LENGTH} characters."
+                0, 0, "File too long", f"A job file must not exceed {MAX_LENGTH} characters."
             )
         syntax: list[Fault] = []
         body, is_json = _body(source.text, syntax)
@@ -86,7 +88,9 @@ def _body(text: str, syntax: list[Fault]) -> tuple[ast.Body, bool]:
         return parse_body(text, syntax), False
     node = parse_expression(text, is_json=True)
     if not isinstance(node, ast.Fields):
-        raise FaultError(node.start, node.end, "Invalid JSON", "A job file is an object.")
+        raise FaultError(
+            node.start, node.end, "Invalid JSON", "A JSON job file must contain an object."
+        )
     whole = json_body(node)
     found = ast.Body(closed=whole.closed)
     for attribute in whole.attributes.values():
@@ -126,8 +130,8 @@ def _undefined(scope: Scope, given: Mapping[str, Assignment]) -> list[tuple[Name
                 one.start if one.node else -1,
                 one.start + len(name) if one.node else -1,
                 "Undefined variable",
-                f'A value was given for "{name}", but the job file defines no such variable. Define it there, or have such '
-                "values ignored with -hcl2-strict=false.",
+                f'A value was given for "{name}", but the job file does not define that variable. '
+                "Define it, or use -hcl2-strict=false to ignore undefined variables.",
             ),
         )
         for name, one in given.items()

@@ -1,4 +1,4 @@
-"""What the parser of job files changes after reading a block, before any defaults of the server."""
+"""Normalize job file blocks after decoding, before server-side defaults are applied."""
 
 from __future__ import annotations
 

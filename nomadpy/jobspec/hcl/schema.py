@@ -1,4 +1,4 @@
-"""What each block of a job file may hold, and where it goes in the API's JSON."""
+"""Schemas that define what each job file block can contain and how it maps to the API's JSON."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ _ZEROS: dict[str, Any] = {"string": "", "bool": False}
 class Field(NamedTuple):
     """One line of a schema.
 
-    name: in the file. wire: in the JSON. type: `string`, `int`, `duration`, ... or the name of a block's schema.
-    shape: "", "list", "map" or "by_label" (a map of blocks by their label).
+    name: the name in the job file. wire: the name in the JSON. type: `string`, `int`, `duration`, and so on, or the
+    name of a block schema. shape: "", "list", "map", or "by_label" (a map of blocks keyed by label).
     """
 
     name: str
@@ -31,7 +31,11 @@ class Field(NamedTuple):
 
 
 class Schema(NamedTuple):
-    """attributes, blocks: by name. label: the field that a label fills, if any. empty: the JSON of an empty block."""
+    """A block's schema.
+
+    attributes, blocks: keyed by name. label: the field that the label sets, if any. empty: the JSON for an empty
+    block.
+    """
 
     attributes: dict[str, Field]
     blocks: dict[str, Field]

@@ -1,7 +1,7 @@
-"""Blocks of a job file: the job, its groups, and what places them.
+"""Schemas for the job and group blocks, including placement.
 
-A line is: name in the file, name in the API's JSON, type. `-` marks a field that files cannot set, `+` one that
-normalize.py or job.py moves to its place.
+Each line gives the job file name, the JSON name, and the type. `-` marks a field that files cannot set, and `+`
+marks one that normalize.py or job.py relocates.
 """
 
 BLOCKS = {

@@ -1,6 +1,6 @@
-"""Blocks of a job file: services, checks and the service mesh.
+"""Schemas for service, check, and service mesh blocks.
 
-A line is: name in the file, name in the API's JSON, type. `-` marks a field that files cannot set.
+Each line gives the job file name, the JSON name, and the type. `-` marks a field that files cannot set.
 """
 
 BLOCKS = {

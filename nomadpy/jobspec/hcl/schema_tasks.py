@@ -1,6 +1,6 @@
-"""Blocks of a job file: tasks and what they contain.
+"""Schemas for the task block and its nested blocks.
 
-A line is: name in the file, name in the API's JSON, type. `-` marks a field that files cannot set.
+Each line gives the job file name, the JSON name, and the type. `-` marks a field that files cannot set.
 """
 
 BLOCKS = {

@@ -1,4 +1,4 @@
-"""Variables and locals of a job file: `var.NAME` and `local.NAME`, found when they are needed."""
+"""Job file variables and locals (`var.NAME` and `local.NAME`), evaluated lazily."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ _KNOWN = ("type", "default", "description")
 
 
 class Assignment(NamedTuple):
-    """A value that was given to a variable. source: where; literal: the text itself is the value if the type is text."""
+    """A value assigned to a variable.
+
+    source: where it came from. literal: for a string variable, the raw text is the value.
+    """
 
     source: NamedText
     node: ast.Node | None
@@ -257,14 +260,14 @@ class Scope:
                 attribute.start,
                 attribute.end,
                 "Cycle in local values",
-                f"These need each other: {cycle}.",
+                f"These local values depend on each other: {cycle}.",
             )
         if len(self._running) > 100:
             raise FaultError(
                 place.start,
                 place.end,
                 "Nested too deeply",
-                "At most 100 local values may follow from each other.",
+                "A chain of dependent local values must not be longer than 100.",
             )
         self._running.append(name)
         try:
@@ -278,7 +281,7 @@ class Scope:
 
 
 class _Constants(Evaluator):
-    """Refuses references and calls."""
+    """A scope that rejects references and function calls."""
 
     def value(self, node: ast.Node) -> Any:
         if isinstance(node, ast.Call):

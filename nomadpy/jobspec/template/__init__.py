@@ -1,1 +1,1 @@
-"""The template language: its functions, its limits, and a check of a template's text. Pure; the agent renders with it."""
+"""The template language: functions, limits, and static checks. Pure; clients use it to render templates."""

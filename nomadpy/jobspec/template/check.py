@@ -1,6 +1,7 @@
-"""Check a template's text without rendering it: syntax, functions, and the variables it reads. Pure.
+"""Check a template without rendering it: its syntax, functions, and the variables it reads. Pure.
 
-Importing this module loads the template language, which takes a quarter of a second: import it only for jobs with templates.
+Importing this module loads the template engine, which takes about 250 ms, so import it only for jobs with
+templates.
 """
 
 from __future__ import annotations
@@ -28,10 +29,10 @@ _WORD = re.compile(r"[^\W\d]\w*")
 
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that fails the template when it is reached.
+    """A problem that fails the template when rendering reaches it.
 
-    line: within the template, from 1. function: "" for a syntax error. feature: what an `unsupported` function needs,
-    such as "Consul" or "Vault".
+    line: 1-based, within the template. function: "" for a syntax error. feature: what an `unsupported` function
+    requires, such as "Consul" or "Vault".
     """
 
     kind: Literal["syntax", "unknown", "unsupported", "denied", "argument"]
@@ -42,9 +43,9 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class VariableRead(msgspec.Struct, frozen=True, kw_only=True):
-    """A variable that the template names with a string literal.
+    """A variable that the template references with a string literal.
 
-    namespace: "" for the job's. is_prefix: `path` is the prefix of a list.
+    namespace: "" for the job's namespace. is_prefix: `path` is a prefix to list.
     """
 
     line: int
@@ -55,7 +56,7 @@ class VariableRead(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TemplateCheck(msgspec.Struct, frozen=True, kw_only=True):
-    """Both lists are ordered by line. After a syntax error, nothing else is known."""
+    """The result of a check. Both lists are sorted by line. A syntax error suppresses all other results."""
 
     problems: list[Problem] = []
     variables: list[VariableRead] = []

@@ -1,6 +1,6 @@
-"""Name what a template reads: variables, services and files.
+"""Identify a template's inputs: variables, services, and files.
 
-The texts are consul-template's: `path@namespace` for variables, `tag.name?ns=namespace` for services.
+The syntax is consul-template's: `path@namespace` for variables and `tag.name?ns=namespace` for services.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ _SHOWN = {
 
 
 class TemplateFaultError(Exception):
-    """A template cannot be rendered as it is. Text from a function's arguments is in quotes, so that it can be redacted."""
+    """A template cannot be rendered. Text from function arguments is quoted so that it can be redacted."""
 
 
 class Input(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, order=True):
-    """One thing that templates read. name: a path, a prefix or a service. choose: `number|key`, of a service."""
+    """One template input. name: a path, a prefix, or a service. choose: `number|key`, for a service."""
 
     kind: Kind
     name: str = ""
@@ -53,9 +53,7 @@ def variable(
     """
     found = _VARIABLE.fullmatch(text)
     if found is None or (found[2] == "*" and kind == "variable"):
-        raise TemplateFaultError(
-            f"{text!r} is not the path of a variable: write path or path@namespace"
-        )
+        raise TemplateFaultError(f"invalid variable path {text!r}; use path or path@namespace")
     if region is not None and found[3] not in (None, region):
         raise TemplateFaultError(
             f"region {found[3]!r}: templates can only read from their own region"
@@ -68,7 +66,7 @@ def service(text: str, namespace: str, choose: str = "") -> tuple[Input, str, st
     found = _SERVICE.fullmatch(text)
     if found is None:
         raise TemplateFaultError(
-            f"{text!r} is not a service: write name, tag.name or name?ns=namespace"
+            f"invalid service {text!r}; use name, tag.name, or name?ns=namespace"
         )
     tag, name, other, place = found.groups(default="")
     return (
@@ -82,5 +80,7 @@ def services(text: str, namespace: str) -> Input:
     """Read `?ns=namespace`, or nothing. Raises TemplateFaultError."""
     found = _SERVICES.fullmatch(text)
     if found is None:
-        raise TemplateFaultError(f"{text!r} names no namespace: write ?ns=namespace, or nothing")
+        raise TemplateFaultError(
+            f"{text!r} does not specify a namespace; use ?ns=namespace or omit the query"
+        )
     return Input(kind="services", namespace=found[1] or namespace)

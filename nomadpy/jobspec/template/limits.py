@@ -1,4 +1,4 @@
-"""What a template may use; docs/reference/limits.md lists it."""
+"""Resource limits for templates, documented in docs/reference/limits.md."""
 
 from __future__ import annotations
 

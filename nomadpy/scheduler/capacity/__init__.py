@@ -1,1 +1,1 @@
-"""What a node has for allocations, what is used of it, and whether more fits."""
+"""Node capacity: what is allocatable, what is in use, and whether more fits."""

@@ -1,8 +1,8 @@
-"""Choose the reserved cores of each task, by id and by NUMA node.
+"""Choose each task's reserved cores by ID and NUMA node.
 
-Without NUMA affinity: the lowest free ids. With `require`, all cores of a task come from one NUMA node, or the task
-does not fit; with `prefer`, they do if possible. Of the NUMA nodes with enough free cores, the one with the fewest is
-taken.
+Without NUMA affinity, the lowest free IDs are used. With `require`, all of a task's cores must come from one NUMA
+node; with `prefer`, they do if possible. Among NUMA nodes with enough free cores, the one with the fewest is
+chosen.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ REQUIRE = "require"
 
 
 class CoreRequest(msgspec.Struct, frozen=True):
-    """What one task asks for. affinity: none | prefer | require."""
+    """One task's core request. affinity: none | prefer | require."""
 
     task: str
     count: int

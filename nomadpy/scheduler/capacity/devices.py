@@ -1,11 +1,11 @@
-"""Match device requests with a node's devices, choose the devices of a task, and count their use.
+"""Match device requests against a node's devices, assign devices to tasks, and track their usage.
 
-A device is asked for by type, vendor/type or vendor/type/model, whole or, as this product's own addition, a share of
-one in thousandths. Whole devices belong to one task; shares of one device never add up to more than the device.
+A task requests a device by type, vendor/type, or vendor/type/model. It can request whole devices or, as a nomadpy
+extension, a share in thousandths. A whole device belongs to one task, and the shares of a device never exceed its
+capacity.
 
-In:      devices as the node reports them, and how many thousandths of each are taken.
-Out:     whether a node has what is asked (`has`), and the ids that a task is given (`assign`).
-Not here: sums over allocations (fit.py, node_table.py); scores (gpu_aware.py).
+Given a node's devices and their current usage, `has` checks a request and `assign` picks the device IDs. See fit.py
+and node_table.py for totals across allocations, and gpu_aware.py for scoring.
 """
 
 from __future__ import annotations
@@ -40,8 +40,11 @@ Assignment = dict[str, list[AllocatedDeviceResource]]
 
 
 class DeviceGroup(msgspec.Struct, frozen=True):
-    """Devices of one model on a node. keys: the healthy ones, in the node's order. nodes: the NUMA node of each, -1 where
-    nobody knows it; empty where nobody asked."""
+    """A node's devices of one model.
+
+    keys: the healthy devices, in the node's order. nodes: each device's NUMA node, or -1 if unknown; empty if no
+    request needs it.
+    """
 
     vendor: str
     type: str
@@ -52,8 +55,11 @@ class DeviceGroup(msgspec.Struct, frozen=True):
 
 
 class DeviceRequest(msgspec.Struct, frozen=True):
-    """What one task asks of one kind of device. milli: of each device, in thousandths. beside: prefer | require where
-    they are to be on the NUMA node of the task's cores (numa.py), else ""."""
+    """One task's request for one kind of device.
+
+    milli: the share of each device, in thousandths. beside: prefer | require if the devices should be on the same
+    NUMA node as the task's cores (numa.py), otherwise "".
+    """
 
     task: str
     name: str

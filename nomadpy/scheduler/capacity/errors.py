@@ -1,7 +1,7 @@
-"""The error of a node that cannot grant what is asked."""
+"""The error raised when a node cannot satisfy a resource request."""
 
 from __future__ import annotations
 
 
 class GrantError(Exception):
-    """What is asked cannot be had on this node; the text is the exhausted dimension."""
+    """The node cannot satisfy the request. The message is the exhausted dimension."""

@@ -1,6 +1,6 @@
-"""Check whether allocations fit a node: sums of cpu, memory, disk, cores, ports and devices.
+"""Check whether allocations fit on a node by totaling CPU, memory, disk, cores, ports, and devices.
 
-Not here: whether a plan still fits the newest state (plan_fit.py).
+plan_fit.py checks whether a plan still fits the latest state.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ _NO_CORES: frozenset[int] = frozenset()
 
 
 class Amount(msgspec.Struct, frozen=True):
-    """An amount of resources: cpu in MHz, memory and disk in MiB, the ids of cores held alone, devices.
+    """An amount of resources: CPU in MHz, memory and disk in MiB, reserved core IDs, and devices.
 
-    Sums of amounts are of tasks that have no devices yet: what a group holds of them is added last.
+    Amounts are summed for tasks before devices are assigned; a group's devices are added last.
     """
 
     cpu: int = 0
@@ -62,7 +62,10 @@ class Amount(msgspec.Struct, frozen=True):
 
 
 class Capacity(msgspec.Struct, frozen=True):
-    """What a node has for allocations: its total less what it reserves for itself. numa: the NUMA node of each core."""
+    """A node's allocatable resources: its total minus what it reserves for itself.
+
+    `numa` gives each core's NUMA node.
+    """
 
     cpu: int
     memory_mb: int
@@ -75,7 +78,7 @@ class Capacity(msgspec.Struct, frozen=True):
 
 
 class FitResult(msgspec.Struct, frozen=True):
-    """ok, or the first dimension that does not suffice; `used` is the sum over the allocations."""
+    """Either ok, or the first exhausted dimension. `used` is the total across the allocations."""
 
     ok: bool
     dimension: str

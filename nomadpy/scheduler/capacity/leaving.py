@@ -1,8 +1,8 @@
-"""Ports, cores and devices that stopping allocations still hold.
+"""Track the ports, cores, and devices that stopping allocations still hold.
 
-They stay taken until the client reports the end. Only the successor in the same plan may have them before that, and
-the agent starts it after the end (`Allocation.previous_allocation` and `preempted_allocations` name the allocations it
-waits for).
+They stay in use until the client reports that the allocation has exited. Only a successor in the same plan can be
+assigned them earlier, and the client delays starting it until then (`Allocation.previous_allocation` and
+`preempted_allocations` list the allocations it waits for).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Choose cores and devices of a task from one NUMA node, if the task asks for that (`resources.numa.devices`).
+"""Choose a task's cores and devices from one NUMA node when `resources.numa.devices` is set.
 
-With `require`, the named devices and all cores of the task come from one NUMA node, or the task does not fit. With
-`prefer` they do if possible; otherwise cores and devices are chosen as without the setting.
+With `require`, the listed devices and all of the task's cores must come from one NUMA node. With `prefer`, they do
+if possible; otherwise, they are chosen as if the setting were absent.
 """
 
 from __future__ import annotations

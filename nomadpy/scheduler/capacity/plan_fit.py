@@ -1,4 +1,4 @@
-"""Check, node by node, whether a plan still fits; the plan applier does this on the newest state."""
+"""Check whether a plan still fits on each node. The plan applier runs this against the latest state."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from nomadpy.scheduler.snapshot import Snapshot
 
 
 class NodePlan(msgspec.Struct):
-    """What a plan wants on one node."""
+    """A plan's changes on one node."""
 
     placements: list[Allocation]
     stops: list[AllocStop]

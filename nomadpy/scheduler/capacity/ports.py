@@ -1,8 +1,9 @@
-"""Track the taken host ports of a node, and assign static and dynamic ones.
+"""Track a node's used host ports, and assign static and dynamic ports.
 
-A port belongs to one address of the node. A network ask names a host network (an alias of an address; "default" when
-empty). Ports that the node reserves for itself count as taken on every address. The agent's own ports are never
-assigned on the addresses where it listens. Ports that every node listens on are checked at registration: state/port_claims.py.
+A port belongs to one of the node's addresses. A network request names a host network, which is an alias for an
+address ("default" if empty). The node's reserved ports count as used on every address. The agent's own ports are
+never assigned on the addresses where it listens. Ports that every node listens on are checked at job registration
+(state/port_claims.py).
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _MAX_PORT = 65535
 
 
 class HostAddress(msgspec.Struct, frozen=True):
-    """An address of a node that ports can be bound on."""
+    """A node address that ports can be bound to."""
 
     address: str
     device: str
@@ -34,14 +35,14 @@ class HostAddress(msgspec.Struct, frozen=True):
 
 
 class PortOffer(msgspec.Struct, frozen=True):
-    """Ports assigned for a group's network: the mappings, and the network as the allocation carries it."""
+    """The ports assigned to a group's network: the mappings, and the network as stored in the allocation."""
 
     network: NetworkResource
     ports: list[PortMapping]
 
 
 class NoPortError(GrantError):
-    """The ports asked for cannot be had on this node."""
+    """The requested ports are not available on this node."""
 
 
 def parse_ports(text: str) -> frozenset[int]:
@@ -85,7 +86,7 @@ def host_addresses(node: Node) -> list[HostAddress]:
 
 
 class NodePorts:
-    """The taken ports of one node, for one scheduling pass. Not shared."""
+    """The ports in use on one node during one scheduling pass. Not shared."""
 
     def __init__(self, node: Node, *, avoid: frozenset[int] = frozenset()) -> None:
         """avoid: ports that no task gets as a dynamic one."""

@@ -1,4 +1,4 @@
-"""Whether a node takes new allocations: its status, eligibility and drain, and whether it is full."""
+"""Check whether a node accepts new allocations, based on its status, eligibility, drain, and resource pressure."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Whose an allocation is, and what the reservations of roles hold back on a node.
+"""Determine who owns an allocation, and how much capacity role reservations withhold on a node.
 
-Whatever a role runs on a node counts against its reservation there first. Only the unused rest is held back from others.
+A role's allocations on a node count against its reservation first. Only the unused remainder is withheld from other
+roles.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ def role_of(snapshot: Snapshot, owner: Owner) -> str:
 
 
 class Reservations:
-    """The reservations of one state. by_node: node id, then role, to what is reserved."""
+    """The reservations in one snapshot. `by_node` maps node ID, then role, to the reserved amount."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot

@@ -1,1 +1,1 @@
-"""Answer questions of people about placements: why, why not, and what if. Nothing here changes the state."""
+"""Explain placement decisions and run what-if simulations. Nothing in this package modifies state."""

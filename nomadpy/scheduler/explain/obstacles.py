@@ -1,10 +1,8 @@
-"""Explain where a job's groups can be placed and why not elsewhere: every obstacle of every node.
+"""Explain where a job's groups can be placed, listing every obstacle on every node.
 
-Scheduling stops at a node's first obstacle; this lists all of them, for people. It changes nothing.
-
-In:      a snapshot, and the job as registered or as proposed.
-Out:     models/explanation.py, in sentences.
-Not here: what helps (suggestions.py).
+The scheduler stops at a node's first obstacle; this module lists all of them in plain language and changes nothing.
+It takes a snapshot and a registered or proposed job, and returns the models in models/explanation.py.
+suggestions.py proposes fixes.
 """
 
 from __future__ import annotations
@@ -108,14 +106,14 @@ def _held(found: GroupExplanation, groups: frozenset[str]) -> GroupExplanation:
     """Of a group that is held back, room is not what it lacks now."""
     if found.name not in groups or not found.missing:
         return found
-    summary = f"{found.missing} of {found.wanted} are held back"
+    summary = f"{found.missing} of {found.wanted} are on hold"
     if not found.fitting_nodes:
-        return msgspec.structs.replace(found, summary=f"{summary}; then, {found.summary}")
+        return msgspec.structs.replace(found, summary=f"{summary}; after that, {found.summary}")
     return msgspec.structs.replace(found, summary=summary, suggestions=None)
 
 
 class _Looker:
-    """Looks at every node for one job."""
+    """Inspects every node for one job."""
 
     def __init__(
         self,
@@ -221,8 +219,8 @@ class _Looker:
             and group.name in (latest.task_groups or {})
         ):
             return (
-                f"deployment {latest.id} failed ({latest.status_description}), and nothing more is "
-                "placed until the job is run again"
+                f"deployment {latest.id} failed ({latest.status_description}), so no "
+                "more allocations will be placed until you run the job again"
             )
         for alloc in snapshot.allocs_by_job(job.namespace, job.id):
             if (
@@ -235,9 +233,9 @@ class _Looker:
                 continue
             again = next_reschedule(alloc, policy_of(job, group))
             when = (
-                f"it is replaced at {gotime.from_ns(again.when_ns)}"
+                f"it will be rescheduled at {gotime.from_ns(again.when_ns)}"
                 if again.eligible
-                else "no reschedule attempt is left"
+                else "it has no reschedule attempts left"
             )
             return f"allocation {alloc.id} failed, and {when}"
         if any(e.status == "blocked" and job_share.held_back(e) for e in self._evaluations()):
@@ -252,10 +250,11 @@ class _Looker:
             volume = self._snapshot.host_volume(claim.namespace, claim.volume_id)
             if claim.task_group_name == group.name and claim.volume_id in allowed:
                 node = self._snapshot.node(volume.node_id) if volume is not None else None
-                where = "a node that is gone" if node is None else f"node {node.name}"
+                where = "a node that no longer exists" if node is None else f"node {node.name}"
                 found.append(
-                    f'the group holds volume "{claim.volume_name}" on {where}, and its next allocation goes only there. To do '
-                    f"without what was written: nomadpy volume claim delete{suggestions.in_namespace(claim.namespace)} {claim.id}"
+                    f'the group has claimed volume "{claim.volume_name}" on {where}, so its next allocation '
+                    "must run there. To give up the data and release the claim: nomadpy volume claim "
+                    f"delete{suggestions.in_namespace(claim.namespace)} {claim.id}"
                 )
         return found
 
@@ -296,7 +295,7 @@ class _Looker:
         if not found and state is not None and state.index >= 0:
             problem = placer.forbidden(state)
             if problem.startswith(RESERVED):
-                found.append(Obstacle(kind="reservation", text=f"what is free is {problem}"))
+                found.append(Obstacle(kind="reservation", text=f"its free capacity is {problem}"))
             elif problem:
                 kind = problem.partition(":")[0]
                 found.append(
@@ -332,7 +331,7 @@ class _Looker:
                     kind="node pool",
                     asked=job.node_pool,
                     has=pool,
-                    text=f'it is in node pool "{pool}", the job in "{job.node_pool}"',
+                    text=f'it is in node pool "{pool}", but the job is in "{job.node_pool}"',
                 )
             )
         if not in_datacenters(node.datacenter, job.datacenters):
@@ -342,7 +341,7 @@ class _Looker:
                     kind="datacenter",
                     asked=asked,
                     has=node.datacenter,
-                    text=f'it is in datacenter "{node.datacenter}", the job wants {asked}',
+                    text=f'it is in datacenter "{node.datacenter}", but the job requires {asked}',
                 )
             )
         return found
@@ -363,7 +362,7 @@ class _Looker:
                         kind=kind,
                         asked=str(asked),
                         has=str(free),
-                        text=f"{kind}: needs {asked:,} {unit}, {free:,} of {total:,} are free",
+                        text=f"{kind}: needs {asked:,} {unit}, but only {free:,} of {total:,} is free",
                     )
                 )
         shortage = placer.ask.shortage(state)
@@ -410,10 +409,10 @@ _ROOM = frozenset(
     {"cpu", "memory", "disk", "cores", "network", "devices", "max allocations exceeded"}
 )
 _SHORTAGES = {
-    "cores": "not enough whole cores are free",
-    "max allocations exceeded": "it runs as many allocations as it may",
-    node_devices.EXHAUSTED: "the devices that are asked for are taken",
-    APART: "no free device that is asked for is on the NUMA node of enough free cores",
+    "cores": "not enough free CPU cores",
+    "max allocations exceeded": "it is already running its maximum number of allocations",
+    node_devices.EXHAUSTED: "the requested devices are in use",
+    APART: "no matching free device shares a NUMA node with enough free cores",
 }
 
 
@@ -427,7 +426,7 @@ def _until_exit(obstacle: Obstacle, state: NodeState) -> Obstacle:
             "devices": bool(amount.devices),
         }
         if held.get(obstacle.kind):
-            text = f'{obstacle.text} until allocation {alloc.id} of job "{alloc.job_id}" has exited'
+            text = f'{obstacle.text} until allocation {alloc.id} of job "{alloc.job_id}" exits'
             return msgspec.structs.replace(obstacle, has=suggestions.STOPPING, text=text)
     return obstacle
 
@@ -449,7 +448,7 @@ def _devices(node: Node, wanted: Requirements) -> list[Obstacle]:
             asked=asked,
             has=has,
             text=f"devices: needs {asked}"
-            + (f", healthy here are {has}" if has else ", and there are none"),
+            + (f"; healthy on this node: {has}" if has else ", but the node has none"),
         )
     ]
 
@@ -467,9 +466,9 @@ def _needs(node: Node, wanted: Requirements) -> list[Obstacle]:
                     kind="driver",
                     asked=driver,
                     has=", ".join(drivers_of(node)),
-                    text=f'its driver "{driver}" is not healthy{said}'
+                    text=f'its "{driver}" driver is unhealthy{said}'
                     if sick
-                    else f'it has no driver "{driver}"',
+                    else f'it does not have the "{driver}" driver',
                 )
             )
     for one in wanted.constraints:
@@ -482,7 +481,7 @@ def _needs(node: Node, wanted: Requirements) -> list[Obstacle]:
                     kind="constraint",
                     asked=asked,
                     has=left or "",
-                    text=f"constraint {asked}: here it is {value}",
+                    text=f"constraint {asked}: the node's value is {value}",
                 )
             )
     found += _devices(node, wanted)
@@ -498,7 +497,7 @@ def _needs(node: Node, wanted: Requirements) -> list[Obstacle]:
                     kind=_VOLUME,
                     asked=source,
                     has="read only",
-                    text=f'its host volume "{source}" is read only',
+                    text=f'its host volume "{source}" is read-only',
                 )
             )
     found += [

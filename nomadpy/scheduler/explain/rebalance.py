@@ -1,11 +1,11 @@
-"""Propose moves that improve the cluster, within a budget.
+"""Propose allocation moves that rebalance the cluster, within a budget.
 
-Each move takes a running allocation from its node and lets the scheduler choose again, with the earlier moves counted.
-The move is proposed if it improves the goal. So a proposal that is carried out (as a migration) gives the stated
-result, as long as nothing else changes.
+Each move removes a running allocation from its node and lets the scheduler place it again, taking earlier moves
+into account. A move is proposed only if it improves the goal, so applying the proposal as migrations gives the
+predicted result if nothing else changes.
 
-pack:   few nodes, full ones: the sum over nodes of their use, squared, grows.
-spread: many nodes, evenly: that sum shrinks.
+The `pack` goal favors fewer, fuller nodes by increasing the sum of squared node utilization. The `spread` goal
+favors even utilization by decreasing that sum.
 """
 
 from __future__ import annotations
@@ -99,7 +99,7 @@ def _budget_of(snapshot: Snapshot, key: tuple[str, str, str], now_ns: int) -> Bu
 
 
 class _Search:
-    """Tries allocation after allocation until the budget is spent."""
+    """Tries moving allocations one at a time until the budget is spent."""
 
     def __init__(
         self,

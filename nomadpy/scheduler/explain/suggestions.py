@@ -1,4 +1,4 @@
-"""Suggest what to change when a group is not placed, in words that need no knowledge of the scheduler."""
+"""Suggest how to get a group placed, in terms that require no knowledge of scheduler internals."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ from nomadpy.scheduler.placement.ask import GroupAsk
 from nomadpy.scheduler.placement.feasibility import Requirements, has_driver, resolve
 from nomadpy.scheduler.placement.node_table import NodeRow
 
-HAS_ITS_SHARE = "the job has its fair share, so what is free is offered to frameworks first"
+HAS_ITS_SHARE = (
+    "the job has reached its fair share, so free capacity is offered to frameworks first"
+)
 STOPPING = "stopping"
 """What an obstacle `has` that goes away by itself: an allocation holds the thing, and has yet to exit."""
 _SHOWN = 6
@@ -30,10 +32,11 @@ _SWITCH = {
 
 
 class Facts(msgspec.Struct, frozen=True):
-    """What suggestions are made from. held: sentences on sticky volumes that the group must go to.
+    """The inputs to the suggestions.
 
-    halted: why nothing of the group is placed although nodes may have room, or "". over_quota: the limits of the namespace's
-    quota that have no room for one more, each after the quota's name.
+    held: messages about sticky volumes that pin the group to a node. halted: why nothing is being placed even
+    though nodes may have capacity, or "". over_quota: the namespace quota limits that one more allocation would
+    exceed, each prefixed with the quota name.
     """
 
     job: Job
@@ -54,26 +57,32 @@ def summary(facts: Facts, count: int, placed: int, missing: int, fitting: int) -
     """One sentence on how the group stands."""
     total = len(facts.verdicts)
     if facts.job.stop:
-        return "the job is stopped, so nothing of it is to be placed"
+        return "the job is stopped, so there is nothing to place"
     if not missing:
         if facts.job.type == "batch" and placed < count:
-            return f"{placed} of {count} run, and none waits for a place; {_room(fitting, total)}"
-        return f"all {placed} of {count} are placed; {_room(fitting, total)}"
+            return (
+                f"{placed} of {count} running, none waiting for placement; {_room(fitting, total)}"
+            )
+        return f"{placed} of {count} placed; {_room(fitting, total)}"
     if not total:
         return "the cluster has no nodes"
     if facts.halted:
         return f"{missing} of {count} {'is' if missing == 1 else 'are'} missing: {facts.halted}"
     if facts.over_quota:
         return (
-            f"{missing} of {count} {'has' if missing == 1 else 'have'} no place: the quota of namespace "
-            f'"{facts.job.namespace}" has no room. {"; ".join(facts.over_quota)}'
+            f'{missing} of {count} cannot be placed: the quota for namespace "{facts.job.namespace}" '
+            f"is exhausted. {'; '.join(facts.over_quota)}"
         )
     if fitting:
         return (
-            f"{missing} of {count} {'has' if missing == 1 else 'have'} no place yet, and "
-            f"{_room(fitting, total)} now: they go there when the job is evaluated next"
+            f"{missing} of {count} not placed yet, but {_room(fitting, total)}; "
+            "placement will be retried at the job's next evaluation"
         )
-    reason = "the one node will not do" if total == 1 else f"none of {total} nodes will do"
+    reason = (
+        "the only node does not meet the requirements"
+        if total == 1
+        else f"none of the {total} nodes meets the requirements"
+    )
     return f"{missing} of {count} cannot be placed: {reason}"
 
 
@@ -81,7 +90,7 @@ def suggest(facts: Facts) -> list[str]:
     """What to do, the surest first. Empty when there is nothing to say."""
     if not facts.nodes:
         return [
-            "no agent has registered; start one: nomadpy agent -config FILE (with client { enabled = true })"
+            "no clients have registered; start one: nomadpy agent -config FILE (with client { enabled = true })"
         ]
     found = [
         *_halted(facts),
@@ -99,7 +108,7 @@ def suggest(facts: Facts) -> list[str]:
     ]
     if not found and not any(one.fits for one in facts.verdicts):
         found.append(
-            "each requirement is met by some node, and no node meets all of them: see the nodes below"
+            "each requirement is met by at least one node, but no node meets all of them; see the nodes below"
         )
     return found
 
@@ -107,7 +116,7 @@ def suggest(facts: Facts) -> list[str]:
 def distinct_text(problem: str, node: str) -> str:
     """The sentence for a node that other allocations of the job forbid."""
     if problem == "distinct_hosts":
-        return f"distinct_hosts: another allocation of the job is on {node} already"
+        return f"distinct_hosts: the job already has an allocation on {node}"
     return problem
 
 
@@ -115,7 +124,7 @@ def port_text(problem: str) -> str:
     """The sentence for a network that could not be granted."""
     if "reserved port collision" in problem:
         port = problem.rpartition("=")[2]
-        return f"port {port} is taken"
+        return f"port {port} is in use"
     return problem.removeprefix("network: ")
 
 
@@ -127,8 +136,8 @@ def near(word: str, known: Iterable[str]) -> str:
 
 def _room(fitting: int, total: int) -> str:
     if total == 1:
-        return f"the one node has {'room for at least one more' if fitting else 'no room for one more'}"
-    return f"{fitting} of {total} nodes have room for at least one more"
+        return f"the only node has {'capacity for at least one more' if fitting else 'no capacity for another'}"
+    return f"{fitting} of {total} nodes can fit at least one more"
 
 
 def _listed(words: Iterable[str]) -> str:
@@ -143,7 +152,7 @@ def _pools(facts: Facts) -> list[str]:
     there = sorted({node.node_pool or "default" for node in facts.nodes})
     if pool in ("", ALL_POOL) or pool in there:
         return []
-    return [f'no node is in node pool "{pool}"; there are: {_listed(there)}.{near(pool, there)}']
+    return [f'no node is in node pool "{pool}"; available: {_listed(there)}.{near(pool, there)}']
 
 
 def _datacenters(facts: Facts) -> list[str]:
@@ -153,7 +162,7 @@ def _datacenters(facts: Facts) -> list[str]:
     asked = facts.job.datacenters or []
     there = sorted({node.datacenter for node in facts.nodes})
     hint = near(asked[0], there) if asked else ""
-    return [f"no node is in datacenter {_listed(asked)}; there are: {_listed(there)}.{hint}"]
+    return [f"no node is in datacenter {_listed(asked)}; available: {_listed(there)}.{hint}"]
 
 
 def _drivers(facts: Facts) -> list[str]:
@@ -177,7 +186,7 @@ def _drivers(facts: Facts) -> list[str]:
             and not one.healthy
         ]
         if sick:
-            found.append(f'driver "{driver}" is there on {_listed(sick)}, and not healthy')
+            found.append(f'driver "{driver}" is detected but unhealthy on {_listed(sick)}')
         else:
             available = _listed(there) or "none"
             hint = near(driver, there)
@@ -186,7 +195,7 @@ def _drivers(facts: Facts) -> list[str]:
                 and driver not in _KNOWN_DRIVERS
                 and (other := near(driver, _KNOWN_DRIVERS))
             ):
-                hint = f"{other} No node has that either"
+                hint = f"{other} No node has that driver either"
             found.append(f'no node has driver "{driver}"; available: {available}.{hint}')
     return found
 
@@ -210,7 +219,7 @@ def _constraints(facts: Facts) -> list[str]:
         if unset == len(facts.nodes):
             name = one.l_target.removeprefix("${").removesuffix("}")
             hint = near(name, _targets(facts.nodes))
-            found.append(f"no node has {one.l_target}, which constraint {asked} looks at.{hint}")
+            found.append(f"no node has {one.l_target}, which is used in constraint {asked}.{hint}")
             continue
         there = _listed(
             f'"{value}" ({number} {"node" if number == 1 else "nodes"})'
@@ -237,7 +246,7 @@ def _volumes(facts: Facts) -> list[str]:
             there.setdefault(name, []).append(node.name)
     told_of = _listed(f"{name} ({_listed(sorted(there[name]))})" for name in sorted(there))
     found = [
-        f'no node has host volume "{source}"; there are: {told_of or "none"}.{near(source, sorted(there))}'
+        f'no node has host volume "{source}"; available: {told_of or "none"}.{near(source, sorted(there))}'
         for source, _ in facts.wanted.host_volumes
         if source not in there
     ]
@@ -256,7 +265,7 @@ def _volumes(facts: Facts) -> list[str]:
         for text, names in reasons.items()
         if "has no host volume" not in text
     ]
-    return [*facts.held, *([f"no volume will do: {'; '.join(told[:_SHOWN])}"] if told else [])]
+    return [*facts.held, *([f"no usable volume: {'; '.join(told[:_SHOWN])}"] if told else [])]
 
 
 def _sizes(facts: Facts) -> list[str]:
@@ -284,18 +293,15 @@ def _sizes(facts: Facts) -> list[str]:
         whole = getattr(largest.have, name)
         if asked > whole:
             text = (
-                f"{setting} {asked:,} {unit} is more than any node has: the largest, "
-                f"{largest.node.name}, has {whole:,}"
+                f"{setting} {asked:,} {unit} exceeds the capacity of every "
+                f"node: the largest, {largest.node.name}, has {whole:,}"
             )
         elif not usable:
             # Something else keeps every node out; what is free there does not matter.
             continue
         else:
             roomiest = max(free, key=lambda node: (free[node], node))
-            text = (
-                f"{setting} {asked:,} {unit} is free on no node: {roomiest} has the most, "
-                f"{max(most, 0):,}"
-            )
+            text = f"no node has {asked:,} {unit} of {setting} free: {roomiest} has the most, with {max(most, 0):,}"
         found.append(
             f"{text}. It would fit with {setting} <= {max(most, 0):,}" if most > 0 else text
         )
@@ -309,7 +315,7 @@ def _sizes(facts: Facts) -> list[str]:
         )
     ):
         found.append(
-            "no one node has enough of everything free: add a node, or ask for less (see the nearest)"
+            "no single node has enough of every resource; add a node or request less (see the closest nodes)"
         )
     return found
 
@@ -322,15 +328,15 @@ def in_namespace(name: str) -> str:
 def _halted(facts: Facts) -> list[str]:
     if facts.halted == HAS_ITS_SHARE:
         return [
-            "wait until they have answered, or compare the weights: nomadpy framework role list"
+            "wait for the frameworks to respond, or compare the role weights: nomadpy framework role list"
         ]
     if not facts.halted:
         return []
     job = shlex.quote(facts.job.id)
     where = in_namespace(facts.job.namespace)
     return [
-        f"see why its tasks fail (nomadpy logs{where} -stderr -job {job}), remove the cause, and try again at once: "
-        f"nomadpy job eval{where} -force-reschedule {job}"
+        f"find out why its tasks are failing (nomadpy logs{where} -stderr -job {job}), fix the "
+        f"cause, and retry immediately: nomadpy job eval{where} -force-reschedule {job}"
     ]
 
 
@@ -339,9 +345,10 @@ def _quota(facts: Facts) -> list[str]:
         return []
     quota = facts.over_quota[0].partition(":")[0]
     return [
-        f"stop what is not needed in the namespaces of quota {quota}, or ask for less: the group is placed by itself then",
-        f"or raise the limit, if you may change quotas: nomadpy quota status {quota} shows what is used, "
-        "nomadpy quota apply changes it",
+        f"stop unneeded jobs in the namespaces that share quota {quota}, or request "
+        "fewer resources; the group will then be placed automatically",
+        "or raise the limit, if you have permission: check usage with nomadpy quota "
+        f"status {quota}, and update the limit with nomadpy quota apply",
     ]
 
 
@@ -354,7 +361,9 @@ def _exits(facts: Facts) -> list[str]:
         for verdict in facts.verdicts
         if verdict.obstacles and all(one.has == STOPPING for one in verdict.obstacles)
     ]
-    return [f"wait, it is placed then. {_listed(waits)}"] if waits else []
+    return (
+        [f"no action needed; the group will be placed shortly. {_listed(waits)}"] if waits else []
+    )
 
 
 def _ports(facts: Facts) -> list[str]:
@@ -369,7 +378,8 @@ def _ports(facts: Facts) -> list[str]:
     if not taken or any(verdict.fits for verdict in facts.verdicts):
         return []
     return [
-        f"{_listed(taken)} wherever else the group would fit: make it a dynamic port, which the scheduler chooses"
+        f"{_listed(taken)} on every node that could otherwise run the group; "
+        "use a dynamic port so that the scheduler can pick a free one"
     ]
 
 
@@ -386,10 +396,10 @@ def _eligibility(facts: Facts) -> list[str]:
     found: list[str] = []
     for state, names in sorted(by_state.items()):
         help_ = {
-            "not eligible": "; let them in: nomadpy node eligibility -enable NODE",
-            "draining": "; end the drain: nomadpy node drain -disable NODE",
+            "not eligible": "; to enable scheduling: nomadpy node eligibility -enable NODE",
+            "draining": "; to cancel the drain: nomadpy node drain -disable NODE",
         }.get(state, "")
-        found.append(f"{_listed(names)} would do, and {_is(names)} {state}{help_}")
+        found.append(f"{_listed(names)} could run the group but {_is(names)} {state}{help_}")
     return found
 
 
@@ -404,6 +414,7 @@ def _preemption(facts: Facts) -> list[str]:
         return []
     switch = _SWITCH.get(facts.job.type, "")
     return [
-        "evicting less important allocations would make room, and is switched off for "
-        f"{facts.job.type} jobs: nomadpy operator scheduler set-config {switch}=true"
+        "preempting lower-priority allocations would free enough capacity, "
+        f"but preemption is disabled for {facts.job.type} jobs; to enable "
+        f"it: nomadpy operator scheduler set-config {switch}=true"
     ]

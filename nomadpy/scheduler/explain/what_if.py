@@ -1,7 +1,7 @@
-"""Simulate changes of nodes and jobs with the real scheduler on a copy of the state, and report what would move.
+"""Simulate node and job changes by running the real scheduler on a copy of the state, and report what would move.
 
-Every new allocation counts as healthy at once, so that rolling updates and drains run to their end; canaries are not
-promoted. The state itself is not changed.
+New allocations count as healthy immediately, so rolling updates and drains run to completion. Canaries are not
+promoted. The real state is not modified.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def what_if(
 
 
 class World:
-    """A copy of the state, and the jobs that have to be looked at in it."""
+    """A copy of the state, and the jobs that need to be evaluated in it."""
 
     def __init__(self, snapshot: Snapshot, now_ns: int, entropy: Entropy) -> None:
         self._before = snapshot
@@ -109,7 +109,7 @@ class World:
             for name in request.jobs_stopped or ():
                 found = [job for job in self._before.jobs(None) if job.id == name]
                 if not found:
-                    raise NotFoundError(f'no job "{name}"')
+                    raise NotFoundError(f'job "{name}" not found')
                 for job in found:
                     jobs.deregister(tx, job.namespace, job.id, purge=False)
                     self._due[(job.namespace, job.id)] = None
@@ -221,7 +221,7 @@ class World:
         )
         if len(found) != 1:
             many = f"{len(found)} nodes are" if found else "no node is"
-            raise NotFoundError(f'{many} called "{name}"')
+            raise NotFoundError(f'{many} named "{name}"')
         return found[0]
 
     def _touch(self, node: Node) -> None:
@@ -231,16 +231,20 @@ class World:
 
     def _add(self, tx: Transaction, added: AddedNodes) -> None:
         if not 0 < added.count <= MOST_NODES:
-            raise InvalidRequestError(f"nodes to add must be 1 to {MOST_NODES}")
+            raise InvalidRequestError(
+                f"the number of nodes to add must be between 1 and {MOST_NODES}"
+            )
         if added.like:
             model = self._node(added.like)
         else:
             ready = [n for n in self._before.nodes() if ready_for_placements(n)]
             if not ready:
-                raise InvalidRequestError("say which node the added ones are like")
+                raise InvalidRequestError(
+                    "specify an existing node to use as a template for the new nodes"
+                )
             model = min(ready, key=lambda node: node.id)
         have = model.node_resources
-        assert have is not None, "a registered node says what it has"
+        assert have is not None, "a registered node reports its resources"
         replace = msgspec.structs.replace
         have = replace(
             have,

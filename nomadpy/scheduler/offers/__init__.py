@@ -1,1 +1,1 @@
-"""Two-level scheduling: who is offered what, what jobs leave to frameworks, and plans for accepted offers."""
+"""Two-level scheduling: resource offers, fair sharing between jobs and frameworks, and plans for accepted offers."""

@@ -1,10 +1,10 @@
-"""The open offers, and what each subscribed framework wants. Pure: the time is an argument, in monotonic seconds.
+"""Track open offers and each subscribed framework's demand. Pure: time is passed in as monotonic seconds.
 
-Offers do not overlap each other, but they lock nothing against jobs: an offer that no longer fits is rescinded.
+Offers never overlap, but they do not lock resources against jobs; an offer that no longer fits is rescinded.
 
-A round has two passes. The first divides by fairness. It leaves out nodes that a framework has declined lately, and
-frameworks that have overdue offers. The second gives the rest to these in turn. Without that, idle frameworks, whose
-share is always the lowest, would pass resources among themselves and starve the busy ones.
+Each round has two passes. The first divides resources fairly, skipping nodes that a framework recently declined and
+frameworks with overdue offers. The second offers the remainder to those frameworks in turn. Otherwise, idle
+frameworks, which always have the lowest share, would pass resources among themselves and starve the busy ones.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ SECOND_PASS_S = 60.0
 
 
 class _Filter(msgspec.Struct):
-    """A declined amount of one node: not offered before `until_s`, and only in the second pass before `last_until_s`."""
+    """Resources declined on one node.
+
+    They are not offered before `until_s`, and only in the second pass before `last_until_s`.
+    """
 
     size: Size
     until_s: float
@@ -36,9 +39,10 @@ class _Filter(msgspec.Struct):
 
 
 class Demand(msgspec.Struct):
-    """A subscribed framework. stalled: an offer became overdue, and it has answered none since. turn_s: of its last offer.
+    """A subscribed framework.
 
-    revived: it has dropped filters, and launched nothing since.
+    stalled: an offer became overdue, and the framework has not responded to any since. turn_s: the time of its last
+    offer. revived: it cleared its filters and has not launched anything since.
     """
 
     framework: Framework
@@ -66,7 +70,7 @@ class Demand(msgspec.Struct):
 
 
 class OpenOffer(msgspec.Struct):
-    """An offer that was sent. accepted: its plan is under way, so it can be neither used again nor rescinded."""
+    """An outstanding offer. If `accepted` is set, its plan is in progress, so it cannot be reused or rescinded."""
 
     offer: Offer
     owner: FrameworkKey
@@ -80,7 +84,10 @@ class OpenOffer(msgspec.Struct):
 
 
 class OfferBook:
-    """All offers of one leadership. Methods that withdraw offers return them, for the caller to tell their owners."""
+    """All offers made during one leadership term.
+
+    Methods that rescind offers return them so that the caller can notify their owners.
+    """
 
     def __init__(self) -> None:
         self.demands: dict[FrameworkKey, Demand] = {}
@@ -134,11 +141,13 @@ class OfferBook:
         for offer_id in offer_ids:
             if offer_id not in found:
                 raise ConflictError(
-                    f'offer "{offer_id[:36]}" is not open: it was used, declined or rescinded, or made on an earlier '
-                    "stream. Wait for the next offer"
+                    f'offer "{offer_id[:36]}" is no longer valid: it was used, declined, '
+                    "rescinded, or sent on an earlier stream. Wait for the next offer"
                 )
         if len({one.offer.node_id for one in found.values()}) != 1:
-            raise InvalidRequestError("OfferIDs must name one offer, or several of the same node")
+            raise InvalidRequestError(
+                "OfferIDs must list one or more offers, all for the same node"
+            )
         total = ZERO
         for one in found.values():
             total = total.plus(one.offer.resources)

@@ -1,7 +1,7 @@
-"""Divide free resources by weighted dominant resource fairness: between roles, then between the members of a role.
+"""Divide free resources using weighted dominant resource fairness, first among roles and then among each role's members.
 
-Progressive filling: the claimant with the lowest dominant share per weight gets room for one task, until no task fits.
-Source: Ghodsi and others, "Dominant Resource Fairness", NSDI 2011.
+Uses progressive filling: the claimant with the lowest weighted dominant share gets capacity for one task,
+repeatedly, until no task fits. Source: Ghodsi et al., "Dominant Resource Fairness", NSDI 2011.
 """
 
 from __future__ import annotations
@@ -28,9 +28,10 @@ _STEP = 0.001
 
 
 class Claimant(msgspec.Struct, frozen=True, kw_only=True):
-    """Who wants resources.
+    """A party that wants resources.
 
-    unit: one task; None takes all that a node has. refused: by node, amounts up to which it wants nothing there.
+    unit: the size of one task, or None to take everything on a node. refused: by node, the amounts at or below
+    which it declines offers.
     """
 
     owner: Owner
@@ -42,7 +43,7 @@ class Claimant(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Room(msgspec.Struct):
-    """What is free on one node. reserved: the parts of that which only one role may use."""
+    """The free resources on one node. `reserved` holds the portions that are set aside for specific roles."""
 
     node: Node
     free: Size
@@ -85,7 +86,7 @@ def _pairs(one: Size, other: Size) -> tuple[tuple[int, int], ...]:
 
 
 class Usage:
-    """What owners and their roles have of a cluster."""
+    """Cluster resource usage by owner and by role."""
 
     def __init__(self, snapshot: Snapshot, total: Size, used: Mapping[Owner, Size]) -> None:
         self._snapshot = snapshot

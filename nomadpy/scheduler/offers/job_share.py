@@ -1,7 +1,8 @@
-"""How many allocations a job may place while frameworks want the same free resources.
+"""Limit how many allocations a job can place while frameworks compete for the same free resources.
 
-The job takes part in the same filling that makes offers (drf.py), and places what it gets there. It is held back only
-for resources that a framework can be offered now. When the framework declines them, the job's next pass takes them.
+The job takes part in the same progressive filling that generates offers (drf.py) and places what it is awarded. It
+yields only resources that can be offered to a framework now. If the framework declines them, the job's next pass
+takes them.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ FAIR_SHARE = "fair share: offered to frameworks first"
 
 
 class Contention(msgspec.Struct, frozen=True):
-    """The frameworks that want offers, what the cluster has, and what each owner uses; as of one snapshot."""
+    """The frameworks that want offers, the cluster's capacity, and each owner's usage, as of one snapshot."""
 
     frameworks: list[drf.Claimant]
     total: Size

@@ -1,4 +1,4 @@
-"""Make the plan for an accepted offer: each task is checked against the node and given its ports, cores and devices."""
+"""Build the plan for an accepted offer: check each task against the node and assign its ports, cores, and devices."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from nomadpy.scheduler.snapshot import Snapshot
 
 
 class Launch(msgspec.Struct, frozen=True, kw_only=True):
-    """An admitted task: the job that stands for it, its only group, and the complete evaluation that records the launch."""
+    """An admitted task: the job that represents it, the job's only group, and the completed evaluation that records the launch."""
 
     task_id: str
     job: Job
@@ -45,13 +45,13 @@ def launch_plan(
     Raises InvalidRequestError when they need more than was offered, ConflictError when the node cannot run one.
     """
     row = table.row(offer.node_id)
-    assert row is not None, "the offers of a node end with it"
+    assert row is not None, "offers are removed along with their node"
     needed = ZERO
     for one in launches:
         needed = needed.plus(size_of(GroupAsk(one.group, oversubscribe=False).amount(row.have)))
     if not offer.resources.covers(needed):
         raise InvalidRequestError(
-            f"the tasks need {needed}, and the offer has {offer.resources}: launch fewer or smaller tasks"
+            f"the tasks need {needed}, but the offer has only {offer.resources}; launch fewer or smaller tasks"
         )
     cluster = Cluster(snapshot, table, NodeView([row], 1, {row.node.datacenter: 1}), [])
     placements = [_place(cluster, one, entropy) for one in launches]

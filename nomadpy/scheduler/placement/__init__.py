@@ -1,1 +1,1 @@
-"""Choose the nodes for the allocations of a task group."""
+"""Choose nodes for a task group's allocations."""

@@ -1,4 +1,4 @@
-"""The resources that a task group asks for, and what an allocation is granted on a node."""
+"""The resources that a task group requests, and what an allocation is granted on a node."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from nomadpy.scheduler.placement.cluster import NodeState
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """An allocation's resources: as allocated, the three older summaries of them, and what they amount to."""
+    """An allocation's resources: the allocated resources, their three legacy summaries, and the total."""
 
     allocated: AllocatedResources
     total: Resources
@@ -37,7 +37,7 @@ class Grant(msgspec.Struct, frozen=True):
 
 
 class NodeUse(Protocol):
-    """A node with what is taken of it: a row of the node table, or its state in a pass."""
+    """A node and its usage: either a node table row or the node's state during a pass."""
 
     @property
     def node(self) -> Node:
@@ -81,7 +81,7 @@ class NodeUse(Protocol):
 
 
 class GroupAsk:
-    """The ask of one group. Groups without ports, cores and devices get one Grant, shared by all their allocations."""
+    """One group's resource request. If it has no ports, cores, or devices, all of its allocations share one Grant."""
 
     def __init__(self, group: TaskGroup, *, oversubscribe: bool) -> None:
         self._tasks = group.tasks or []

@@ -1,7 +1,7 @@
-"""The nodes of one scheduling pass, with the resources in use as the pass plans stops and placements.
+"""The nodes in one scheduling pass, with usage updated as the pass plans stops and placements.
 
-A cluster belongs to one pass; the node table below it is not changed. Every change is recorded in `log`, so that the
-placers of several groups each refresh only the nodes that changed since they last looked.
+A cluster belongs to one pass and never modifies the underlying node table. Every change is recorded in `log`, so
+each group's placer refreshes only the nodes that changed since it last checked.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ _NO_CORES: frozenset[int] = frozenset()
 
 
 class Change(msgspec.Struct, frozen=True, gc=False):
-    """An allocation came to a node (1) or left it (-1); 0: something else changed there.
+    """An allocation was added to a node (1) or removed from it (-1), or something else changed there (0).
 
-    place: the node's place in the view, or -1.
+    place: the node's index in the view, or -1.
     """
 
     place: int
@@ -41,10 +41,11 @@ class Change(msgspec.Struct, frozen=True, gc=False):
 
 
 class NodeState:
-    """One node in a pass: capacity, what is used, and how many allocations of the job each group has there.
+    """One node during a pass: its capacity, its usage, and the job's allocation count per group.
 
-    What the pass stops gives its cpu, memory and disk back at once, and its ports, cores, devices and volumes when it has
-    exited. Only its successor may have those before: `give_way` frees them while a place for it is looked for.
+    An allocation that the pass stops releases its CPU, memory, and disk immediately, but holds its ports, cores,
+    devices, and volumes until it exits. Only its successor can use those earlier: `give_way` frees them while the
+    successor is being placed.
     """
 
     __slots__ = (
@@ -170,7 +171,7 @@ class NodeState:
 
 
 class Cluster:
-    """The ready nodes of a job, by id, and the job's live allocations. States are made for the nodes that are asked for."""
+    """A job's ready nodes by ID, and its live allocations. Node states are created on demand."""
 
     def __init__(
         self,

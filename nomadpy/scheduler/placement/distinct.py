@@ -1,6 +1,6 @@
-"""The rules about a job's other allocations: distinct_hosts, distinct_property, and the spread score.
+"""Placement rules that depend on a job's other allocations: distinct_hosts, distinct_property, and the spread score.
 
-Live allocations are counted, those planned in this pass included.
+They count live allocations, including those planned in this pass.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from nomadpy.scheduler.placement.feasibility import resolve
 
 
 class PropertyLimit:
-    """At most `limit` allocations on nodes with one value of a property; of the job, or of one group only."""
+    """Allows at most `limit` allocations per value of a node property, for the whole job or for one group."""
 
     def __init__(self, target: str, limit: int, group: str) -> None:
         self.target = target
@@ -43,7 +43,7 @@ class PropertyLimit:
 
 
 class DistinctRules:
-    """The distinct_* constraints that one group of a job is under."""
+    """The distinct_* constraints that apply to one group."""
 
     def __init__(self, job: Job, group: TaskGroup) -> None:
         job_constraints = job.constraints or []
@@ -86,7 +86,7 @@ class DistinctRules:
 
 
 class SpreadScore:
-    """How much an allocation on a node helps to spread a group, -1 to 1, over all spread blocks by weight."""
+    """Scores how much a placement improves a group's spread, from -1 to 1, weighted across all spread blocks."""
 
     def __init__(self, job: Job, group: TaskGroup) -> None:
         self._group = group.name

@@ -1,7 +1,8 @@
-"""Check whether a node can run a task group, capacity aside: drivers, constraints, networks, volumes, devices.
+"""Check whether a node can run a task group, ignoring capacity: drivers, constraints, networks, volumes, and devices.
 
-Out: for each node "" or the reason as allocation metrics show it (`missing drivers`, `${attr.kernel.name} = plan9`).
-Not here: room on the node (capacity/fit.py); rules about the other allocations of the job (distinct.py).
+The result for each node is "" or the reason shown in allocation metrics (`missing drivers`,
+`${attr.kernel.name} = plan9`). See capacity/fit.py for capacity, and distinct.py for rules that depend on the job's
+other allocations.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ _PLAIN_TARGETS = {
 
 
 class ReadyNodes(msgspec.Struct):
-    """The nodes that a job may use at all, by id; `in_pool` counts the ready nodes of its pool in any datacenter."""
+    """The nodes that a job is allowed to use, by ID. `in_pool` counts the ready nodes in its pool across all datacenters."""
 
     nodes: list[Node]
     in_pool: int
@@ -40,11 +41,11 @@ class ReadyNodes(msgspec.Struct):
 
 
 class Requirements(msgspec.Struct, frozen=True):
-    """What a task group asks of a node, gathered from job, group and tasks.
+    """A task group's node requirements, collected from the job, the group, and its tasks.
 
-    escaped: a constraint looks at something unique to a node, so nodes of one class may differ.
-    proxied: services that agents of earlier releases would open to everyone, or upstreams that they do not have.
-    unmet: what no node can give since this scheduler does not assign it (CSI volumes); "" when nothing is.
+    escaped: a constraint uses a node-unique value, so nodes in the same class may differ. proxied: the group has
+    services that older clients would expose to everyone, or upstreams that they do not support. unmet: a
+    requirement that no node can meet because this scheduler does not assign it (CSI volumes), or "".
     """
 
     constraints: tuple[Constraint, ...]
@@ -111,7 +112,10 @@ def requirements(job: Job, group: TaskGroup, index: int = 0) -> Requirements:
 
 
 class Feasibility:
-    """Answers for one set of requirements; constraints are checked once for each class of nodes where that is sound."""
+    """Feasibility results for one set of requirements.
+
+    Constraints are checked once per node class when that is safe.
+    """
 
     def __init__(self, wanted: Requirements) -> None:
         self._wanted = wanted

@@ -1,16 +1,15 @@
-"""Score how usable devices stay after a placement, for the `gpu-aware` algorithm. Pure.
+"""Score how usable a node's devices remain after a placement, for the `gpu-aware` algorithm. Pure.
 
-A free device is usable while its node has the cpu and memory free that tasks usually take beside a device. The score
-counts how many devices an allocation would make unusable; between equal nodes the fullest is taken. The usual cpu and
-memory are learned from the allocations that have devices. All devices of a node count alike, whatever their type.
+A free device is usable as long as its node has the CPU and memory that tasks typically need per device. The score
+counts how many devices an allocation would strand, and ties go to the fullest node. Typical CPU and memory are
+learned from the allocations that have devices. All of a node's devices count equally, regardless of type.
 
-`./run bench fragmentation` measures the effect. The idea is that of "Beware of Fragmentation" (USENIX ATC 2023). Its
-measure asks, for each kind of job that may come, whether one more of it would fit. That needs a list of those jobs,
-and does not detect that eight GPUs with cpu for three serve only three.
+`./run bench fragmentation` measures the effect. The idea comes from "Beware of Fragmentation" (USENIX ATC 2023),
+whose metric checks whether one more job of each expected kind would fit. That requires a list of those jobs, and it
+misses that eight GPUs with enough CPU for three can serve only three.
 
-In:      sums over a view's nodes; a node with what is taken of it.
-Out:     what is usual beside a device (`usual`), and a node's score (`score`).
-Not here: which devices a task is given (capacity/devices.py); keeping the sums (node_table.py).
+`usual` derives the typical per-device usage from a view's totals, and `score` scores one node. See
+capacity/devices.py for device assignment and node_table.py for the totals.
 """
 
 from __future__ import annotations
@@ -29,14 +28,14 @@ _NO_DEVICES_WANTED = 2.0
 
 
 class PerDevice(NamedTuple):
-    """What is usual beside one device: MHz and MiB."""
+    """Typical CPU (MHz) and memory (MiB) per device."""
 
     cpu: float
     memory_mb: float
 
 
 class Beside(NamedTuple):
-    """A sum over allocations that hold devices, or over nodes that have some: MHz, MiB, thousandths of devices."""
+    """Totals across allocations or nodes that have devices: MHz, MiB, and thousandths of devices."""
 
     cpu: int = 0
     memory_mb: int = 0
@@ -67,7 +66,7 @@ def stranded(free: float, cpu: int, memory_mb: int, beside: PerDevice) -> float:
 
 
 class Node(NamedTuple):
-    """A node: its MHz, MiB and devices, and how much of each is free."""
+    """A node's total and free CPU (MHz), memory (MiB), and devices."""
 
     cpu: int
     memory_mb: int

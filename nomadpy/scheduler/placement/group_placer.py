@@ -1,8 +1,8 @@
-"""Choose a node for each allocation of one task group, always the best of all nodes.
+"""Choose the best node in the cluster for each allocation of one task group.
 
-The ranking of nodes for the group's ask is cached between passes (node_ranking.py). A pass scores only the nodes again
-that differ from the cache: those of its own stops and placements, and of the job's other allocations. Ports are
-checked for the chosen node only; if they are taken, the next best node is tried.
+The node ranking for the group's request is cached between passes (node_ranking.py). A pass rescores only the nodes
+that differ from the cache: those affected by its own stops and placements, and those running the job's other
+allocations. Ports are checked only on the chosen node; if they are in use, the next-best node is tried.
 """
 
 from __future__ import annotations
@@ -43,7 +43,10 @@ _TOP_SCORES = 5
 
 
 class Choice(msgspec.Struct, frozen=True):
-    """A node for one allocation, what it is granted there, and how the choice came about. evicted: who makes room."""
+    """The node chosen for one allocation, the resources granted, and the placement metrics.
+
+    `evicted` lists preempted allocations.
+    """
 
     state: NodeState
     grant: Grant
@@ -52,7 +55,7 @@ class Choice(msgspec.Struct, frozen=True):
 
 
 class GroupPlacer:
-    """Places allocations of one group, one after the other, on the cluster of one pass."""
+    """Places one group's allocations, one at a time, during a single pass."""
 
     def __init__(
         self,

@@ -1,8 +1,9 @@
-"""Keep planners that work at the same time on different nodes.
+"""Steer concurrent planners to different nodes.
 
-The scheduler is deterministic, so two planners would fill the same node, and one of their plans would be rejected. Each
-gets a lane: a fixed part of the nodes, which it packs as usual. Other nodes get almost no packing score, so they are
-chosen when the lane has no room, or when other scores prefer them. A lane never makes a node infeasible.
+The scheduler is deterministic, so two planners would fill the same node and one plan would be rejected. Each
+planner gets a lane: a fixed subset of the nodes, which it packs as usual. Other nodes get almost no bin packing
+score, so they are chosen only when the lane is full or other scores favor them. A lane never makes a node
+infeasible.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ OUTSIDE = 1e-6
 
 
 class Lane(msgspec.Struct, frozen=True):
-    """Part `number`, from 0, of `count` parts."""
+    """Lane `number` (zero-based) out of `count` lanes."""
 
     number: int
     count: int

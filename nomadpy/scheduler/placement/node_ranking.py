@@ -1,11 +1,11 @@
-"""Cached node ranking for identical requests: nodes that cannot run a group, lack room, or are ordered by score.
+"""Cache node rankings for identical requests. Each node is infeasible, out of capacity, or ordered by score.
 
-All jobs with the same requirements, affinities and ask share one ranking. It is kept between passes, and only nodes
-whose use changed are ranked again. Scores that depend on a job's own allocations (anti-affinity, distinct_*, spread)
-are added by group_placer.py.
+Jobs with the same requirements, affinities, and resource request share one ranking. It persists between passes, and
+only nodes whose usage changed are reranked. group_placer.py adds the scores that depend on a job's own allocations
+(anti-affinity, distinct_*, and spread).
 
-It uses plain Python and not NumPy columns, which speed up only the first ranking for a new kind of request (figures:
-bench/README.md). Columns would change `NodeRanking` alone.
+This uses plain Python because NumPy columns would speed up only the first ranking for a new kind of request (see
+bench/README.md). Switching to columns would affect only `NodeRanking`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ NodeScore = Callable[[NodeUse], float]
 
 
 class Wanted(msgspec.Struct, frozen=True):
-    """Everything that the rank of a node depends on, except the node itself."""
+    """Everything that a node's rank depends on, other than the node itself."""
 
     requirements: Requirements
     affinities: tuple[Affinity, ...]
@@ -102,9 +102,9 @@ def _gpu_aware(ask: GroupAsk, beside: PerDevice) -> NodeScore:
 
 
 class Able:
-    """Which of a view's nodes can run a group at all, and how it likes them: what does not depend on their use.
+    """The feasible nodes in a view and their affinity scores, neither of which depends on usage.
 
-    Not changed once it is made: groups that differ in nothing but what they take share one.
+    Immutable, so groups that differ only in their resource requests share one instance.
     """
 
     def __init__(self, view: NodeView, wanted: Wanted) -> None:
@@ -123,7 +123,10 @@ class Able:
 
 
 class NodeRanking:
-    """The ranking of a view's nodes. filtered: cannot run the group. exhausted: lack room. order: the rest."""
+    """The ranking of a view's nodes.
+
+    filtered: infeasible nodes. exhausted: nodes that are out of capacity. order: the rest.
+    """
 
     def __init__(self, view: NodeView, wanted: Wanted, able: Able) -> None:
         # The view holds its rankings. A reference back would keep both until a scan of the whole heap.

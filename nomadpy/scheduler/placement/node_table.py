@@ -1,12 +1,12 @@
-"""The nodes as the scheduler needs them, kept between passes: which jobs they are ready for, and what is in use.
+"""The scheduler's node cache, kept between passes: which jobs each node is ready for, and its usage.
 
-The change feed keeps the table current, so a pass on a thousand nodes costs only what changed since the last one. The
-table only saves time: when it may have missed a change before a snapshot, it reads that snapshot in full, and a pass
-without a table decides the same.
+The change feed keeps the table current, so a pass over a thousand nodes pays only for what changed since the last
+one. The table is only an optimization: if it may have missed a change before a snapshot, it reloads that snapshot
+in full, and a pass without a table makes the same decisions.
 
-In:      change sets (`note`), from the thread that applies entries; snapshots, from the thread that schedules.
-Out:     views of the nodes for a job, and the allocations of a node with what is assumed of it.
-Not here: what one pass plans (cluster.py); which nodes can run a group (node_ranking.py).
+Change sets (`note`) arrive from the thread that applies log entries, and snapshots from the scheduling thread. The
+table provides per-job node views and each node's allocations, including assumed ones. See cluster.py for a single
+pass's plans and node_ranking.py for feasibility.
 """
 
 from __future__ import annotations
@@ -43,10 +43,11 @@ _RANKINGS_KEPT = 64
 
 
 class NodeRow:
-    """One node: what it has, and what its live allocations take (MHz, MiB, MiB, cores, devices) and how many they are.
+    """One node: its capacity, the usage of its live allocations (MHz, MiB, MiB, cores, devices), and their count.
 
-    cores: how many hold each. devices: thousandths that are taken of each. Both count allocations that are stopping until
-    their client reports the end. beside: what the live holders of devices hold.
+    cores: the number of allocations holding each core. devices: the thousandths in use on each device. Both include
+    stopping allocations until the client reports that they have exited. beside: the resources held by live
+    allocations that have devices.
     """
 
     __slots__ = (
@@ -95,10 +96,10 @@ class NodeRow:
 
 
 class NodeView:
-    """The ready nodes of one pool in some datacenters, by id; a place is an index in `rows`.
+    """The ready nodes in one pool and a set of datacenters, sorted by ID. A "place" is an index into `rows`.
 
-    rankings: what is cached about groups on these nodes, by what it depends on. log: places whose row changed, in
-    order; who keeps something of a row remembers how far it has read.
+    rankings: cached rankings for these nodes, keyed by their inputs. log: the places whose rows changed, in order;
+    each consumer tracks how far it has read.
     """
 
     def __init__(self, rows: list[NodeRow], in_pool: int, by_datacenter: dict[str, int]) -> None:
@@ -146,7 +147,7 @@ class NodeView:
 
 
 class NodeTable:
-    """All of it, for one scheduler. `note` may be called from another thread than the rest."""
+    """The node cache for one scheduler. Only `note` can be called from another thread."""
 
     def __init__(self) -> None:
         self._feed: collections.deque[tuple[int, list[Change]]] = collections.deque()
@@ -317,7 +318,7 @@ class NodeTable:
 
     @property
     def _state(self) -> Snapshot:
-        assert self._snapshot is not None, "catch_up comes first"
+        assert self._snapshot is not None, "catch_up must be called first"
         return self._snapshot
 
     def _assume(

@@ -1,7 +1,7 @@
-"""Nodes in the order of their scores: best first, the lower place first among equals.
+"""Keep nodes sorted by score, best first, with ties broken by the lower index.
 
-A sorted list with binary search: moving one of 5,000 nodes takes two microseconds, the best few are a slice, and a
-reader can iterate while another has a reference to the list.
+This is a sorted list with binary search: moving one of 5,000 nodes takes two microseconds, the top few are a slice,
+and one reader can iterate while another holds a reference to the list.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ Values = tuple[str | None, ...]
 
 
 class Order:
-    """`keys` holds (-score, place) ascending; not to be changed from outside."""
+    """Nodes sorted by score. `keys` holds (-score, place) in ascending order; callers must not modify it."""
 
     __slots__ = ("_key_of", "keys")
 
@@ -42,9 +42,10 @@ class Order:
 
 
 class SpreadOrder:
-    """Nodes for a group with spread blocks, where each placement moves the score of all nodes with the same values.
+    """Node order for a group with spread blocks, where each placement shifts the scores of all nodes with the same
+    attribute values.
 
-    Those keep their order among each other, so a choice looks only at the best few of each kind.
+    Those nodes keep their relative order, so each choice considers only the top few from each set.
     """
 
     def __init__(self) -> None:

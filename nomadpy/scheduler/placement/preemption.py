@@ -1,12 +1,12 @@
-"""Choose the allocations of less important jobs that are evicted for a new allocation, with the least harm.
+"""Choose the lower-priority allocations to preempt for a new allocation, minimizing harm.
 
-In:      nodes that can run a group and lack room (group_placer.py knows them), and the allocations there.
-Out:     a node and the allocations it evicts. None of them can be left out, and no other node would need less harm.
-Not here: whether evicting is allowed at all (settings.py); writing it down (service.py, system.py, plan_applier.py).
+Given feasible nodes that lack capacity (from group_placer.py) and their allocations, this returns a node and the
+allocations to evict. The set is minimal, and no other node would cause less harm. settings.py decides whether
+preemption is allowed; service.py, system.py, and plan_applier.py record it.
 
-Harm is computed as for Nomad's scores: the highest priority that is evicted, plus the sum of all divided by it. So a
-placement may take a node that scores lower than the one that Nomad would choose. Among equal harm, sets come first
-that take no more of a group at one time than its `migrate` block allows, then those with the least surplus.
+Harm is computed as in Nomad's scores: the highest evicted priority, plus the sum of all evicted priorities divided
+by that highest one. A placement may therefore use a node that scores lower than the one Nomad would choose. Ties go
+first to sets that respect each group's `migrate` limit, then to those that free the least surplus.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ _RATE, _ORIGIN = 0.0048, 2048.0
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """An allocation that may be evicted. group: namespace, job and group; parallel: how many of it may go at one time."""
+    """An allocation that can be preempted.
+
+    group: its namespace, job, and group. parallel: how many of that group can be evicted at a time.
+    """
 
     alloc: Allocation
     priority: int
@@ -46,7 +49,10 @@ class Candidate(msgspec.Struct, frozen=True):
 
 
 class Harm(msgspec.Struct, frozen=True, order=True):
-    """What evicting a set costs; less is better. surplus: what is freed beyond need, as a share of it."""
+    """The cost of evicting a set; lower is better.
+
+    `surplus` is the excess capacity freed, as a fraction of what is needed.
+    """
 
     net_priority: float
     beyond_parallel: int
@@ -233,7 +239,7 @@ class _Offer(msgspec.Struct, frozen=True):
 
 
 class Preemptor:
-    """Finds room for one group's allocations at the expense of others. Belongs to one pass, as its placer does."""
+    """Frees capacity for one group by preempting other allocations. Like its placer, it belongs to one pass."""
 
     def __init__(self, cluster: Cluster, job: Job, placer: GroupPlacer) -> None:
         self._cluster = cluster

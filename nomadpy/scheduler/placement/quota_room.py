@@ -1,6 +1,6 @@
-"""What is left of the quota of a job's namespace while one pass stops and places allocations.
+"""Track the remaining quota in a job's namespace as one pass stops and places allocations.
 
-The pass only avoids plans that cannot hold; the last word is spoken where a plan is applied (state/quotas.py).
+This only avoids plans that would be rejected. The quota is enforced when the plan is applied (state/quotas.py).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from nomadpy.scheduler.snapshot import Snapshot
 
 
 class QuotaRoom:
-    """One quota in one pass, with the plans that are assumed to come before."""
+    """One quota during one pass, including earlier plans that are assumed to commit."""
 
     def __init__(
         self, quota: QuotaSpec, snapshot: Snapshot, table: NodeTable, *, oversubscribe: bool

@@ -1,7 +1,7 @@
 """Score how well a node suits a task group; higher is better.
 
-The score is an average: bin packing always counts; anti-affinity, reschedule penalty, affinity and spread only when
-they are not zero. Not here: whether the node can run it (feasibility.py, capacity/fit.py).
+The score is an average. Bin packing always counts; anti-affinity, the reschedule penalty, affinity, and spread
+count only when nonzero. See feasibility.py and capacity/fit.py for whether the node can run the group.
 """
 
 from __future__ import annotations

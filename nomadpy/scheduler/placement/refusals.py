@@ -1,4 +1,4 @@
-"""Count the nodes that were refused, by reason and by node class, for allocation metrics."""
+"""Count rejected nodes by reason and node class, for allocation metrics."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from nomadpy.models.node import Node
 
 
 class Refusals:
-    """Refusals by the place of the node. Made upon others, it starts with theirs and leaves them as they are."""
+    """Rejections by node index. An instance built on another inherits its entries without modifying it."""
 
     __slots__ = ("_base", "_own", "by_class", "by_reason", "changes", "count")
 

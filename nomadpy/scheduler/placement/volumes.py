@@ -1,8 +1,8 @@
 """Check whether a node has the host volumes that a group's next allocation needs.
 
-feasibility.py checks that volumes of the asked names exist, which is enough for static ones. A dynamic volume has a
-state: it must be ready, offer the asked access, and have no other writer if it allows one only. A sticky one must be
-the volume that the group has claimed (state/host_volumes.py).
+feasibility.py checks that volumes with the requested names exist, which is enough for static volumes. A dynamic
+volume must also be ready, support the requested access mode, and have no other writer if it allows only one. A
+sticky volume must be the one that the group has claimed (state/host_volumes.py).
 """
 
 from __future__ import annotations
@@ -52,14 +52,17 @@ def keeps_data(group: TaskGroup) -> bool:
 
 
 class Aim(msgspec.Struct, frozen=True):
-    """For each source of a sticky request, the ids of the volumes that will do; no entry is any. unclaimed: held by nobody."""
+    """The acceptable volume IDs for each source in a sticky request; a missing entry allows any.
+
+    unclaimed: not claimed by any group.
+    """
 
     allowed: dict[str, frozenset[str]] = {}
     unclaimed: bool = False
 
 
 class GroupClaims:
-    """What one group of a job holds, as a pass goes on."""
+    """One group's volume claims, updated during a pass."""
 
     def __init__(
         self, snapshot: Snapshot, job: Job, group: str, leaving: Collection[str] = ()
@@ -133,7 +136,7 @@ class GroupClaims:
 
 
 class VolumeRules:
-    """What a group's next allocation asks of a node's volumes."""
+    """The volume requirements of a group's next allocation."""
 
     def __init__(
         self, snapshot: Snapshot, job: Job, group: TaskGroup, index: int, claims: GroupClaims
@@ -169,11 +172,9 @@ class VolumeRules:
         allowed = self.aim.allowed.get(source)
         if allowed is not None and there.id not in allowed:
             held = ", ".join(sorted(allowed))
-            return (
-                f'its volume "{source}" ({there.id}) is not the one that the group holds ({held})'
-            )
+            return f'its volume "{source}" ({there.id}) is not the one that the group has claimed ({held})'
         if self.aim.unclaimed and self._claims.is_claimed(there.id):
-            return f'its volume "{source}" ({there.id}) is held by another group'
+            return f'its volume "{source}" ({there.id}) is claimed by another group'
         return ""
 
 
@@ -190,12 +191,12 @@ def lacks(
     if there is None:
         return f'it has no host volume "{source}"'
     if there.read_only and not request.read_only:
-        return f'its host volume "{source}" is read only'
+        return f'its host volume "{source}" is read-only'
     if not there.id:
         return ""
     volume = snapshot.host_volume(job.namespace, there.id)
     if volume is None:
-        return f'its volume "{source}" is not one of namespace "{job.namespace}"'
+        return f'its volume "{source}" is not in namespace "{job.namespace}"'
     if volume.state != READY:
         return f'its volume "{source}" is {volume.state}'
     access, attachment = access_of(request), attachment_of(request)
@@ -204,18 +205,17 @@ def lacks(
             f"{one.access_mode} {one.attachment_mode}"
             for one in volume.requested_capabilities or ()
         )
-        return f'its volume "{source}" does not offer {access} {attachment}, only {offered or "nothing"}'
+        return f'its volume "{source}" does not support {access} {attachment}; it supports {offered or "nothing"}'
     if request.read_only:
         return ""
     if access == READER_ONLY:
-        return f'its volume "{source}" would be written, and {READER_ONLY} is asked for'
+        return (
+            f'its volume "{source}" is requested as writable, but the access mode is {READER_ONLY}'
+        )
     for other in others():
         if _writes(snapshot, other, job.namespace, source, alone=access != SINGLE_WRITER):
             leaves = ", which is stopping" if stopping(other) else ""
-            return (
-                f'its volume "{source}" is written by allocation {other.id} of job "{other.job_id}"'
-                f"{leaves}"
-            )
+            return f'its volume "{source}" is in use for writing by allocation {other.id} of job "{other.job_id}"{leaves}'
     return ""
 
 
@@ -243,7 +243,7 @@ def _writes(
 
 
 class PlanVolumes:
-    """Whether the volumes of what a plan places are still to be had; for the re-check on the newest state."""
+    """Rechecks against the latest state that the volumes for a plan's placements are still available."""
 
     def __init__(self, snapshot: Snapshot, plan: Plan) -> None:
         self._snapshot = snapshot

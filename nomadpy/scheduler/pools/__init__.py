@@ -1,1 +1,1 @@
-"""Decide when the nodes of a pool are added and removed."""
+"""Decide when to add nodes to a pool and when to remove them."""

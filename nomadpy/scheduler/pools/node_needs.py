@@ -1,7 +1,7 @@
-"""How many nodes a pool lacks, and which ones it can spare. Pure.
+"""Compute how many more nodes a pool needs, and which nodes it can spare. Pure.
 
-The real scheduler answers both on a copy of the state, so constraints, ports, devices, quotas and system jobs count
-exactly as they will when the nodes come or go.
+Both answers come from running the real scheduler on a copy of the state, so constraints, ports, devices, quotas,
+and system jobs are accounted for exactly as they will be when the nodes join or leave.
 """
 
 from __future__ import annotations

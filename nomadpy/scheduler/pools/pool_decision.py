@@ -1,4 +1,4 @@
-"""Decide the next step in the scaling of a node pool. Pure."""
+"""Decide the next scaling step for a node pool. Pure."""
 
 from __future__ import annotations
 
@@ -60,9 +60,9 @@ def _keep_needed_node(pool: Pool, entropy: Entropy) -> Step | None:
     if node is None or node.status != "ready" or taken_over(node, removal):
         return None
     if len(pool.present) <= pool.rules.min:
-        return cancel_drain(pool, node, "the pool would be below its minimum")
+        return cancel_drain(pool, node, "the pool would drop below its minimum size")
     if _wanted_by_blocked_work(pool, node, entropy):
-        return cancel_drain(pool, node, "blocked work needs it")
+        return cancel_drain(pool, node, "blocked allocations need it")
     return None
 
 
@@ -81,7 +81,7 @@ def _grow(pool: Pool, entropy: Entropy) -> Step | None:
     else:
         # The id stays, so that a broken image does not lead to ever more machines.
         addition = replace(last, phase="asking", count=pool.joined(last) + count)
-    return pool.step(f"asking to add {count}: {why}", "add", addition=addition)
+    return pool.step(f"requesting {count} more: {why}", "add", addition=addition)
 
 
 def _replace_missing(pool: Pool, entropy: Entropy) -> Step | None:
@@ -97,15 +97,15 @@ def _replace_missing(pool: Pool, entropy: Entropy) -> Step | None:
     if not count:
         return None
     addition = replace(last, phase="asking", count=last.count + count)
-    message = f"asking to add {count}: {missing} did not join, and {why}"
+    message = f"requesting {count} more: {missing} did not join, and {why}"
     return pool.step(message, "add", error=True, addition=addition)
 
 
 def _needed(pool: Pool, most: int, entropy: Entropy) -> tuple[int, str]:
     """How many more nodes the pool needs, up to `most`, and why."""
     return max(
-        (min(most, pool.rules.min - len(pool.present)), "the pool is below its minimum"),
-        (_lacking(pool, most, entropy), "work is blocked"),
+        (min(most, pool.rules.min - len(pool.present)), "the pool is below its minimum size"),
+        (_lacking(pool, most, entropy), "allocations are waiting for capacity"),
     )
 
 
@@ -162,7 +162,7 @@ def _shrink(
         node_name=node.name,
         until=now_ns + rules.drain_timeout_ns,
     )
-    message = f"draining {node.name}: {loads[node.id]:.0%} of it is allocated"
+    message = f"draining {node.name}: only {loads[node.id]:.0%} allocated"
     return pool.step(message, "drain", node, removal=removal), since
 
 

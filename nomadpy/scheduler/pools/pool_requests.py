@@ -1,10 +1,12 @@
-"""Take a request to add or remove nodes through its phases. Pure; pool_decision.py says when one begins.
+"""Advance a request to add or remove nodes through its phases. Pure; pool_decision.py decides when to start one.
 
-    addition: asking -> joining -> done, or failed
-    removal:  draining -> asking -> leaving -> done; a failure goes back to asking
+Addition: asking -> joining -> done or failed.
 
-Each phase is in the log before it is acted on. So the script is called at least once for a request, always with its id.
-An addition keeps its id until all its machines have joined, so those that never join count against the pool's maximum.
+Removal: draining -> asking -> leaving -> done. A failure returns to asking.
+
+Each phase is committed to the log before it is acted on, so the script is called at least once per request, always
+with the request's ID. An addition keeps its ID until all of its machines have joined, so machines that never join
+count toward the pool's maximum.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ LONGEST_BACKOFF_NS = 1800 * _S
 
 
 class PoolRules(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings of one pool; config/autoscaler.py explains them."""
+    """The settings for one pool, documented in config/autoscaler.py."""
 
     name: str
     command: tuple[str, ...]
@@ -47,9 +49,10 @@ Action = Literal["", "add", "remove", "drain", "undrain", "purge"]
 
 
 class Step(msgspec.Struct, frozen=True):
-    """The next state, whose newest event describes the step.
+    """The next state, whose latest event describes the step.
 
-    action: add and remove call the script once the state is written; the others change `node` in the same entry.
+    action: `add` and `remove` call the script after the state is written; the others update `node` in the same log
+    entry.
     """
 
     scaling: PoolScaling
@@ -58,7 +61,7 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class Pool:
-    """One pool at one moment. present: its nodes that are not down."""
+    """A pool at one point in time. `present` lists its nodes that are not down."""
 
     def __init__(self, snapshot: Snapshot, rules: PoolRules, now_ns: int) -> None:
         self.snapshot = snapshot
@@ -110,9 +113,9 @@ def continue_addition(pool: Pool) -> Step | None:
         after = pool.after_cooldown()
         return pool.step(told, addition=None, add_after=after, remove_after=after)
     if addition.phase == "asking":
-        return pool.step("asking again: the outcome of the last call is unknown", "add")
+        return pool.step("retrying the request: the outcome of the last attempt is unknown", "add")
     if addition.phase == "joining" and pool.now_ns >= addition.until:
-        why = f"only {told} within node_timeout: the others count against max until you delete them"
+        why = f"only {told} within node_timeout; the rest count toward max until you delete them"
         # A script that makes working nodes is asked again without a growing pause.
         return _addition_failed(pool, replace(addition, failures=0) if joined else addition, why)
     return None
@@ -135,7 +138,7 @@ def continue_removal(pool: Pool) -> Step | None:
         return pool.step(f"{name} was purged", removal=None, remove_after=pool.after_cooldown())
     if taken_over(node, removal) or node.node_pool != pool.rules.name:
         return pool.step(
-            f"{name} stays: an operator changed it",
+            f"keeping {name}: an operator modified it",
             removal=None,
             remove_after=pool.after_cooldown(),
         )
@@ -146,7 +149,7 @@ def continue_removal(pool: Pool) -> Step | None:
     if not empty:
         overdue = due and removal.phase == "draining"
         return (
-            cancel_drain(pool, node, "it was not empty within drain_timeout", error=True)
+            cancel_drain(pool, node, "it did not finish draining within drain_timeout", error=True)
             if overdue
             else None
         )
@@ -154,7 +157,9 @@ def continue_removal(pool: Pool) -> Step | None:
         return _leaving(pool, removal, node)
     if removal.phase == "draining" or due:
         asking = replace(removal, phase="asking", until=0)
-        return pool.step(f"{name} is drained: asking to remove it", "remove", node, removal=asking)
+        return pool.step(
+            f"{name} is drained; requesting its removal", "remove", node, removal=asking
+        )
     return None
 
 
@@ -178,7 +183,7 @@ def _leaving(pool: Pool, removal: NodeRemoval, node: Node) -> Step | None:
     if node.status == "down":
         model = replace(node, secret_id="", events=None)
         return pool.step(
-            f"{node.name} is removed",
+            f"{node.name} was removed",
             "purge",
             node,
             removal=None,
@@ -186,7 +191,7 @@ def _leaving(pool: Pool, removal: NodeRemoval, node: Node) -> Step | None:
             remove_after=pool.after_cooldown(),
         )
     if pool.now_ns >= removal.until:
-        return _removal_failed(pool, removal, f"{node.name} is not down within node_timeout")
+        return _removal_failed(pool, removal, f"{node.name} did not go down within node_timeout")
     return None
 
 
@@ -204,7 +209,7 @@ def _removal_failed(pool: Pool, removal: NodeRemoval, why: str) -> Step:
 def cancel_drain(pool: Pool, node: Node, why: str, *, error: bool = False) -> Step:
     """Give up a removal for which the script was not yet called."""
     return pool.step(
-        f"{node.name} stays: {why}",
+        f"keeping {node.name}: {why}",
         "undrain",
         node,
         error=error,
@@ -219,16 +224,18 @@ def after_script(pool: Pool, action: Action, failure: str) -> Step | None:
     until = pool.now_ns + pool.rules.node_timeout_ns
     if action == "add" and addition is not None:
         if failure:
-            return _addition_failed(pool, addition, f"adding failed: {failure}")
+            return _addition_failed(pool, addition, f"failed to add nodes: {failure}")
         return pool.step(
             "waiting for the nodes to join",
             addition=replace(addition, phase="joining", until=until),
         )
     if action == "remove" and removal is not None:
         if failure:
-            return _removal_failed(pool, removal, f"removing {removal.node_name} failed: {failure}")
+            return _removal_failed(
+                pool, removal, f"failed to remove {removal.node_name}: {failure}"
+            )
         return pool.step(
-            f"waiting for {removal.node_name} to be down",
+            f"waiting for {removal.node_name} to go down",
             removal=replace(removal, phase="leaving", until=until),
         )
     return None

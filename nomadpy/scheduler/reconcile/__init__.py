@@ -1,1 +1,1 @@
-"""Compare the allocations that a job has with those that it should have."""
+"""Reconcile a job's actual allocations with its desired allocations."""

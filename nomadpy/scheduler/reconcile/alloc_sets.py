@@ -1,6 +1,6 @@
-"""Sort a group's allocations by their condition: still good, to migrate, lost, failed, disconnected.
+"""Classify a group's allocations: keep, migrate, lost, failed, or disconnected.
 
-For service and batch jobs. Each allocation is in at most one set; those in none no longer matter.
+Applies to service and batch jobs. Each allocation is in at most one set; the rest are ignored.
 """
 
 from __future__ import annotations
@@ -23,12 +23,13 @@ from nomadpy.scheduler.snapshot import Snapshot
 
 
 class AllocSets(msgspec.Struct):
-    """A group's allocations in the order of their names.
+    """A group's allocations, sorted by name.
 
-    kept: fill their place: running, done (batch), or failed without a replacement being due. migrating: to be moved.
-    lost: their node is gone. failed_now: to be replaced now. failed_later: fill their place until the time given.
-    disconnecting: their node is not reachable, to be marked unknown. unknown: marked, and replaced or to be replaced.
-    reconnected: superseded since a node came back; to be stopped.
+    kept: still occupy their slot because they are running, complete (batch), or failed with no replacement due.
+    migrating: to be moved. lost: their node is gone. failed_now: to be replaced now. failed_later: occupy their
+    slot until the given time. disconnecting: their node is unreachable, so they will be marked unknown. unknown:
+    already marked, and replaced or due to be. reconnected: superseded after a node reconnected, so they will be
+    stopped.
     """
 
     kept: list[Allocation] = []
@@ -42,7 +43,10 @@ class AllocSets(msgspec.Struct):
 
 
 class Disconnect(msgspec.Struct, frozen=True):
-    """How a group treats a node that is not reachable. lost_after_ns: None when it counts as lost at once."""
+    """How a group handles an unreachable node.
+
+    `lost_after_ns` is None if allocations are considered lost immediately.
+    """
 
     lost_after_ns: int | None
     replace: bool

@@ -1,8 +1,8 @@
-"""The canaries of a group: which exist, which are no longer needed, and the names of further ones.
+"""Track a group's canaries: which exist, which are no longer needed, and what to name new ones.
 
-A canary is an allocation of the new version beside those of the old one. Until the group is promoted, nothing else of
-the new version is placed; then the old allocations with the canaries' names are stopped first. Promotion is not
-decided here.
+A canary is an allocation of the new version that runs alongside the old version. Nothing else from the new version
+is placed until the group is promoted; then the old allocations that share the canaries' names are stopped first.
+Promotion is decided elsewhere.
 """
 
 from __future__ import annotations
@@ -22,9 +22,10 @@ AUTO_PROMOTION = "Deployment is running pending automatic promotion"
 
 
 class CanarySet(msgspec.Struct):
-    """A group's canaries. present: by name; canarying: they wait to be promoted, and all else waits for that.
+    """A group's canaries.
 
-    failed: to be replaced now, by canaries.
+    present: sorted by name. canarying: they are awaiting promotion, which blocks the rest of the update. failed: to
+    be replaced now with new canaries.
     """
 
     present: list[Allocation] = []

@@ -1,4 +1,4 @@
-"""Descriptions that allocations and deployments get from a scheduling pass; users and programs read them."""
+"""Status descriptions that the scheduler sets on allocations and deployments. Both users and programs read them."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The deployment of a service job within one scheduling pass: which one is current, what it allows, and how it ends.
+"""Manage a service job's deployment during one scheduling pass: which one is current, what it allows, and how it finishes.
 
-Not here: deployments of system jobs (system_rollout.py); when a deployment fails (server/leader/deployment_watcher.py).
+See system_rollout.py for system jobs, and server/leader/deployment_watcher.py for failure detection.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ def is_deployed(job: Job, group: TaskGroup) -> bool:
 
 
 class GroupRollout:
-    """Follows the deployment of one job from group to group, and writes its changes into the pass's result.
+    """Tracks one job's deployment across its groups, and records changes in the pass's result.
 
-    current: the deployment of the job's version. old: the one before it. retried: the id of the failed deployment whose
-    work this pass begins anew, "" none.
+    current: the deployment for the job's version. old: the previous deployment. retried: the ID of the failed
+    deployment that this pass retries, or "".
     """
 
     def __init__(

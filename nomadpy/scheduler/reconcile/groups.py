@@ -1,7 +1,6 @@
-"""Compare the allocations of a service or batch job with those it should have: stops, updates and places to fill.
+"""Reconcile a service or batch job's allocations, producing stops, updates, and placements.
 
-Out:     descriptions of what to do; nothing here chooses a node.
-Not here: where placements go (placement/group_placer.py); carrying out the result (service.py).
+The result only describes the work. placement/group_placer.py chooses nodes, and service.py builds the plan.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ from nomadpy.scheduler.snapshot import Snapshot
 
 
 class GroupReconciler:
-    """Compares one job with its allocations, group by group."""
+    """Reconciles one job with its allocations, one group at a time."""
 
     def __init__(
         self,

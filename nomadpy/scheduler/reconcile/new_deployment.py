@@ -1,4 +1,4 @@
-"""Create the deployment of a job's version, with a state for each group that is rolled out. Pure."""
+"""Create the deployment for a job version, with a state for each group being rolled out. Pure."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Compare the allocations of a system or sysbatch job on each node with those it should have there.
+"""Reconcile a system or sysbatch job's allocations on each node.
 
-An ineligible node keeps its allocations and gets no new ones. On a node that the job no longer matches (datacenter,
-pool, constraints) they are stopped.
+An ineligible node keeps its allocations but gets no new ones. Allocations are stopped on nodes that no longer match
+the job's datacenters, node pool, or constraints.
 """
 
 from __future__ import annotations
@@ -29,7 +29,10 @@ TAINTED = "alloc not needed as node is tainted"
 
 
 class NodePlace(msgspec.Struct, frozen=True):
-    """A group to start on a node. previous: the ended or stopping allocation that it follows, if any; rescheduled: which had failed."""
+    """A group to start on a node.
+
+    previous: the terminal or stopping allocation that it replaces, if any. rescheduled: that allocation failed.
+    """
 
     group: str
     node_id: str
@@ -38,9 +41,9 @@ class NodePlace(msgspec.Struct, frozen=True):
 
 
 class NodeWork(msgspec.Struct):
-    """What is to be done, in the order of nodes and groups. The dicts count by group, for annotations.
+    """The work to do, ordered by node and group. The dicts hold per-group counts for plan annotations.
 
-    failed: allocations that have failed and are not replaced now. later: of these, the ones to be replaced at a time.
+    failed: failed allocations that are not being replaced now. later: the subset scheduled for later replacement.
     """
 
     stops: list[AllocStop] = []

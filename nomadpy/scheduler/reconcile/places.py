@@ -1,4 +1,4 @@
-"""List the places of a group that need an allocation: replacements first, then new ones with free indexes."""
+"""List the slots in a group that need an allocation: replacements first, then new slots with unused indexes."""
 
 from __future__ import annotations
 

@@ -13,12 +13,13 @@ from nomadpy.models.plan import AllocStop, DeploymentStatusUpdate
 
 
 class Placement(msgspec.Struct, frozen=True, gc=False):
-    """A place to fill. previous: the allocation that the new one follows.
+    """A slot to fill.
 
-    replaces: `previous` runs on until this placement is found a node, and is stopped with it (a destructive update).
-    rescheduled: `previous` failed, and the attempt counts. canary: of the new version, beside the old one.
-    downgrade: of the version that was last promoted, since the group waits for its canaries.
-    former: of the version of `previous`, since the present one waits for what it depends on.
+    previous: the allocation being replaced. replaces: `previous` keeps running until this placement finds a node,
+    and is stopped in the same plan (a destructive update). rescheduled: `previous` failed, and this counts as an
+    attempt. canary: runs the new version alongside the old one. downgrade: runs the last promoted version, because
+    the group is waiting on its canaries. former: runs the same version as `previous`, because the current version
+    is waiting on its dependencies.
     """
 
     name: str
@@ -32,7 +33,7 @@ class Placement(msgspec.Struct, frozen=True, gc=False):
 
 
 class Reconciled(msgspec.Struct):
-    """What the difference between wanted and present comes to."""
+    """The changes needed to bring the actual state to the desired state."""
 
     stops: list[AllocStop] = []
     in_place: list[Allocation] = []

@@ -1,4 +1,4 @@
-"""Whether and when a failed allocation is replaced: attempts, intervals and growing delays."""
+"""Decide whether and when to reschedule a failed allocation, based on attempts, intervals, and backoff."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _MAX_EVENTS = 40
 
 
 class Reschedule(NamedTuple):
-    """eligible: the policy allows a replacement, at `when_ns`."""
+    """A reschedule decision. If `eligible` is set, the policy allows a replacement at `when_ns`."""
 
     eligible: bool
     when_ns: int

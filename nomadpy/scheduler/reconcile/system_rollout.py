@@ -1,10 +1,10 @@
-"""Roll out a new version of a system job over its nodes: the deployment, its canaries, and the nodes changed at a time.
+"""Roll out a new version of a system job: its deployment, its canaries, and how many nodes to update at a time.
 
-A node's allocation is replaced on that node, so a canary takes the place of the old version there. `canary` of a
-system job is a percentage of its nodes. Jobs of type sysbatch have no deployments.
+An allocation is replaced on the same node, so a canary displaces the old version there. For system jobs, `canary`
+is a percentage of the job's nodes. sysbatch jobs have no deployments.
 
-Out:     the deployment as it is after the pass, and for each group the allocations to replace now.
-Not here: which allocations each node should have (nodes.py); promotion (the API).
+Produces the updated deployment and, for each group, the allocations to replace now. nodes.py decides which
+allocations each node should have, and the API handles promotion.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from nomadpy.scheduler.snapshot import Snapshot
 
 
 class Rollout:
-    """The deployment of one pass."""
+    """The deployment during one pass."""
 
     def __init__(
         self,

@@ -1,1 +1,1 @@
-"""Decide how many allocations a task group has: by its scaling policy, and when its job is registered anew."""
+"""Decide a task group's count, both from its scaling policy and when its job is re-registered."""

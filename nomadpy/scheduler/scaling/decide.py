@@ -1,9 +1,9 @@
-"""Decide whether a task group is scaled, from what its policy's checks measured. Pure.
+"""Decide whether to scale a task group, based on its policy's check results. Pure.
 
-Of several checks the highest count wins, as with Nomad's autoscaler. A scale-out follows at once. A scale-in follows only
-when all evaluations of one cool-down asked for less, and then goes to the highest count among them; so a value that moves
-up and down does not move the group with it. Who evaluates a policy for the first time, such as a new leader, knows no
-earlier evaluations and waits for so long.
+With multiple checks, the highest count wins, as in the Nomad Autoscaler. Scaling out is immediate. Scaling in
+happens only if every evaluation during the cooldown wanted a lower count, and it uses the highest of those counts,
+so a fluctuating metric does not cause flapping. A server that evaluates a policy for the first time, such as a new
+leader, has no history and waits a full cooldown.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ import msgspec
 from nomadpy.scheduler.scaling.policy import Check, Policy
 from nomadpy.scheduler.scaling.strategies import Measurement
 
-_STAYS_LOW = "waiting whether the load stays low"
+_STAYS_LOW = "waiting to see if the load stays low"
 
 
 class Bounds(msgspec.Struct, frozen=True):
-    """The smallest and the largest count that the group may have."""
+    """The group's minimum and maximum count."""
 
     min: int
     max: int
@@ -30,21 +30,24 @@ class Bounds(msgspec.Struct, frozen=True):
 
 
 class Scaled(msgspec.Struct, frozen=True):
-    """When the group's count was last changed by a scaling, and whether it grew."""
+    """When the group was last scaled, and whether it scaled up."""
 
     at_ns: int
     up: bool
 
 
 class Use(msgspec.Struct, frozen=True):
-    """Connections to the group's services, as proxies report them; waiting: because there is no allocation."""
+    """Connections to the group's services, as reported by proxies.
+
+    `waiting` counts those that are waiting for an allocation.
+    """
 
     connections: int = 0
     waiting: int = 0
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """What a check brought: a measurement, or the error of its source."""
+    """A check's result: a measurement, or an error from its source."""
 
     check: Check
     found: Measurement | None = None
@@ -52,9 +55,9 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Seen(msgspec.Struct, frozen=True):
-    """Earlier evaluations, oldest first: when, and which count they asked for, as far as that still matters.
+    """Earlier evaluations that are still relevant, oldest first, each with its time and desired count.
 
-    since_ns: when the first was.
+    since_ns: the time of the first evaluation.
     """
 
     since_ns: int = 0
@@ -62,10 +65,11 @@ class Seen(msgspec.Struct, frozen=True):
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
-    """count: what the group should have now; its present count when nothing is to be done.
+    """A scaling decision.
 
-    wanted: what the checks ask for, within the bounds. why: their reason. held: why the count is not the wanted one.
-    until_ns: when that may end, 0 unknown. deciding: the name of the check that was followed.
+    count: the count that the group should have now, which is its current count if nothing changes. wanted: the
+    count that the checks recommend, clamped to the bounds. why: their reason. held: why `count` differs from
+    `wanted`. until_ns: when the hold may end, or 0 if unknown. deciding: the name of the winning check.
     """
 
     count: int
@@ -77,7 +81,7 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Advised(msgspec.Struct, frozen=True):
-    """count: -1 without advice."""
+    """A check's recommendation. `count` is -1 if it has none."""
 
     count: int
     why: str
@@ -91,7 +95,7 @@ def wake(
     first = bounds.within(1)
     if count or not use.waiting or not first:
         return None
-    noun = "connection waits" if use.waiting == 1 else "connections wait"
+    noun = "connection is waiting" if use.waiting == 1 else "connections are waiting"
     why = f"{use.waiting} {noun} for an allocation"
     return Verdict(count=first, wanted=first, why=why), _remember(seen, policy, now_ns, first)
 
@@ -135,7 +139,7 @@ def decide(
         if not unsure or not count:
             return steady, seen
         lacks = f'check "{failed[0].check.name}" failed' if failed else "a check has no value yet"
-        return _held(steady, f"{lacks}, so nothing is taken away"), seen
+        return _held(steady, f"{lacks}, so the group is not scaled down"), seen
     free_ns = _free_ns(policy, last)
     if now_ns < free_ns:
         return _held(steady, "cooling down", free_ns), seen
@@ -156,7 +160,7 @@ def _scale_in(policy: Policy, steady: Verdict, seen: Seen, now_ns: int) -> Verdi
         return _held(steady, _STAYS_LOW, latest_ns + window_ns)
     why = steady.why
     if highest > steady.wanted:
-        why += f"; up to {highest} were wanted during the cool-down"
+        why += f"; the desired count peaked at {highest} during the cooldown"
     return msgspec.structs.replace(steady, count=highest, why=why)
 
 
@@ -189,7 +193,7 @@ def _highest(results: Sequence[Result], count: int) -> _Advised:
         said = -1 if advice.count is None else advice.count
         name = result.check.group or f"\0{number}"
         groups.setdefault(name, []).append(_Advised(said, advice.why, result.check.name))
-    best = _Advised(-1, "no check has measured anything", "")
+    best = _Advised(-1, "no check has reported a value", "")
     for rows in groups.values():
         # Checks of a group are alternatives. When none of them has advice, it stands for the present count.
         one = max(rows, key=lambda row: row.count)

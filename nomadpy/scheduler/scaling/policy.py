@@ -1,9 +1,9 @@
-"""Read the `policy` block of a group's `scaling` block, in the form that Nomad's autoscaler defines. Pure.
+"""Parse the `policy` block in a group's `scaling` block, using the Nomad Autoscaler's format. Pure.
 
-In:   the block as the API carries it, `{"check": [{"cpu": [{"query": ..., "strategy": [{"target-value": [{...}]}]}]}]}`.
-Out:  a Policy, or every fault of the block.
+Takes the block in API form, `{"check": [{"cpu": [{"query": ..., "strategy": [{"target-value": [{...}]}]}]}]}`, and
+returns a Policy or all of the block's errors.
 
-Source of names and defaults: the documentation of Nomad's autoscaler, "Scaling Policies" and its strategy plugins.
+Names and defaults come from the Nomad Autoscaler documentation: "Scaling Policies" and the strategy plugins.
 """
 
 from __future__ import annotations
@@ -45,10 +45,11 @@ _CHECK = {
 
 
 class Check(msgspec.Struct, frozen=True, kw_only=True):
-    """One value that is measured, and what follows from it.
+    """A metric to measure and the strategy to apply to it.
 
-    group: checks of one group are alternatives: those without advice are left out. on_error: fail, ignore, or "" for the
-    policy's. window_ns: how far back a source with a history looks, 0 for its present value alone; offset_ns: up to when.
+    group: checks in the same group are alternatives, so those with no recommendation are ignored. on_error: fail,
+    ignore, or "" to use the policy's setting. window_ns: how far back to query a source that has history, or 0 for
+    the current value only. offset_ns: how long ago the window ends.
     """
 
     name: str
@@ -62,7 +63,7 @@ class Check(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
-    """When a group is looked at, and by which checks. cooldown_up_ns: after a scale-out."""
+    """How often a group is evaluated, and with which checks. `cooldown_up_ns` applies after scaling out."""
 
     checks: tuple[Check, ...]
     interval_ns: int
@@ -71,7 +72,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Read(msgspec.Struct, frozen=True, kw_only=True):
-    """A policy as it was read. faults: with any, it must not be used. ignored: settings that nobody knows."""
+    """A parsed policy. faults: its errors; if there are any, it must not be used. ignored: unknown settings."""
 
     policy: Policy
     faults: list[str]
@@ -79,7 +80,7 @@ class Read(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Defaults(msgspec.Struct, frozen=True, kw_only=True):
-    """For policies that do not say it. The values are those of Nomad's autoscaler."""
+    """Defaults for settings that a policy omits. They match the Nomad Autoscaler's."""
 
     interval_ns: int = 10_000_000_000
     cooldown_ns: int = 300_000_000_000
@@ -103,7 +104,7 @@ def read_policy(
     checks: list[Check] = []
     found = list(labelled(block.get("check")))
     if len(found) > MAX_CHECKS:
-        faults.append(f"has {len(found)} checks, {MAX_CHECKS} is the most")
+        faults.append(f"has {len(found)} checks, but the limit is {MAX_CHECKS}")
         found = []
     known = tuple(sources)
     for name, body in found:
@@ -117,7 +118,7 @@ def read_policy(
         if check is not None:
             checks.append(check)
     names = [check.name for check in checks]
-    faults += [f'two checks are called "{n}"' for n in sorted(set(names)) if names.count(n) > 1]
+    faults += [f'duplicate check name "{n}"' for n in sorted(set(names)) if names.count(n) > 1]
     policy = Policy(
         checks=tuple(checks),
         interval_ns=interval_ns,
@@ -145,20 +146,20 @@ def _check(
     if sources and source not in sources:
         offered = ", ".join(sorted(sources))
         faults.append(
-            f'no source is called "{source}"; there are {offered}. The servers\' configuration names more of them: '
-            f'server {{ autoscaler {{ apm "{source}" {{ ... }} }} }}'
+            f'unknown source "{source}"; available: {offered}. To add one, configure it '
+            f'on the servers: server {{ autoscaler {{ apm "{source}" {{ ... }} }} }}'
         )
     query = _text(body, "query", faults)
     if len(query) > MAX_QUERY:
-        faults.append(f"the query has {len(query)} characters, {MAX_QUERY} is the most")
+        faults.append(f"the query is {len(query)} characters long, but the limit is {MAX_QUERY}")
     strategies = list(labelled(body.get("strategy")))
     if len(strategies) != 1:
-        faults.append(f"needs one strategy block, and has {len(strategies)}")
+        faults.append(f"requires exactly one strategy block; found {len(strategies)}")
         return None, faults
     strategy, wrong = read_strategy(*strategies[0])
     faults += wrong
     if not body.get("query") and strategy is not None and strategy.measures:
-        faults.append("needs a query")
+        faults.append("requires a query")
     window_ns = (
         0
         if body.get("query_window") == "instant"
@@ -187,7 +188,7 @@ def unknown_settings(body: Mapping[str, Any], known: Collection[str], where: str
     """A sentence for each setting of a block that is not known."""
     place = f"{where}: " if where else ""
     return [
-        f'{place}there is no setting "{name}". {did_you_mean(name, sorted(known))}'.rstrip()
+        f'{place}unknown setting "{name}". {did_you_mean(name, sorted(known))}'.rstrip()
         for name in body
         if name not in known and name != "schedule"
     ]
@@ -197,7 +198,7 @@ def _text(body: Mapping[str, Any], name: str, faults: list[str]) -> str:
     value = body.get(name)
     if value is None or isinstance(value, str):
         return value or ""
-    faults.append(f"{name} must be a text, not {value!r}"[:200])
+    faults.append(f"{name} must be a string, not {value!r}"[:200])
     return ""
 
 
@@ -223,6 +224,6 @@ def read_duration(
         faults.append(f'{name} must be a duration such as "30s", not {str(value)[:80]!r}')
         return default
     if not low <= found <= MAX_DURATION_NS:
-        faults.append(f"{name} must be between {low // 1_000_000_000}s and a year, not {value}")
+        faults.append(f"{name} must be between {low // 1000000000}s and one year, not {value}")
         return default
     return found

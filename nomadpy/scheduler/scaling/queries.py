@@ -1,6 +1,6 @@
-"""Read the queries of checks: `<operation>_<metric>`, as Nomad's autoscaler has them, and `/<name>` where one is needed. Pure.
+"""Parse check queries: `<operation>_<metric>`, as in the Nomad Autoscaler, plus `/<name>` where needed. Pure.
 
-`avg` is for one running allocation of the group, so that strategies which divide by the count work; `sum` is the whole.
+`avg` is per running allocation, which suits strategies that divide by the count; `sum` is the group total.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ PROMETHEUS = "prometheus"
 
 
 class Kind(msgspec.Struct, frozen=True):
-    """What a driver measures. name: what stands for a name; "" none. needed: whether there must be one."""
+    """A metric that a driver provides.
+
+    name: the placeholder for its name argument, or "" if it has none. needed: whether the name is required.
+    """
 
     metrics: tuple[str, ...]
     operations: tuple[str, ...] = ("avg", "sum")
@@ -38,7 +41,7 @@ BUILT_IN = ("nomad-apm", "proxy", "dispatch")
 
 
 class Query(msgspec.Struct, frozen=True):
-    """name: of a service, a job or a place in a document."""
+    """A parsed query. `name` is a service, a job, or a path within a document."""
 
     operation: str
     metric: str
@@ -59,7 +62,7 @@ def read_query(driver: str, text: str) -> Query:
     ):
         raise ValueError(f'the query "{text[:80]}" is not one of {_forms(kind)}')
     if kind.needed and not name:
-        raise ValueError(f'the query "{text[:80]}" needs a name: {_forms(kind)}')
+        raise ValueError(f'the query "{text[:80]}" requires a name: {_forms(kind)}')
     return Query(operation, metric, name)
 
 

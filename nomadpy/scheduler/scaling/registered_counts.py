@@ -1,8 +1,8 @@
-"""Decide which counts a job gets when it is registered again after it was scaled. Pure.
+"""Decide a job's counts when it is re-registered after being scaled. Pure.
 
-A job file says with how many allocations a group begins. Where an enabled scaling policy decides from then on, running the
-file again keeps what the group was scaled to, unless the file's own count was changed. For this a policy remembers the
-file's count while the group has another one (`file_count`).
+A job file sets a group's initial count. If an enabled scaling policy manages the group, rerunning the file keeps
+the scaled count unless the count in the file has changed. To detect that, the policy stores the file's count
+(`file_count`) whenever the group's count differs from it.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from nomadpy.models.scaling import ScalingEvent, ScalingPolicy
 
 
 class Wishes(msgspec.Struct, frozen=True, kw_only=True):
-    """What the request says of counts.
+    """What the request specifies about counts.
 
-    preserve: True keeps what runs, False takes what the request says, None leaves it to the group's policy.
-    given: the groups for which the request has a count of its own; the others begin with their policy's minimum.
-    from_file: the request comes with the text of a job file. Without, it may be a stored job that was read and changed, and
-    says the scaled count because it is the stored one.
+    preserve: True keeps the current counts, False uses the request's, and None defers to each group's policy.
+    given: the groups that have an explicit count in the request; the others start at their policy's minimum.
+    from_file: the request includes job file source. Otherwise, it may be a stored job that was read and modified,
+    whose count is simply the scaled count.
     """
 
     preserve: bool | None = None
@@ -30,7 +30,10 @@ class Wishes(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Counted(msgspec.Struct, frozen=True, kw_only=True):
-    """The job with its counts. lost: sentences on scaled counts that change. kept: on those that stay."""
+    """The job with its final counts.
+
+    lost: messages about scaled counts that change. kept: messages about those that are preserved.
+    """
 
     job: Job
     lost: list[str] = []
@@ -68,8 +71,8 @@ def settle(
                 lost.append(f"{title}: count {old.count} -> {count} because {reason}")
             elif count != group.count:
                 kept.append(
-                    f"{title}: keeps the count {count} that it was scaled to; -preserve-counts=false gives it "
-                    f"the {group.count} of the job file"
+                    f"{title}: keeping the scaled count of {count}; use -preserve-counts=false "
+                    f"to apply the job file's count of {group.count}"
                 )
         said = group.count
         if not wishes.from_file and said == old.count:
@@ -95,21 +98,24 @@ def _count(group: TaskGroup, old: TaskGroup, wishes: Wishes, *, stopped: bool) -
             return group.count, "the job was stopped"
         if policy is None or not policy.enabled:
             return group.count, (
-                f"the job file says {group.count}, and no enabled scaling policy keeps the count; "
-                "-preserve-counts does"
+                f"the job file specifies {group.count} and the group has no enabled "
+                "scaling policy; use -preserve-counts to keep the current count"
             )
         if group.name in wishes.given and _changed(group, old):
             return group.count, (
-                f"the job file's own count changed from {_file_count(old)} to {group.count}"
+                f"the count in the job file changed from {_file_count(old)} to {group.count}"
             )
     elif not wishes.preserve:
-        return group.count, f"the job file says {group.count}, and counts are not to be preserved"
+        return (
+            group.count,
+            f"the job file specifies {group.count} and counts are not being preserved",
+        )
     if policy is None:
         return old.count, ""
     if old.count > policy.max:
-        return policy.max, f"{policy.max} is the maximum of the scaling policy"
+        return policy.max, f"the scaling policy's maximum is {policy.max}"
     if old.count < policy.min:
-        return policy.min, f"{policy.min} is the minimum of the scaling policy"
+        return policy.min, f"the scaling policy's minimum is {policy.min}"
     return old.count, ""
 
 

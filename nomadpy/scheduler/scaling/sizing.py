@@ -1,6 +1,6 @@
-"""From a task's `scaling "cpu"` or `scaling "mem"` block and its usage to a recommendation. Pure.
+"""Compute a resource recommendation from a task's usage and its `scaling "cpu"` or `scaling "mem"` block. Pure.
 
-Source of the strategies' names: the documentation of Dynamic Application Sizing in Nomad's autoscaler.
+Strategy names come from the Nomad Autoscaler's Dynamic Application Sizing documentation.
 """
 
 from __future__ import annotations
@@ -38,7 +38,10 @@ _DEFAULT_PERCENT = {CPU: 95.0, MEMORY: 100.0}
 
 
 class Sizing(msgspec.Struct, frozen=True, kw_only=True):
-    """A usable policy. percents: the percentile of each check, None for the mean. current: what the task asks for."""
+    """A valid sizing policy.
+
+    percents: each check's percentile, or None for the mean. current: the task's current request.
+    """
 
     policy_id: str
     current: int
@@ -58,7 +61,8 @@ def read_sizings(job: Job) -> tuple[dict[Target, Sizing], list[str]]:
             usable[target] = sizing
         _, _, group, task, resource = target
         notes += [
-            f'group "{group}": task "{task}": {resource} is not recommended: {f}' for f in faults
+            f'group "{group}": task "{task}": cannot recommend a value for {resource}: {f}'
+            for f in faults
         ]
     return usable, notes
 
@@ -69,15 +73,15 @@ def _read(job: Job, target: Target, policy: ScalingPolicy, faults: list[str]) ->
     if job.parent_id or job.periodic is not None or job.parameterized_job is not None:
         faults.append("periodic and parameterized jobs are not measured")
     if not current:
-        faults.append("the task asks for whole cores")
+        faults.append("the task reserves whole cores")
     least = max(policy.min, LEAST[resource])
     most = min(limit for limit in (policy.max, _memory_max(job, target), MOST) if limit > 0)
     if most < least:
-        faults.append(f"the lowest value allowed, {least}, is above the highest, {most}")
+        faults.append(f"the minimum ({least}) is greater than the maximum ({most})")
     faults += unknown_settings(block, ("check", "cooldown", "evaluation_interval", "target"), "")
     checks = list(labelled(block.get("check")))
     if len(checks) > MAX_CHECKS:
-        faults.append(f"the policy has {len(checks)} checks, {MAX_CHECKS} is the most")
+        faults.append(f"the policy has {len(checks)} checks, but the limit is {MAX_CHECKS}")
     percents = tuple(_percent(name, body, faults) for name, body in checks[:MAX_CHECKS])
     return Sizing(
         policy_id=policy.id,
@@ -106,11 +110,12 @@ def _percent(name: str, check: dict[str, Any], faults: list[str]) -> float | Non
             if given.replace(".", "", 1).isdecimal() and 0 < float(given) <= 100:
                 return float(given)
             faults.append(
-                f'check "{name}": percentile must be above 0 and at most 100, not {given[:40]!r}'
+                f'check "{name}": percentile must be greater than 0 and at most 100, not {given[:40]!r}'
             )
         case _:
             faults.append(
-                f'check "{name}" needs one strategy: app-sizing-percentile, app-sizing-max or app-sizing-avg'
+                f'check "{name}" requires exactly one strategy: app-sizing-percentile, '
+                "app-sizing-max, or app-sizing-avg"
             )
     return None
 

@@ -1,8 +1,8 @@
-"""From a measured value to the count that it asks for: the strategies of Nomad's autoscaler. Pure.
+"""The Nomad Autoscaler's strategies, which convert a measurement to a desired count. Pure.
 
-Source of names, defaults and formulas: the documentation of its strategy plugins. One difference: an average over
-allocations is extrapolated from those that were measured, not from the count, so allocations that still start do not make
-the group grow further.
+Names, defaults, and formulas come from its strategy plugin documentation, with one difference: an average is
+extrapolated from the allocations that were measured, not from the count, so allocations that are still starting do
+not trigger more scaling.
 """
 
 from __future__ import annotations
@@ -19,9 +19,10 @@ _ROUNDING = 1e-9
 
 
 class Measurement(msgspec.Struct, frozen=True, kw_only=True):
-    """What a source answered. points: values, the newest last; [] when there is nothing to measure yet.
+    """A source's response.
 
-    of: the value is an average over so many allocations of the group; None when it is not.
+    points: the values, oldest first, or [] if there is nothing to measure yet. of: the number of allocations that
+    the value is averaged over, or None if it is not an average.
     """
 
     points: tuple[float, ...]
@@ -29,14 +30,17 @@ class Measurement(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Advice(msgspec.Struct, frozen=True):
-    """count: None when the strategy has nothing to say. why: completes "because"."""
+    """A strategy's recommendation. count: None if it has none. why: a clause that follows "because"."""
 
     count: int | None
     why: str = ""
 
 
 class Strategy(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """What all strategies have in common. max_up, max_down: most allocations that one step adds or removes, 0 any number."""
+    """The base class for strategies.
+
+    `max_up` and `max_down` limit how many allocations one step adds or removes; 0 means no limit.
+    """
 
     max_up: int = 0
     max_down: int = 0
@@ -67,7 +71,10 @@ class Strategy(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class TargetValue(Strategy, frozen=True, kw_only=True, tag="target-value"):
-    """Keep the value at a target: it is assumed to halve when the count doubles. threshold: share by which it may differ."""
+    """Keeps a metric at a target, assuming that it halves when the count doubles.
+
+    `threshold` is the tolerated relative deviation.
+    """
 
     target: float
     threshold: float = 0.01
@@ -80,7 +87,7 @@ class TargetValue(Strategy, frozen=True, kw_only=True, tag="target-value"):
         """See Strategy."""
         value = found.points[-1]
         factor = value / self.target if self.target else value
-        why = f"{_number(value)} is measured and {self.target:g} is the target"
+        why = f"measured {_number(value)} against a target of {self.target:g}"
         if count == 0:
             return Advice(_up(factor), why)
         if abs(factor - 1) <= self.threshold:
@@ -93,9 +100,9 @@ class TargetValue(Strategy, frozen=True, kw_only=True, tag="target-value"):
 
 
 class Threshold(Strategy, frozen=True, kw_only=True, tag="threshold"):
-    """Take one step while the value is between two bounds. One of delta, percentage and value is given.
+    """Scales by one step while the metric is between two bounds. Exactly one of delta, percentage, or value is set.
 
-    needed: so many of the points must be in bounds; one suffices for a source that has no more.
+    needed: how many points must be within the bounds; one is enough if the source provides only one.
     """
 
     lower: float = -math.inf
@@ -115,8 +122,8 @@ class Threshold(Strategy, frozen=True, kw_only=True, tag="threshold"):
         inside = sum(self.lower <= point < self.upper for point in found.points)
         between = f"{self.lower:g} and {self.upper:g}"
         if inside < min(self.needed, len(found.points)):
-            return Advice(None, f"{_number(value)} is measured, not between {between}")
-        why = f"{_number(value)} is measured, between {between}"
+            return Advice(None, f"measured {_number(value)}, which is not between {between}")
+        why = f"measured {_number(value)}, which is between {between}"
         if self.delta is not None:
             return Advice(count + self.delta, why)
         if self.percentage is not None:
@@ -125,7 +132,7 @@ class Threshold(Strategy, frozen=True, kw_only=True, tag="threshold"):
 
 
 class FixedValue(Strategy, frozen=True, kw_only=True, tag="fixed-value"):
-    """Always the same count."""
+    """Always recommends the same count."""
 
     value: int
 
@@ -144,7 +151,7 @@ class FixedValue(Strategy, frozen=True, kw_only=True, tag="fixed-value"):
 
 
 class PassThrough(Strategy, frozen=True, kw_only=True, tag="pass-through"):
-    """The measured value is the count."""
+    """Uses the measured value as the count."""
 
     def text(self) -> str:
         """See Strategy."""
@@ -153,7 +160,7 @@ class PassThrough(Strategy, frozen=True, kw_only=True, tag="pass-through"):
     def wanted(self, found: Measurement, count: int) -> Advice:  # noqa: ARG002
         """See Strategy."""
         value = found.points[-1]
-        return Advice(int(max(-_MOST, min(value, _MOST))), f"{_number(value)} is measured")
+        return Advice(int(max(-_MOST, min(value, _MOST))), f"measured {_number(value)}")
 
 
 def _up(value: float) -> int:
@@ -168,7 +175,7 @@ def _number(value: float) -> str:
 
 
 class _Body:
-    """The settings of one strategy block; notes what is wrong."""
+    """Reads the settings in one strategy block and collects errors."""
 
     def __init__(self, values: Mapping[str, Any]) -> None:
         self._values = values
@@ -192,7 +199,7 @@ class _Body:
         if found is None:
             return None
         if found != int(found) or abs(found) > 1e9 or (low is not None and found < low):
-            least = "" if low is None else f" from {low} up"
+            least = "" if low is None else f" of at least {low}"
             self.faults.append(f"{name} must be a whole number{least}, not {found:g}")
             return None
         return int(found)
@@ -208,7 +215,7 @@ def _target_value(body: _Body) -> Strategy | None:
     target = body.number("target")
     tolerance = body.number("threshold")
     if target is None or target < 0:
-        body.faults.append("needs a target, a number from 0 up")
+        body.faults.append("requires a non-negative target")
         return None
     if tolerance is not None and tolerance < 0:
         body.faults.append("threshold must not be negative")
@@ -222,9 +229,9 @@ def _threshold(body: _Body) -> Strategy | None:
     delta, percentage = body.whole("delta"), body.number("percentage")
     value, needed = body.whole("value", 0), body.whole("within_bounds_trigger", 0)
     if lower is None and upper is None:
-        body.faults.append("needs a lower_bound or an upper_bound")
+        body.faults.append("requires lower_bound or upper_bound")
     if sum(one is not None for one in (delta, percentage, value)) != 1:
-        body.faults.append("needs one of delta, percentage and value")
+        body.faults.append("requires exactly one of delta, percentage, or value")
     return Threshold(
         lower=-math.inf if lower is None else lower,
         upper=math.inf if upper is None else upper,
@@ -239,7 +246,7 @@ def _threshold(body: _Body) -> Strategy | None:
 def _fixed_value(body: _Body) -> Strategy | None:
     value = body.whole("value", 0)
     if value is None:
-        body.faults.append("needs a value, a whole number from 0 up")
+        body.faults.append("requires a value that is a non-negative integer")
         return None
     return FixedValue(value=value)
 
@@ -278,7 +285,7 @@ def read_strategy(name: str, values: Mapping[str, Any]) -> tuple[Strategy | None
     """Return the strategy of a block `strategy "NAME" { ... }`, and its faults."""
     reader = _READERS.get(name)
     if reader is None:
-        return None, [f'there is no strategy "{name}"; there are {", ".join(_READERS)}']
+        return None, [f'unknown strategy "{name}"; available: {", ".join(_READERS)}']
     body = _Body(values)
     strategy = reader(body)
     return strategy, [f'strategy "{name}" {fault}' for fault in body.faults]

@@ -1,7 +1,7 @@
-"""Summarize the samples of a task's usage in a small, bounded row. Pure.
+"""Summarize a task's usage samples in a small, bounded row. Pure.
 
-Samples go into a histogram whose buckets grow by 5 %, and whose weights halve with each day. Peaks are kept exactly for
-eight days, so that a weekly one counts. Only observed time passes: a job that is stopped keeps its history.
+Samples go into a histogram whose bucket sizes grow by 5% and whose weights have a one-day half-life. Exact peaks
+are kept for eight days to capture weekly spikes. Only observed time counts, so a stopped job keeps its history.
 """
 
 from __future__ import annotations

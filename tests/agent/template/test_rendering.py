@@ -108,7 +108,7 @@ def test_output_is_consul_templates(case: dict[str, str]) -> None:
 )  # fmt: skip
 def test_functions_give_what_they_say(text: str, expected: str | None) -> None:
     if expected is None:
-        assert "toTOML: wants a map" in rendered(text).error
+        assert "toTOML: expected a map" in rendered(text).error
     else:
         assert output(text) == expected
 
@@ -206,7 +206,7 @@ def test_errors_tell_where_and_never_what_was_read(text: str) -> None:
         ('sprig_fail (printf "rejected %s" .pass)', "sprig_fail: [redacted]"),
         ('sprig_fail "set a user first"', "sprig_fail: set a user first"),
         ("eq .pass 1", "eq: incompatible types for comparison: string and int"),
-        ('range nomadService "db" }}{{ .Nope }}{{ end', "there is no field 'Nope'; available: ID"),
+        ('range nomadService "db" }}{{ .Nope }}{{ end', "unknown field 'Nope'; available: ID"),
     ],
 )
 def test_errors_name_the_line_the_function_and_the_reason(action: str, reason: str) -> None:

@@ -58,8 +58,10 @@ def test_a_job_that_is_stopped_and_run_again_waits_for_what_it_held(what: str, k
     assert [e.status for e in waits.created] == ["blocked"]
     (told,) = explain_job(job, world.snapshot, world.entropy).groups or []
     (obstacle,) = (told.nodes or [])[0].obstacles or []
-    assert obstacle.text.endswith(f'until allocation {old.id} of job "web" has exited')
-    assert told.suggestions == [f"wait, it is placed then. n1: {obstacle.text}"]
+    assert obstacle.text.endswith(f'until allocation {old.id} of job "web" exits')
+    assert told.suggestions == [
+        f"no action needed; the group will be placed shortly. n1: {obstacle.text}"
+    ]
     world.report(old, status="complete")
     world.run(job, "queued-allocs")
     assert len(world.live(job)) == 1

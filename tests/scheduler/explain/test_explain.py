@@ -57,7 +57,7 @@ def test_a_change_that_is_tried_needs_places_for_what_it_would_replace() -> None
     world.register(large)
     (group,) = explain(world, large, trial=True).groups
     assert group.missing == 2
-    assert "9,999,999 MiB is more than any node has" in (group.suggestions or [""])[0]
+    assert "9,999,999 MiB exceeds the capacity of every node" in (group.suggestions or [""])[0]
     grown = make_job("web", make_group(count=3, tasks=[make_task(memory=64)]))
     world.register(grown)
     (group,) = explain(world, grown, trial=True).groups
@@ -70,9 +70,9 @@ def test_a_misspelt_driver_is_told_with_what_there_is() -> None:
     assert found.suggestions == [
         'no node has driver "dokcer"; available: docker, raw_exec. Did you mean "docker"?'
     ]
-    assert found.summary == "1 of 1 cannot be placed: none of 3 nodes will do"
+    assert found.summary == "1 of 1 cannot be placed: none of the 3 nodes meets the requirements"
     assert found.tally == {"driver": 3}
-    assert found.nearest.obstacles[0].text == 'it has no driver "dokcer"'
+    assert found.nearest.obstacles[0].text == 'it does not have the "dokcer" driver'
 
 
 def test_missing_sick_and_taken_devices_are_told_apart() -> None:
@@ -97,15 +97,15 @@ def test_missing_sick_and_taken_devices_are_told_apart() -> None:
         found = unplaced(world, job)
         return {one.node_name: [o.text for o in one.obstacles] for one in found.nodes}
 
-    nothing = "devices: needs 2 gpu, and there are none"
+    nothing = "devices: needs 2 gpu, but the node has none"
     assert told(wanting("two", 2)) == {
         "none": [nothing],
-        "some": ["devices: needs 2 gpu, healthy here are 1 of 2 nvidia/gpu/T4"],
+        "some": ["devices: needs 2 gpu; healthy on this node: 1 of 2 nvidia/gpu/T4"],
     }
     world.deploy(wanting("one", 1))
     assert told(wanting("late", 1)) == {
-        "none": ["devices: needs 1 gpu, and there are none"],
-        "some": ["the devices that are asked for are taken"],
+        "none": ["devices: needs 1 gpu, but the node has none"],
+        "some": ["the requested devices are in use"],
     }
 
 
@@ -124,9 +124,12 @@ def test_all_obstacles_of_a_node_are_told_and_not_only_the_first() -> None:
     kinds = [one.kind for one in found.nodes[0].obstacles]
     assert kinds == ["datacenter", "driver", "constraint", "constraint", "cpu", "memory"]
     assert found.nodes[0].obstacles[2].text == (
-        'constraint ${attr.kernel.name} = plan9: here it is "linux"'
+        'constraint ${attr.kernel.name} = plan9: the node\'s value is "linux"'
     )
-    assert found.nodes[0].obstacles[3].text == "constraint ${meta.rack} = r1: here it is not set"
+    assert (
+        found.nodes[0].obstacles[3].text
+        == "constraint ${meta.rack} = r1: the node's value is not set"
+    )
 
 
 def test_a_value_no_node_has_is_told_with_those_that_nodes_have() -> None:
@@ -152,8 +155,8 @@ def test_an_attribute_no_node_has_is_told_with_the_nearest_name() -> None:
 @pytest.mark.parametrize(
     ("fields", "start"),
     [
-        ({"node_pool": "gpus"}, 'no node is in node pool "gpus"; there are: default.'),
-        ({"datacenters": ["dc2"]}, "no node is in datacenter dc2; there are: dc1. Did you mean"),
+        ({"node_pool": "gpus"}, 'no node is in node pool "gpus"; available: default.'),
+        ({"datacenters": ["dc2"]}, "no node is in datacenter dc2; available: dc1. Did you mean"),
     ],
 )
 def test_pools_and_datacenters_without_nodes_are_told(fields: dict, start: str) -> None:
@@ -167,7 +170,7 @@ def test_what_is_larger_than_every_node_is_told_with_what_would_fit() -> None:
     job = make_job("web", make_group(tasks=[make_task(cpu=9_999_999)]))
     (text,) = unplaced(world, job).suggestions
     assert text == (
-        "cpu 9,999,999 MHz is more than any node has: the largest, n0, has 4,000. "
+        "cpu 9,999,999 MHz exceeds the capacity of every node: the largest, n0, has 4,000. "
         "It would fit with cpu <= 4,000"
     )
 
@@ -178,9 +181,11 @@ def test_what_no_node_has_free_is_told_with_the_roomiest() -> None:
     job = make_job("web", make_group(tasks=[make_task(cpu=2000)]))
     found = unplaced(world, job)
     assert found.suggestions == [
-        "cpu 2,000 MHz is free on no node: n2 has the most, 1,500. It would fit with cpu <= 1,500"
+        "no node has 2,000 MHz of cpu free: n2 has the most, with 1,500. It would fit with cpu <= 1,500"
     ]
-    assert found.nearest.obstacles[0].text == "cpu: needs 2,000 MHz, 1,500 of 4,000 are free"
+    assert (
+        found.nearest.obstacles[0].text == "cpu: needs 2,000 MHz, but only 1,500 of 4,000 is free"
+    )
 
 
 def test_a_port_that_is_taken_everywhere_is_told() -> None:
@@ -188,8 +193,8 @@ def test_a_port_that_is_taken_everywhere_is_told() -> None:
     world.deploy(make_job("other", make_group(count=3, networks=[static_port("http", 80)])))
     job = make_job("web", make_group(networks=[static_port("http", 80)]))
     found = unplaced(world, job)
-    assert found.suggestions[0].startswith("port 80 is taken wherever")
-    assert found.nearest.obstacles[0].text == "port 80 is taken"
+    assert found.suggestions[0].startswith("port 80 is in use on every node")
+    assert found.nearest.obstacles[0].text == "port 80 is in use"
 
 
 def test_nodes_that_only_have_to_be_let_in_are_told_with_the_command() -> None:
@@ -199,8 +204,8 @@ def test_nodes_that_only_have_to_be_let_in_are_told_with_the_command() -> None:
     world.change_node("n2", status="down")
     found = unplaced(world, make_job("web", make_group()))
     assert found.suggestions == [
-        "n2 would do, and is down",
-        "n0, n1 would do, and are not eligible; let them in: nomadpy node eligibility -enable NODE",
+        "n2 could run the group but is down",
+        "n0, n1 could run the group but are not eligible; to enable scheduling: nomadpy node eligibility -enable NODE",
     ]
 
 
@@ -209,8 +214,8 @@ def test_room_that_evicting_would_make_is_told_when_it_is_not_allowed() -> None:
     world.deploy(sized("low", 10, 3500))
     found = unplaced(world, sized("high", 90, 3000))
     assert found.suggestions[-1] == (
-        "evicting less important allocations would make room, and is switched off for service jobs:"
-        " nomadpy operator scheduler set-config -preempt-service-scheduler=true"
+        "preempting lower-priority allocations would free enough capacity, but preemption is disabled for service jobs;"
+        " to enable it: nomadpy operator scheduler set-config -preempt-service-scheduler=true"
     )
 
 
@@ -222,7 +227,7 @@ def test_other_allocations_of_the_job_are_told_where_they_forbid_a_node() -> Non
     found = unplaced(world, job)
     assert (found.placed, found.missing) == (3, 1)
     assert found.nearest.obstacles[0].text == (
-        "distinct_hosts: another allocation of the job is on n0 already"
+        "distinct_hosts: the job already has an allocation on n0"
     )
 
 
@@ -235,7 +240,7 @@ def test_no_single_culprit_is_said_so() -> None:
         "web", make_group(), constraints=[constraint("${attr.kernel.name}", "=", "linux")]
     )
     assert unplaced(world, job).suggestions == [
-        "each requirement is met by some node, and no node meets all of them: see the nodes below"
+        "each requirement is met by at least one node, but no node meets all of them; see the nodes below"
     ]
 
 
@@ -250,7 +255,7 @@ def test_what_is_placed_is_told_with_its_scores() -> None:
     world = a_cluster()
     job = make_job("web", make_group(count=2))
     found = unplaced(world, job)
-    assert found.summary == "all 2 of 2 are placed; 3 of 3 nodes have room for at least one more"
+    assert found.summary == "2 of 2 placed; 3 of 3 nodes can fit at least one more"
     assert found.suggestions is None
     first = found.allocs[0]
     assert first.scores["binpack"] > 0
@@ -264,7 +269,7 @@ def test_a_stopped_job_is_told_so() -> None:
     world.deploy(job)
     world.stop(job)
     world.run(job)
-    assert of(world, job).summary == "the job is stopped, so nothing of it is to be placed"
+    assert of(world, job).summary == "the job is stopped, so there is nothing to place"
 
 
 def test_a_system_job_is_explained_for_the_nodes_that_lack_it() -> None:

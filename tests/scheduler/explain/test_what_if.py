@@ -128,7 +128,7 @@ def test_whoever_stops_or_is_evicted_gives_its_port_to_who_waits_for_it() -> Non
 
 def test_what_there_is_not_is_refused() -> None:
     world = a_cluster("n1")
-    with pytest.raises(NotFoundError, match='no node is called "nn"'):
+    with pytest.raises(NotFoundError, match='no node is named "nn"'):
         ask(world, nodes_down=["nn"])
     with pytest.raises(NotFoundError, match='no job "x"'):
         ask(world, jobs_stopped=["x"])

@@ -104,7 +104,7 @@ def test_a_volume_that_nobody_has_is_told_with_those_that_are_named_like_it() ->
     assert waits(world, job) == {"missing compatible host volumes": 2}
     (said,) = explained(world, job).suggestions or []
     assert said == (
-        'no node has host volume "data"; there are: data1 (n1, n2), logs (n2). Did you mean "data1"?'
+        'no node has host volume "data"; available: data1 (n1, n2), logs (n2). Did you mean "data1"?'
     )
 
 
@@ -119,15 +119,19 @@ def test_a_volume_that_nobody_has_is_told_with_those_that_are_named_like_it() ->
         (
             {"modes": ("single-node-single-writer",)},
             {},
-            "does not offer single-node-writer file-system, only single-node-single-writer file-system",
+            "does not support single-node-writer file-system; it supports single-node-single-writer file-system",
         ),
         (
             {"modes": ("single-node-writer",)},
             {"read_only": True},
-            "does not offer single-node-reader-only",
+            "does not support single-node-reader-only",
         ),
-        ({}, {"attachment_mode": "block-device"}, "does not offer single-node-writer block-device"),
-        ({}, {"access_mode": "single-node-reader-only"}, "would be written"),
+        (
+            {},
+            {"attachment_mode": "block-device"},
+            "does not support single-node-writer block-device",
+        ),
+        ({}, {"access_mode": "single-node-reader-only"}, "is requested as writable"),
     ],
 )
 def test_a_volume_that_is_not_ready_or_does_not_offer_what_is_asked_will_not_do(
@@ -150,7 +154,7 @@ def test_a_volume_that_the_state_does_not_know_will_not_do() -> None:
     job = world.register(user())
     assert waits(world, job) == {"missing compatible host volumes": 1}
     (verdict,) = explained(world, job).nodes or []
-    assert 'not one of namespace "default"' in (verdict.obstacles or [])[0].text
+    assert 'not in namespace "default"' in (verdict.obstacles or [])[0].text
 
 
 @pytest.mark.parametrize(
@@ -176,7 +180,7 @@ def test_who_must_write_alone_writes_alone(
     assert homes(world, other) == (["n1"] if both else [])
     if not both:
         (verdict,) = explained(world, other).nodes or []
-        assert "is written by allocation" in (verdict.obstacles or [])[0].text
+        assert "is in use for writing by allocation" in (verdict.obstacles or [])[0].text
         # When the first has exited, the volume is free.
         (writer,) = world.live(one)
         world.stop(one)
@@ -309,7 +313,7 @@ def test_a_replacement_waits_when_the_node_of_its_volume_is_away() -> None:
     found = explained(world, job)
     (claim,) = world.snapshot.volume_claims()
     assert any(
-        f'the group holds volume "data" on node {home}' in one and claim.id in one
+        f'the group has claimed volume "data" on node {home}' in one and claim.id in one
         for one in found.suggestions or []
     ), found.suggestions
     assert decision.queued == {"group": 1}

@@ -242,7 +242,7 @@ def test_a_job_that_is_run_again_after_its_deployment_failed_gets_a_new_one(
     assert world.run(job, "deployment-watcher").plan is None
     registered = world.snapshot.job("default", "web")
     told = explain_job(registered, world.snapshot, world.entropy).groups[0]
-    assert "nothing more is placed until the job is run again" in told.summary
+    assert "no more allocations will be placed until you run the job again" in told.summary
     assert "job eval -force-reschedule web" in (told.suggestions or [""])[0]
     if forced:
         world.transition([world.snapshot.alloc(broken.id)], force_reschedule=True)

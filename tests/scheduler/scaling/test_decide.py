@@ -78,12 +78,12 @@ def verdict(
 
 def test_the_highest_check_wins_and_says_why() -> None:
     found = verdict(measured(7, "a"), measured(9, "b"), measured(1, "c"))
-    assert (found.count, found.deciding, found.why) == (9, "b", "9 is measured")
+    assert (found.count, found.deciding, found.why) == (9, "b", "measured 9")
     capped = verdict(measured(99))
-    assert (capped.count, capped.why) == (20, "99 is measured; 20 is the maximum")
+    assert (capped.count, capped.why) == (20, "measured 99; 20 is the maximum")
     # At the maximum there is nothing to do, however much is wanted.
     assert verdict(measured(99), count=20) == Verdict(
-        count=20, wanted=20, why="99 is measured; 20 is the maximum", deciding="load"
+        count=20, wanted=20, why="measured 99; 20 is the maximum", deciding="load"
     )
 
 
@@ -107,7 +107,7 @@ def test_a_cool_down_follows_every_scaling_and_is_shorter_after_one_that_added()
 def test_a_scale_in_needs_a_whole_cool_down_of_low_load() -> None:
     new_leader = verdict(measured(2), seen=Seen())
     assert (new_leader.count, new_leader.wanted) == (5, 2)
-    assert new_leader.held == "waiting whether the load stays low"
+    assert new_leader.held == "waiting to see if the load stays low"
     assert new_leader.until_ns == 1060 * SECOND
     busy = Seen(0, ((950 * SECOND, 5), (990 * SECOND, 2)))
     assert verdict(measured(2), seen=busy).until_ns == 1010 * SECOND
@@ -133,7 +133,7 @@ def test_earlier_evaluations_take_little_memory() -> None:
 
 def test_what_cannot_be_measured_takes_nothing_away() -> None:
     assert verdict(measured(2), failed()).held == (
-        'check "broken" failed, so nothing is taken away'
+        'check "broken" failed, so the group is not scaled down'
     )
     assert verdict(measured(2), measured(None, "new")).count == 5
     assert verdict(measured(9), failed()).count == 9

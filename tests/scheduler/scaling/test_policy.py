@@ -79,18 +79,18 @@ def test_what_is_not_said_has_the_defaults_of_nomads_autoscaler() -> None:
     ("block", "fault"),
     [
         ({"cooldown": 5}, "cooldown must be a duration such as \"30s\", not '5'"),
-        ({"cooldown": "-5s"}, "cooldown must be between 0s and a year"),
+        ({"cooldown": "-5s"}, "cooldown must be between 0s and one year"),
         ({"evaluation_interval": "1ms"}, "evaluation_interval must be between 1s"),
         ({"schedule": [{}]}, "has a schedule, which is not supported"),
         ({"on_check_error": "stop"}, 'on_check_error must be "fail" or "ignore"'),
-        ({"check": [check(query=None)]}, 'check "cpu": needs a query'),
-        ({"check": [check(query=7)]}, 'check "cpu": query must be a text'),
-        ({"check": [check(query="x" * 5000)]}, "the query has 5000 characters"),
-        ({"check": [check(source="prom")]}, 'no source is called "prom"; there are nomad-apm'),
-        ({"check": [check(strategy=None)]}, "needs one strategy block, and has 0"),
-        ({"check": [check(strategy=[{"pid": [{}]}])]}, 'there is no strategy "pid"'),
-        ({"check": [check(), check()]}, 'two checks are called "cpu"'),
-        ({"check": [check(str(n)) for n in range(21)]}, "has 21 checks, 20 is the most"),
+        ({"check": [check(query=None)]}, 'check "cpu": requires a query'),
+        ({"check": [check(query=7)]}, 'check "cpu": query must be a string'),
+        ({"check": [check(query="x" * 5000)]}, "the query is 5000 characters"),
+        ({"check": [check(source="prom")]}, 'unknown source "prom"; available: nomad-apm'),
+        ({"check": [check(strategy=None)]}, "requires exactly one strategy block; found 0"),
+        ({"check": [check(strategy=[{"pid": [{}]}])]}, 'unknown strategy "pid"'),
+        ({"check": [check(), check()]}, 'duplicate check name "cpu"'),
+        ({"check": [check(str(n)) for n in range(21)]}, "has 21 checks, but the limit is 20"),
     ],
 )
 def test_every_fault_is_named_with_its_place(block: dict[str, Any], fault: str) -> None:
@@ -109,23 +109,23 @@ def test_settings_that_nobody_knows_are_named_and_change_nothing() -> None:
     assert found.faults == []
     assert found.policy.checks[0].strategy == Threshold(lower=30, delta=1)
     assert [text.partition(": ")[2] or text for text in found.ignored] == [
-        'there is no setting "enabled".',
-        'there is no setting "coldown". Did you mean "cooldown"?',
-        'there is no setting "qery". Did you mean "query"?',
-        'there is no setting "driver".',
-        'there is no setting "higher_bound". Did you mean "upper_bound"?',
+        'unknown setting "enabled".',
+        'unknown setting "coldown". Did you mean "cooldown"?',
+        'unknown setting "qery". Did you mean "query"?',
+        'unknown setting "driver".',
+        'unknown setting "higher_bound". Did you mean "upper_bound"?',
     ]
 
 
 @pytest.mark.parametrize(
     ("name", "body", "fault"),
     [
-        ("target-value", {}, "needs a target"),
+        ("target-value", {}, "requires a non-negative target"),
         ("target-value", {"target": True}, "target must be a number"),
-        ("threshold", {"delta": 1}, "needs a lower_bound or an upper_bound"),
-        ("threshold", {"lower_bound": 1, "delta": 1, "value": 2}, "needs one of delta"),
+        ("threshold", {"delta": 1}, "requires lower_bound or upper_bound"),
+        ("threshold", {"lower_bound": 1, "delta": 1, "value": 2}, "requires exactly one of delta"),
         ("threshold", {"lower_bound": 1, "delta": 1.5}, "delta must be a whole number"),
-        ("fixed-value", {"value": -1}, "value must be a whole number from 0 up"),
+        ("fixed-value", {"value": -1}, "value must be a whole number of at least 0"),
         ("pass-through", {"max_scale_up": "no"}, "max_scale_up must be a number"),
     ],
 )

@@ -55,7 +55,7 @@ def test_running_the_same_file_again_keeps_the_scaled_count_however_often() -> N
     for _ in range(3):
         again = register(job(6), running)
         assert (count_of(again), file_count(again.job), again.lost) == (19, 6, [])
-        assert "keeps the count 19" in again.kept[0]
+        assert "keeping the scaled count of 19" in again.kept[0]
         assert again.job == running
         running = again.job
 
@@ -64,7 +64,7 @@ def test_a_changed_count_of_the_file_wins_and_is_said() -> None:
     changed = register(job(8), scaled(job(6), 19))
     assert (count_of(changed), file_count(changed.job)) == (8, None)
     assert changed.lost == [
-        'group "api": count 19 -> 8 because the job file\'s own count changed from 6 to 8'
+        'group "api": count 19 -> 8 because the count in the job file changed from 6 to 8'
     ]
 
 
@@ -84,19 +84,17 @@ def test_the_kept_count_stays_within_the_bounds() -> None:
     running = scaled(job(6), 19)
     less = register(job(6, high=10), running)
     assert count_of(less) == 10
-    assert less.lost == [
-        'group "api": count 19 -> 10 because 10 is the maximum of the scaling policy'
-    ]
+    assert less.lost == ['group "api": count 19 -> 10 because the scaling policy\'s maximum is 10']
     assert count_of(register(job(25, low=25), running, preserve=True)) == 25
 
 
 @pytest.mark.parametrize(
     ("new", "preserve", "expected", "reason"),
     [
-        (plain(6), None, 6, "no enabled scaling policy keeps the count"),
-        (job(6, enabled=False), None, 6, "no enabled scaling policy keeps the count"),
+        (plain(6), None, 6, "the group has no enabled scaling policy"),
+        (job(6, enabled=False), None, 6, "the group has no enabled scaling policy"),
         (plain(6), True, 19, ""),
-        (job(6), False, 6, "counts are not to be preserved"),
+        (job(6), False, 6, "counts are not being preserved"),
     ],
 )
 def test_without_a_policy_only_the_flag_keeps_a_count(

@@ -1,1 +1,1 @@
-"""Functions of templates, one module a subject; library.py puts them together."""
+"""Template functions, with one module per topic. library.py combines them."""

@@ -14,7 +14,7 @@ from nomadpy.jobspec.template.inputs import TemplateFaultError
 
 
 class NoData(str):
-    """The data that templates begin with: false, and without fields."""
+    """A template's initial data: falsy, with no fields."""
 
     __slots__ = ()
 

@@ -1,4 +1,4 @@
-"""JSON, YAML and TOML, and what templates do with lists and maps."""
+"""Template functions for JSON, YAML, TOML, lists, and maps."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def parse_json(text: str) -> Any:
 
 
 def _reject_constant(name: str) -> NoReturn:
-    raise ValueError(f"JSON has no {name}")
+    raise ValueError(f"{name} is not a valid JSON value")
 
 
 def parse_yaml(text: str) -> Any:
@@ -46,8 +46,8 @@ def parse_yaml(text: str) -> Any:
 
 def _place(cause: Exception) -> str:
     if isinstance(cause, json.JSONDecodeError):
-        return f"this is not JSON, at line {cause.lineno}, column {cause.colno}"
-    return "this is not JSON"
+        return f"invalid JSON at line {cause.lineno}, column {cause.colno}"
+    return "the input is not valid JSON"
 
 
 # -- writing --------------------------------------------------------------------------------------
@@ -76,14 +76,14 @@ def to_yaml(value: Any) -> str:
 def to_toml(value: Any) -> str:
     found = plain(value)
     if not isinstance(found, dict):
-        raise TemplateFaultError("toTOML: wants a map")
+        raise TemplateFaultError("toTOML: expected a map")
     return "\n".join(_toml_table(found, (), "")).strip("\n")
 
 
 def plain(value: Any, depth: int = 0) -> Any:
     """The value in Python's own types, with whole floats as integers, as Go writes them."""
     if depth > MAX_DEPTH:
-        raise TemplateFaultError(f"a value is nested deeper than {MAX_DEPTH}")
+        raise TemplateFaultError(f"a value is nested more than {MAX_DEPTH} levels deep")
     if isinstance(value, Mapping):
         return {str(key): plain(item, depth + 1) for key, item in value.items()}
     if isinstance(value, list | tuple):
@@ -111,7 +111,7 @@ def _json(value: Any, indent: int | None = None) -> str:
             allow_nan=False,
         )
     except ValueError as cause:
-        raise TemplateFaultError("toJSON: a number is not finite") from cause
+        raise TemplateFaultError("toJSON: cannot encode NaN or infinity") from cause
     return _SMALL_NUMBER.sub(_in_go_notation, text) if "e-0" in text else text
 
 
@@ -154,7 +154,7 @@ def _toml_value(value: Any) -> str:
         inner = ", ".join(f"{_toml_key(k)} = {_toml_value(v)}" for k, v in sorted(value.items()))
         return f"{{{inner}}}"
     if value is None:
-        raise TemplateFaultError("toTOML: TOML has no null in lists")
+        raise TemplateFaultError("toTOML: TOML lists cannot contain null")
     return json.dumps(value, ensure_ascii=False)
 
 
@@ -210,7 +210,7 @@ def explode_map(value: Any) -> dict[str, Any]:
         for part in parents:
             place = place.setdefault(part, {})
             if not isinstance(place, dict):
-                raise TemplateFaultError("explodeMap: one key is a part of another")
+                raise TemplateFaultError("explodeMap: one key is a path prefix of another")
         if last:
             place[last] = item
     return found
@@ -237,13 +237,13 @@ def _kind(value: Any) -> str:
 
 def _list(name: str, value: Any) -> list[Any]:
     if not isinstance(value, list | tuple):
-        raise TemplateFaultError(f"{name}: wants a list")
+        raise TemplateFaultError(f"{name}: expected a list")
     return list(value)
 
 
 def _map(name: str, value: Any) -> Mapping[str, Any]:
     if not isinstance(value, Mapping):
-        raise TemplateFaultError(f"{name}: wants a map")
+        raise TemplateFaultError(f"{name}: expected a map")
     return value
 
 

@@ -1,7 +1,7 @@
-"""Put the functions of templates together: consul-template's, and Sprig's under `sprig_`.
+"""Assemble the template functions: consul-template's, plus Sprig's under the `sprig_` prefix.
 
-Time and randomness come from the request, so that the same request always gives the same text: a file whose inputs have not
-changed does not change either.
+Time and randomness come from the request, so rendering is deterministic: a file changes only when its inputs
+change.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _BASE64 = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 
 
 class Randomness:
-    """Numbers that nobody can guess who does not know the seed, and the same ones for the same seed."""
+    """Deterministic random numbers that are unpredictable without the seed."""
 
     def __init__(self, seed: bytes) -> None:
         """seed: 16 random bytes or more."""
@@ -56,7 +56,7 @@ def functions(
 
     def timestamp(*layout: str) -> str:
         if len(layout) > 1:
-            raise TemplateFaultError("timestamp: wants one layout, or nothing")
+            raise TemplateFaultError("timestamp: expected at most one layout argument")
         if layout == ("unix",):
             return str(now_ns // 1_000_000_000)
         moment = Time.from_unix(now_ns // 1_000_000_000, now_ns % 1_000_000_000)
@@ -69,7 +69,7 @@ def functions(
 
     def htpasswd(user: str, password: str) -> str:
         if ":" in user:
-            raise TemplateFaultError("sprig_htpasswd: a user's name has no colon")
+            raise TemplateFaultError("sprig_htpasswd: the username must not contain a colon")
         return f"{user}:{hashed(password)}"
 
     sprig = hermetic_text_func_map(clock=lambda: now, entropy=chance.bytes, randbelow=chance.below)
@@ -114,7 +114,7 @@ def loop(first: Any, *end: Any) -> Sequence[int]:
 
 def _execute_template(context: RenderContext, name: str, *values: Any) -> str:
     if len(values) > 1:
-        raise TemplateFaultError("executeTemplate: wants a name and at most one value")
+        raise TemplateFaultError("executeTemplate: expected a template name and at most one value")
     return context.render_template(name, *values)
 
 

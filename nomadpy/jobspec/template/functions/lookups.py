@@ -1,7 +1,7 @@
-"""Variables, services, files and the environment, as templates see them.
+"""Template functions that look up variables, services, files, and environment variables.
 
-A function that asks for what has not been read yet notes it and answers with nothing; the template is rendered again
-when everything is there. So rendering itself reads nothing.
+If the data has not been fetched yet, the function records the dependency and returns an empty value. The template
+is rendered again once everything is available, so rendering itself does no I/O.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _META = ("Namespace", "Path", "CreateIndex", "ModifyIndex")
 
 
 class Metadata(str):
-    """A variable without its items; as text it is its path."""
+    """A variable without its items. Renders as its path."""
 
     __slots__ = ("_fields",)
     _fields: dict[str, Any]
@@ -44,7 +44,7 @@ class Metadata(str):
 
 
 class Item(str):
-    """One item of a variable; as text it is its value."""
+    """One item in a variable. Renders as its value."""
 
     __slots__ = ("_items", "_key")
     _items: Items
@@ -65,7 +65,7 @@ class Item(str):
 
 
 class Items(StringMap):
-    """The items of a variable by their keys, with what consul-template offers besides."""
+    """A variable's items by key, plus the extra accessors that consul-template provides."""
 
     def __init__(self, raw: Mapping[str, Any], *, strict: bool = False) -> None:
         """raw: the variable as on the wire; empty for none. strict: a key that is not there is an error, else empty."""
@@ -99,8 +99,10 @@ class Items(StringMap):
 
 
 class Lookups:
-    """What one rendering asks for. used: all inputs. missing: those that must be there first. names: of variables of the
-    environment."""
+    """The lookups made during one render.
+
+    used: all inputs. missing: inputs that must be fetched first. names: the environment variables read.
+    """
 
     def __init__(
         self,
@@ -191,7 +193,9 @@ class Lookups:
 
     def _list_variables(self, prefix: Sequence[str]) -> tuple[Input, list[Metadata]]:
         if len(prefix) > 1:
-            raise TemplateFaultError("nomadVarList: wants one prefix, or nothing for all variables")
+            raise TemplateFaultError(
+                "nomadVarList: expected one prefix, or no arguments to list all variables"
+            )
         wanted = inputs.variable("".join(prefix), "variables", self._namespace, self._region)
         return wanted, [Metadata(row) for row in self._get(wanted) or ()]
 
@@ -213,7 +217,9 @@ class Lookups:
                 return self._instances(name, "")
             case [int(number), str(key), str(name)] if not isinstance(number, bool):
                 return self._instances(name, f"{number}|{key}")
-        raise TemplateFaultError("nomadService: wants a service, or a number, a key and a service")
+        raise TemplateFaultError(
+            "nomadService: expected a service name, optionally preceded by a count and a key"
+        )
 
     def healthy_service(self, *words: str) -> list[dict[str, Any]]:
         """Instances whose checks pass; a second word names other statuses."""
@@ -258,7 +264,7 @@ def by_port(rows: Any) -> dict[int, list[Any]]:
     found: dict[int, list[Any]] = {}
     for row in _rows("byPort", rows):
         if "Port" not in row:
-            raise TemplateFaultError("byPort: wants the instances of a service")
+            raise TemplateFaultError("byPort: expected a list of service instances")
         found.setdefault(row["Port"], []).append(row)
     return found
 
@@ -267,7 +273,7 @@ def _rows(name: str, rows: Any) -> list[dict[str, Any]]:
     if not isinstance(rows, list) or not all(
         isinstance(row, dict) and "Tags" in row for row in rows
     ):
-        raise TemplateFaultError(f"{name}: wants a list of services")
+        raise TemplateFaultError(f"{name}: expected a list of services")
     return rows
 
 

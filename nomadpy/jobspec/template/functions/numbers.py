@@ -1,4 +1,4 @@
-"""Numbers: what they are read from, and what is computed with them. Integers have 64 bits, as in Go."""
+"""Template functions for parsing numbers and doing arithmetic. Integers are 64-bit, as in Go."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def divide(second: Any, first: Any) -> Number:
 
 def modulo(second: Any, first: Any) -> Number:
     if isinstance(first, float) or isinstance(second, float):
-        raise TemplateFaultError("modulo: wants integers")
+        raise TemplateFaultError("modulo: expected integers")
     return _computed("modulo", first, second, lambda a, b: a - b * _quotient(a, b))
 
 

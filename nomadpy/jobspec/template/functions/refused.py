@@ -1,4 +1,4 @@
-"""Functions of consul-template that are not supported, each with the missing feature and what to use instead."""
+"""Unsupported consul-template functions, each with the missing feature and an alternative."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ _GROUPS = (
     (
         "Consul",
         "node nodes datacenters",
-        f'{_CONSUL}; read facts about the task\'s node with env, as in env "node.datacenter"',
+        f'{_CONSUL}; use env to read node attributes, as in env "node.datacenter"',
     ),
     ("Consul", "partitions peerings exportedServices importedServices", _CONSUL),
-    ("Consul", "byMeta", f"{_CONSUL}, whose services have metadata; use byTag"),
+    ("Consul", "byMeta", f"{_CONSUL} service metadata; use byTag"),
     (
         "Vault",
         "secret secrets",
@@ -38,7 +38,7 @@ _GROUPS = (
         "key generation",
         "sprig_genPrivateKey sprig_genCA sprig_genCAWithKey sprig_genSelfSignedCert "
         "sprig_genSelfSignedCertWithKey sprig_genSignedCert sprig_genSignedCertWithKey",
-        "every rendering would generate a different key; generate it once and store it in a variable",
+        "each render would generate a different key; generate it once and store it in a variable",
     ),
 )
 

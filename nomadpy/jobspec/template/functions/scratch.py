@@ -1,4 +1,4 @@
-"""The function `scratch`: a place for values that lives as long as one rendering."""
+"""The `scratch` function: temporary storage that lasts for one render."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _USE = re.compile(rf"{_TEXT}|/\*.*?\*/|(?<![\w.$])scratch(?=\.)", re.DOTALL)
 
 
 class Scratch:
-    """Its methods have the names that templates call."""
+    """The scratch pad. Its methods are named exactly as templates call them."""
 
     def __init__(self) -> None:
         self._values: dict[str, Any] = {}
@@ -47,7 +47,7 @@ class Scratch:
     def _map(self, key: str) -> dict[str, Any]:
         found = self._values.setdefault(key, {})
         if not isinstance(found, dict):
-            raise TemplateFaultError("scratch: this key has a value that is not a map")
+            raise TemplateFaultError("scratch: the value at this key is not a map")
         return found
 
 

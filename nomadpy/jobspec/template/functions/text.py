@@ -1,7 +1,7 @@
-"""Text, encodings and hashes.
+"""Template functions for strings, encodings, and hashes.
 
-Text that is not UTF-8, such as a decoded key store, is kept byte for byte: bytes that do not fit are surrogates, as in
-the names of files.
+Data that is not valid UTF-8, such as a decoded keystore, is preserved byte for byte using surrogate escapes, as
+Python does for filenames.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ def split_to_map(pairs: str, keys: str, text: str) -> dict[str, str]:
 
 def join(separator: str, parts: Any) -> str:
     if not isinstance(parts, list | tuple) or not all(isinstance(one, str) for one in parts):
-        raise TemplateFaultError("join: wants a list of strings")
+        raise TemplateFaultError("join: expected a list of strings")
     return separator.join(parts)
 
 
@@ -92,7 +92,7 @@ def replace_all(old: str, new: str, text: str) -> str:
 
 def indent(spaces: int, text: str) -> str:
     if not 0 <= spaces <= MAX_INDENT:
-        raise TemplateFaultError(f"indent: wants 0 to {MAX_INDENT} spaces")
+        raise TemplateFaultError(f"indent: expected 0 to {MAX_INDENT} spaces")
     return "".join(
         f"{' ' * spaces}{line}" if line != "\n" else line
         for line in re.findall(r"[^\n]*\n|[^\n]+", text)
@@ -141,14 +141,14 @@ def _decoded(name: str, text: str, others: bytes) -> str:
     try:
         return to_text(base64.b64decode(to_bytes(plain), others, validate=True))
     except binascii.Error as cause:
-        raise TemplateFaultError(f"{name}: this is not base64") from cause
+        raise TemplateFaultError(f"{name}: the input is not valid base64") from cause
 
 
 def _compiled(pattern: str) -> Any:
     try:
         return regexp.with_groups(pattern)
     except ValueError as cause:
-        raise TemplateFaultError("this is not a regular expression of RE2") from cause
+        raise TemplateFaultError("invalid RE2 regular expression") from cause
 
 
 FUNCTIONS: dict[str, Callable[..., Any]] = {

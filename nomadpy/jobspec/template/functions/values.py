@@ -17,7 +17,10 @@ def is_nil(value: Any) -> bool:
 
 
 class StringMap(dict[str, Any]):
-    """A map whose missing keys have a zero value. strict: `.key` is an error for those; `index` never is."""
+    """A map that returns a zero value for missing keys.
+
+    If `strict` is set, `.key` fails for a missing key, but `index` never does.
+    """
 
     zero: Any = ""
     strict = False
@@ -27,13 +30,11 @@ class StringMap(dict[str, Any]):
 
 
 class Fields(dict[str, Any]):
-    """A struct: asking for a field that it does not have is an error."""
+    """A struct. Accessing an unknown field is an error."""
 
     def __gotemplate_lookup__(self, name: str) -> Any:
         if name not in self:
-            raise TemplateExecutionError(
-                f"there is no field {name!r}; available: {', '.join(self)}"
-            )
+            raise TemplateExecutionError(f"unknown field {name!r}; available: {', '.join(self)}")
         return self[name]
 
 

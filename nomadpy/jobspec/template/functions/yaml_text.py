@@ -77,7 +77,7 @@ def load(text: str) -> Any:
 
 
 class _Dumper(yaml.SafeDumper):
-    """Writes each scalar in the style that its node names."""
+    """Writes each scalar in the style that its node specifies."""
 
     yaml_implicit_resolvers: ClassVar[dict[Any, Any]] = {}  # type: ignore[misc]
 
