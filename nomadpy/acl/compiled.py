@@ -49,7 +49,7 @@ class _Places:
 
 
 def glob_matches(glob: str, name: str) -> bool:
-    """Whether a name matches; an asterisk stands for any text, also none. Takes time in proportion to the name."""
+    """Return whether a name matches a glob, where `*` matches any text, including none. Linear in the name's length."""
     first, *middle = glob.split("*")
     if not middle:
         return glob == name

@@ -10,13 +10,13 @@ from collections.abc import Sequence
 from nomadpy.errors import PermissionDeniedError
 
 MAX_PLACE = 128
-"""Characters of a name that are repeated; names come from requests, and no valid one is longer."""
+"""The maximum length of a name echoed in a reason. Names come from requests, and no valid name is longer."""
 
 HEADER = "X-Nomadpy-Reason"
-"""Of a refusal by the HTTP API. A client that asks for a websocket with this header has the reason in the close frame."""
+"""The HTTP header that explains a denial. A WebSocket client that sends it receives the reason in the close frame."""
 
 UNKNOWN, EXPIRED = "token unknown", "token expired"
-"""Reasons of a refusal that are about the token itself."""
+"""Denial reasons that concern the token itself."""
 LACKS = "lacks "
 """How all other reasons begin."""
 
@@ -30,7 +30,7 @@ _LEVELS = ("read", "write", "list")
 
 
 def refusal(needs: Sequence[str], place: str = "") -> PermissionDeniedError:
-    """The error for a caller who has none of these capabilities (see rpc/authorization.py) in a place."""
+    """Return the error for a caller that has none of these capabilities (see rpc/authorization.py) in `place`."""
     return PermissionDeniedError(reason=f"{LACKS}{_named(needs, place[:MAX_PLACE])}")
 
 

@@ -62,7 +62,7 @@ NAMESPACE_POLICIES: dict[str, tuple[str, ...]] = {
         "submit-recommendation",
     ),
 }
-"""What each level of a namespace's policy stands for."""
+"""The capabilities that each namespace policy level grants."""
 
 INSTEAD_OF_SUBMIT = frozenset(
     (
@@ -133,7 +133,8 @@ OPERATOR_POLICIES = {
     "write": ("keyring-read", "keyring-rotate", "keyring-delete", "license-read", "snapshot-save"),
 }
 OPERATOR_CAPABILITIES = frozenset(
-    # No level brings inject-faults with it: it is not Nomad's, and whoever may write should not thereby break things.
+    # No level implies inject-faults: it is not a Nomad capability, and write access should not include breaking
+    # things.
     (DENY, *OPERATOR_POLICIES["write"], "inject-faults")
 )
 SENTINEL_POLICIES = {
@@ -221,9 +222,9 @@ class Rules(Wire, frozen=True, kw_only=True):
 
 @functools.lru_cache(maxsize=1024)
 def parse_rules(text: str) -> Rules:
-    """Return the rules of a policy. Raises InvalidRequestError that shows every mistake.
+    """Parse a policy's rules. Raises InvalidRequestError listing every error.
 
-    A name inside of a rule that means nothing has no effect, as in Nomad: policies that are stored stay as good as they were.
+    As in Nomad, unknown keys inside a rule are ignored, so stored policies keep working.
     """
     try:
         reader = _read(text, "rules")
@@ -235,11 +236,11 @@ def parse_rules(text: str) -> Rules:
 
 
 def check_rules(text: str, *, name: str = "rules") -> None:
-    """Raise HclFaultsError for rules that nobody should write, with every mistake and its place.
+    """Strictly validate new rules, raising HclFaultsError with every error and its position.
 
-    Besides what `parse_rules` refuses that is a name that would have no effect: a mistyped `capabilities = ["deny"]` leaves
-    open what it was to close. name: what errors call the text.
-    Raises InvalidRequestError for a text that is too long, or has only comments.
+    Unlike `parse_rules`, this also rejects unknown keys, because a typo in `capabilities = ["deny"]` would leave
+    access open. `name` identifies the source in errors. Raises InvalidRequestError if the text is too long or
+    contains only comments.
     """
     reader = _read(text, name)
     if reader.faults or reader.unknown:
@@ -361,7 +362,7 @@ class _Reader:
     def _capabilities(
         self, said: _Said, what: str, levels: Levels, known: Known
     ) -> list[str] | None:
-        """Those that are named, then those that the level stands for, and what they bring with them."""
+        """Return the explicit capabilities, then those from the policy level, plus any that they imply."""
         if said.policy:
             self._check_level(said, what, levels)
         self._check_capabilities(said, what, known)
@@ -449,7 +450,7 @@ class _Reader:
             return []
 
     def _fault(self, place: Place, what: str, hint: str = "") -> None:
-        """Raise HclFaultsError when there are more than anybody reads; a long text of mistakes takes no longer."""
+        """Record an error, raising HclFaultsError once there are too many to show so that bad input stays cheap."""
         self.faults.append(self._found(place, what, hint))
         if len(self.faults) >= MAX_SHOWN:
             raise HclFaultsError(_in_order(self.faults))

@@ -17,7 +17,7 @@ from nomadpy.errors import InvalidRequestError
 log = logs.get(__name__)
 
 MOST_KEPT = 1000
-"""Sets of rules; the one that was compiled first makes room."""
+"""The number of rule sets to cache. The oldest is evicted first."""
 
 
 class SharedRights:
@@ -44,6 +44,6 @@ def _parsed(text: str) -> Rules:
     try:
         return parse_rules(text)
     except InvalidRequestError as error:
-        # Another version has checked it, and read it otherwise.
+        # Another version validated this policy and parsed it differently.
         log.error("invalid ACL policy grants no permissions", error=error.message)
         return Rules()

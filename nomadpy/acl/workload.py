@@ -20,7 +20,7 @@ class Workload(msgspec.Struct, frozen=True):
     task: str
 
     def has(self, bound: JobACL | None) -> bool:
-        """Whether a policy that is bound to workloads is this one's; what is left empty is any."""
+        """Return whether a workload-bound policy applies to this task. Empty fields match anything."""
         return (
             bound is not None
             and bound.namespace == self.namespace

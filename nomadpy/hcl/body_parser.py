@@ -12,9 +12,9 @@ _CLOSED_BY = {"{": "}", "[": "]", "(": ")"}
 
 
 def parse_body(text: str, found: list[Fault] | None = None) -> ast.Body:
-    """Parse a whole file. Raises FaultError for the first mistake.
+    """Parse a whole file. Raises FaultError on the first error.
 
-    found: takes the mistakes instead, where the parser can go on with the next line.
+    found: if given, collects errors instead whenever the parser can resume on the next line.
     """
     return _BodyParser(text, found).body(None, 0)
 
@@ -67,7 +67,7 @@ class _BodyParser(ExpressionParser):
             self._go_on(first)
 
     def _go_on(self, first: int) -> None:
-        """Move to the end of the line where every bracket since the token `first` is closed, or to the body's end."""
+        """Skip to the end of the line where all brackets opened since token `first` are closed, or to the end of the body."""
         reached = self.at - 1
         opened: list[str] = []
         for at in range(first, len(self.tokens) - 1):
@@ -77,10 +77,10 @@ class _BodyParser(ExpressionParser):
             elif opened and kind == opened[-1]:
                 opened.pop()
             elif (kind == "}" and at > first) or (kind == NEWLINE and not opened and at >= reached):
-                # A brace that closes nothing here is that of the block around.
+                # An unmatched closing brace belongs to the enclosing block.
                 self.at = at
                 return
-        # What is not closed hides the rest of the file.
+        # An unclosed bracket hides the rest of the file.
         self.at = len(self.tokens) - 1
         self._gave_up = True
 
@@ -201,7 +201,7 @@ class _BodyParser(ExpressionParser):
 
 
 def json_body(value: ast.Fields) -> ast.Body:
-    """An object of the JSON form as a body of attributes; which of them are blocks, its schema says (`json_blocks`)."""
+    """Convert a JSON object to a body of attributes. The schema decides which are blocks (`json_blocks`)."""
     found = ast.Body(closed=value.end - 1)
     for key, item in value.entries:
         name = str(key.value) if isinstance(key, ast.Literal) else ""
@@ -212,7 +212,7 @@ def json_body(value: ast.Fields) -> ast.Body:
 
 
 def json_blocks(attribute: ast.Attribute, labels: int) -> list[ast.Block]:
-    """The blocks that an attribute of the JSON form stands for: an object, or a list of them, below each label."""
+    """Return the blocks that a JSON attribute represents: an object, or a list of objects, under each label."""
 
     def unpack(node: ast.Node, said: list[ast.Label]) -> list[ast.Block]:
         if isinstance(node, ast.Literal) and node.value is None:

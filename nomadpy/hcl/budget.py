@@ -36,7 +36,7 @@ class Budget:
         return max(0, self._left) * _PER_STEP
 
     def made(self, value: Any, node: ast.Node) -> Any:
-        """Count a value that is made or walked through, with everything in it, and return it."""
+        """Charge the budget for a value that is created or traversed, including its contents, and return it."""
         if isinstance(value, str):
             self.spend(len(value) // _PER_STEP, node)
         elif isinstance(value, (tuple, dict)):

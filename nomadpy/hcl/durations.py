@@ -24,7 +24,7 @@ _UNITS = {
     "m": MINUTE,
     "h": HOUR,
 }
-# A unit is whatever stands between two numbers, so that an unknown one can be named in the error.
+# Treat everything between two numbers as the unit, so that the error can name an unknown one.
 _PART = re.compile(r"([0-9]*)(?:\.([0-9]*))?([^0-9.]*)")
 
 

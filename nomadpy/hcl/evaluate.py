@@ -77,7 +77,7 @@ class Evaluator:
             place = ast.Node(step.start, step.end)
             value = self._look_up(node.root, step.key, place)
         else:
-            # What the runtime fills in stays as it was written.
+            # References that are resolved at runtime are kept verbatim.
             return "${" + self._text[node.start : node.end] + "}"
         for step in steps:
             value = element_at(value, step.key, step)
@@ -155,7 +155,7 @@ class Evaluator:
             ) from cause
 
     def conditional(self, node: ast.Conditional) -> Any:
-        """Both results are brought to one type, so both are evaluated."""
+        """Evaluate both branches, because they must be converted to a common type."""
         condition = self.flag(
             node.condition,
             "Incorrect condition type",

@@ -74,7 +74,7 @@ class NamedText:
         at = column - 1 - first
         last = end_column - 1 - first if end_line == line else len(text)
         number = str(line)
-        # Tabs stay tabs under the line, so that the caret stands below the place.
+        # Keep tabs in the caret line so that the caret stays aligned.
         lead = "".join("\t" if char == "\t" else " " for char in text[:at])
         return (
             f"{self.name}:{line},{column}: {what}\n"

@@ -56,7 +56,7 @@ def format_text(text: str) -> str:
         _split(line, text)
     _align(lines)
     shown = "\n".join(_shown(line) for line in lines)
-    # Blanks after the last line break are no line, and stay.
+    # Trailing whitespace after the last newline is not a line, so keep it.
     return shown + text[len(text.rstrip(" \t")) :]
 
 
@@ -128,7 +128,7 @@ def _spaced(tokens: list[Token], text: str) -> str:
 
 
 def _is_spaced(earlier: str, before: str, kind: str) -> bool:
-    """Whether a space stands between two tokens. earlier: the kind of the one before both."""
+    """Return whether to put a space between two tokens. `earlier` is the kind of the token before them."""
     if before in _TIGHT_AFTER and not (before == "." and earlier == "[" and kind != "]"):
         return False
     if kind == HEREDOC_END or kind in _TIGHT_BEFORE:

@@ -56,7 +56,7 @@ class Document:
         self.body = body
 
     def typed(self, node: ast.Node) -> str:
-        """What stands there, as it was typed: 1.10 and 0755 are other texts than their numbers."""
+        """Return the original source text, since 1.10 and 0755 would change if formatted as numbers."""
         return self.text.text[node.start : node.end]
 
     def error(self, place: Place, what: str, suggestion: str = "") -> HclFaultsError:

@@ -19,7 +19,7 @@ def _divided(left: Decimal, right: Decimal) -> Decimal:
 
 
 def _rest(left: Decimal, right: Decimal) -> Decimal:
-    """Of a division; by zero it is the number itself, as Nomad has it."""
+    """Return the remainder. As in Nomad, modulo zero returns the dividend."""
     if right == 0:
         return left
     whole = NUMBERS.divide(left, right).to_integral_value(decimal.ROUND_DOWN)

@@ -34,7 +34,7 @@ HCL1_LETTERS = {
         for form in ("x{:02x}", "x{:02X}", "{:03o}")
     },
 }
-"""HCL 1 has Go's escapes. Of those for single bytes, the ones that are a whole character are read."""
+"""HCL 1 uses Go's escapes. Single-byte escapes are supported only if they form a complete character."""
 
 
 class Parser(Protocol):
@@ -93,7 +93,7 @@ def template(parser: Parser, opening: Token) -> ast.Node:
             if trims:
                 literal.value = literal.value.lstrip()
             trims = False
-            # A line break that `~` removed begins no line, so the next one keeps its indent.
+            # A newline removed by `~` does not start a line, so the following text keeps its indentation.
             fresh_line = literal.value.endswith("\n")
             parts.append(literal)
             continue

@@ -18,9 +18,9 @@ _MARKS = (
 
 
 def read_text(data: bytes) -> str:
-    """Return the text of a file, without a byte-order mark and with plain newlines.
+    """Decode a file, removing any byte order mark and normalizing newlines.
 
-    Raises ValueError that says which line cannot be read, as the end of a sentence that begins with the file's name.
+    Raises ValueError naming the unreadable line. The message is written to follow the filename.
     """
     encoding, rest = _encoding(data)
     try:
@@ -51,7 +51,7 @@ def _undecodable(data: bytes, cause: UnicodeDecodeError) -> str:
         said = cause.encoding.upper()
         return f"is neither valid UTF-8 nor the {said} that its byte order mark indicates; save it as UTF-8"
     line = data.count(b"\n", 0, cause.start) + 1
-    # Only the place is named: what stands there may be a secret.
+    # Report only the position, because the content may be a secret.
     column = len(data[data.rfind(b"\n", 0, cause.start) + 1 : cause.start].decode()) + 1
     found = f"byte 0x{data[cause.start]:02x} at line {line}, column {column}"
     return f"is not valid UTF-8: found {found}; save it as UTF-8"

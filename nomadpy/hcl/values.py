@@ -18,7 +18,7 @@ NUMBERS = decimal.Context(
     Emax=9_999,
     traps=[decimal.InvalidOperation],
 )
-"""Arithmetic of the language: huge results are infinite, so no number grows without bound."""
+"""The arithmetic context. Huge results become infinite, so numbers cannot grow without bound."""
 
 
 class ListOf(tuple[Any, ...]):

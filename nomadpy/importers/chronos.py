@@ -23,7 +23,7 @@ REASONS = {
     "executor executorFlags taskInfoData": "the command runs without an executor",
 }
 START_DELAY_S = 15
-"""An empty start means at once, and the job has to be registered before it."""
+"""An empty start means "now", but the job must be registered before its start time."""
 _STATUS = ("successCount", "errorCount", "lastSuccess", "lastError", "errorsSinceLastSuccess")
 _JAVA_ZONES = {
     "PST": "America/Los_Angeles",
@@ -98,7 +98,7 @@ def _join(spec: Field, parents: list[str], homes: dict[str, Workload]) -> Worklo
 
 
 def _rename(homes: dict[str, Workload], former: str, home: Workload) -> None:
-    """Let what waits for a job wait for the one that it has become a part of."""
+    """Redirect dependencies on a job to the job that it was merged into."""
     for group in (group for one in homes.values() for group in one.groups):
         group.waits = [
             one._replace(job=home.id) if one.job == former else one for one in group.waits

@@ -33,7 +33,7 @@ def health_command(test: Field) -> list[str]:
 
 
 def health_grace_s(start_period_s: float, interval_s: float) -> float:
-    """How long failures do not count. Docker's first run comes after one interval, and here it comes at once."""
+    """Return how long failures are ignored. Docker waits one interval before the first check, but nomadpy does not."""
     return max(start_period_s, interval_s)
 
 

@@ -69,7 +69,7 @@ def _apps(spec: Field, parent: str, inherited: dict[str, Field]) -> Iterator[_Ap
     spec.ignore(*_STATUS)
     needs = dict(inherited)
     for one in spec["dependencies"]:
-        # Both `../db` and `db` are in use for an app beside this one.
+        # Both `../db` and `db` are used to refer to a sibling app.
         base = path if one.required().startswith("..") else posixpath.dirname(path)
         needs[_resolve(base, one.text())] = one
     if not is_group:
@@ -103,7 +103,7 @@ def _workload(app: _App, paths: list[str]) -> Workload:
     kept = math.ceil(round(group.count * strategy["minimumHealthCapacity"].number(1, most=1), 6))
     extra = math.ceil(round(group.count * strategy["maximumOverCapacity"].number(1, most=1), 6))
     mesos.add_constraints(spec["constraints"], group)
-    # New instances may find no node beside the old ones.
+    # There may be no node for new instances while the old ones are running.
     apart = any("distinct" in rule.operator for rule in group.rules)
     group.update = Update(group.count - kept, 0 if apart else extra)
     labels = _ports(app, group)
@@ -182,7 +182,7 @@ def _ports(app: _App, group: Group) -> list[str]:
     if group.network != "host":
         entries = spec["container"]["portMappings"] or docker["portMappings"]
     elif not entries:
-        # An app that says nothing gets one port.
+        # An app that specifies no ports gets one.
         entries.value = [Field({}, spec.file, spec.line, entries.path)]
     labels: list[str] = []
     for entry in entries:

@@ -122,7 +122,7 @@ def _rules(name: str, operator: str, value: str) -> list[Rule]:
     if not value:
         return []
     if operator == "LIKE":
-        # There the whole value must match; here a part would do.
+        # Mesos matches the whole value, whereas an unanchored pattern here would match a substring.
         return [Rule(name, "regexp", f"^(?:{value})$")]
     if operator == "UNLIKE" and not set(value) & set("\\.*+?()[]{}^$"):
         return [Rule(name, "!=", word) for word in value.split("|")]

@@ -30,9 +30,9 @@ class Finding(NamedTuple):
 def findings(
     documents: Iterable[Field], reasons: Mapping[str, str], usual: str = ""
 ) -> list[Finding]:
-    """Every remark, and every field that nothing has read.
+    """Return every remark and every unread field.
 
-    reasons: by keys, with spaces between several. usual: for all other keys.
+    reasons: keyed by space-separated field keys. usual: the reason for all other keys.
     """
     by_key = {key.lower(): reason for keys, reason in reasons.items() for key in keys.split()} | {
         "": usual
@@ -42,7 +42,7 @@ def findings(
 
 
 def _within(field: Field, known: set[str], reasons: Mapping[str, str]) -> Iterator[Finding]:
-    """known: the keys that were looked for beside the field."""
+    """Yield the findings in a field. `known` holds the sibling keys that were looked up."""
     for kind, reason in field.remarks:
         yield Finding(field.place, field.path, kind, reason)
     if field.read or field.value in (None, [], {}):

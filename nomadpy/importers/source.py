@@ -164,17 +164,17 @@ class Field:
             self.remarks.append(("not taken", reason))
 
     def differs(self, how: str) -> None:
-        """Report that it is taken with another effect, if it is there."""
+        """If the field is present, report that it is imported but behaves differently."""
         if self:
             self.remarks.append(("differs", how))
 
     def ignore(self, *keys: str) -> None:
-        """Account for keys that ask for nothing, such as a status or a version of the format."""
+        """Mark keys that have no effect, such as a status or a format version, as read."""
         for key in keys:
             self[key].read = True
 
     def accept(self, **usual: str) -> None:
-        """Account for keys whose value asks for what happens here anyway. Other values stay in the report."""
+        """Mark keys as read if their value matches nomadpy's behavior. Other values stay in the report."""
         for key, value in usual.items():
             if str(self[key].value).lower() == value.lower():
                 self[key].read = True

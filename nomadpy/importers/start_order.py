@@ -8,9 +8,9 @@ from nomadpy.importers.model import Container
 
 
 def held_back(containers: dict[str, Container], needs: dict[str, list[str]]) -> dict[str, set[str]]:
-    """Main and poststart tasks, each with the prestart tasks whose end it awaits without needing them.
+    """Map main and poststart tasks to the prestart tasks that they wait for but do not depend on.
 
-    needs: the direct dependencies of each. Raises CycleError.
+    needs: each task's direct dependencies. Raises CycleError.
     """
     blocking = {
         name for name, one in containers.items() if one.stage == "prestart" and not one.sidecar

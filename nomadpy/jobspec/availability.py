@@ -9,7 +9,7 @@ from nomadpy.jobspec.durations import go_quote
 from nomadpy.models.job import Availability, Job, TaskGroup
 
 AVAILABILITY_FORMAT = 7
-"""The log format from which on groups have an availability block."""
+"""The first log format that supports the availability block."""
 
 
 def least_up(group: TaskGroup) -> int:

@@ -34,13 +34,14 @@ def canonicalize(
     previous: Job | None = None,
     new_policy_id: Callable[[], str] | None = None,
 ) -> Job:
-    """Return the complete job that `raw` stands for. `raw` is not changed.
+    """Return the complete job for `raw`, without modifying `raw`.
 
-    region:        the region of this server, where the job says none or "global".
-    namespace:     wins over the job's own (a request's ?namespace= does); "" leaves the job's or the default.
-    previous:      the stored version, whose scaling policies keep their ids, and whose groups the inputs of their templates.
-    new_policy_id: makes the id of a scaling policy that has none (Entropy.uuid); None leaves it "".
-    Raises InvalidRequestError (400) where a value has a kind the wire does not allow.
+    region: this server's region, used if the job's is unset or "global". namespace: overrides the job's own, as a
+    request's ?namespace= does; "" keeps the job's or the default. previous: the stored version, from which scaling
+    policies keep their IDs and groups keep their template inputs. new_policy_id: generates an ID for a scaling
+    policy that has none (Entropy.uuid); None leaves it "".
+
+    Raises InvalidRequestError (400) if a value has the wrong type.
     """
     job = without_empty(raw)
     job["Name"] = job.get("Name", job.get("ID", ""))
@@ -71,7 +72,7 @@ def canonicalize(
     job["TaskGroups"] = [
         _group(group, job, shared) for group in job.get("TaskGroups") or []
     ] or None
-    # Only these two say something about the job as a whole; the rest stands on each group.
+    # Only these two apply to the whole job; the rest is stored on each group.
     job["Update"] = {key: update[key] for key in ("Stagger", "MaxParallel")} if update else {}
     _name_policies(job, previous, new_policy_id)
     known = {
@@ -171,7 +172,7 @@ def _inherit_update(group: Block, from_job: Block | None) -> None:
     if "Update" in group:
         group["Update"] = filled(from_job or defaults.UPDATE, group["Update"])
     elif from_job is not None and any(from_job.values()):
-        # A stored batch job read back has an all-zero block, which says nothing.
+        # A stored batch job that is read back has an all-zero block, which means "unset".
         group["Update"] = dict(from_job)
 
 

@@ -16,7 +16,7 @@ _INTERPOLATED = re.compile(r"\$\{(JOB|TASKGROUP|GROUP|TASK|BASE)\}")
 
 
 def without_empty(raw: Block) -> Block:
-    """A copy without nulls and without empty lists and maps: to Go's server empty and nil are one."""
+    """Return a copy without nulls, empty lists, or empty maps. Nomad's server treats empty and nil the same."""
     return {
         key: value
         for key, value in raw.items()
@@ -24,7 +24,7 @@ def without_empty(raw: Block) -> Block:
     }
 
 
-# Empty blocks that mean something by being there.
+# Blocks whose presence matters even when they are empty.
 _PRESENT = frozenset(
     "Scaling EphemeralDisk RestartPolicy Update ReschedulePolicy Reschedule Migrate Disconnect Consul Periodic ParameterizedJob "
     "Multiregion Resources LogConfig Vault DispatchPayload CSIPluginConfig Identity Lifecycle Schedule SidecarService Proxy "
@@ -33,7 +33,7 @@ _PRESENT = frozenset(
 
 
 def filled(base: Block, over: Block | None) -> Block:
-    """`base` with what `over` says laid over it; neither is changed."""
+    """Return `base` with `over` applied on top. Neither is modified."""
     return {**base, **{key: value for key, value in (over or {}).items() if value is not None}}
 
 
@@ -136,7 +136,7 @@ def _service(raw: Block, job: Block, group: Block, one: Block | None) -> Block:
     service["Namespace"] = job["Namespace"] if service["Provider"] == "nomad" else ""
     if "Weights" in service:
         service["Weights"] = defaults.service_weights(service["Weights"])
-    # What the service says of restarts is stored with each check only.
+    # The service's check_restart settings are stored only on each check.
     inherited = service.pop("CheckRestart", None)
     if "Checks" in service:
         service["Checks"] = [_check(check, service, inherited) for check in service["Checks"]]

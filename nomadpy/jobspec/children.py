@@ -12,7 +12,7 @@ from nomadpy.models.job import Job, ParameterizedJobConfig
 SECOND_NS = 1_000_000_000
 MAX_PAYLOAD = 16 * 1024
 MAX_QUEUED = 10_000
-"""Dispatches or launches of one job that wait or run, where it limits how many run at once."""
+"""The maximum number of queued or running children for a job that limits its concurrency."""
 PERIODIC = "/periodic-"
 DISPATCH = "/dispatch-"
 
@@ -43,9 +43,10 @@ def dispatched(
     token: str = "",
     priority: int = 0,
 ) -> Job:
-    """The job of one dispatch. random: makes its id unique; prefix: stands before the time in it; token: names the request.
+    """Return the child job for one dispatch.
 
-    Raises ValidationError, InvalidRequestError when the parent does not permit it.
+    random: makes its ID unique. prefix: precedes the timestamp in the ID. token: the idempotency token. Raises
+    ValidationError or InvalidRequestError if the parent does not allow the dispatch.
     """
     rules = parent.parameterized_job
     if rules is None or parent.dispatched:

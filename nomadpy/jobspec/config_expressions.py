@@ -17,7 +17,7 @@ MAX_EXPRESSIONS = 100
 MAX_LENGTH = 256
 _MAX_STEPS = 500
 _FUNCTIONS = "abs coalesce concat jsondecode jsonencode length lower max min reverse strlen substr upper".split()
-# Operators need spaces: without them the text is a shell's, as in ${name/old/new}.
+# Operators require spaces. Without them, the text is shell syntax, as in ${name/old/new}.
 _EXPRESSION = re.compile(r"[a-z]+\(|\(*[\w.-]+ +[-+*/%=!<>?&|]")
 # The first two alternatives skip strings and the names of functions.
 _NAME = re.compile(r'"(?:[^"\\]|\\.)*"|\w+\(|(?<![\w.])([A-Za-z_][\w.-]*)')

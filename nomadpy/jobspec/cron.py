@@ -42,7 +42,7 @@ _WEEKDAYS = {name.lower(): (number + 1) % 7 for number, name in enumerate(calend
 }
 _FIRST_YEAR, _LAST_YEAR = 1970, 2099
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-# The clock has never been moved by more than this at once in a zone that uses daylight saving.
+# No time zone has ever shifted by more than this in one daylight saving transition.
 _LARGEST_SHIFT = timedelta(hours=3)
 
 

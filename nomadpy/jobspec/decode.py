@@ -27,11 +27,14 @@ from nomadpy.models.task_blocks import LogConfig
 MAX_DEPTH = 100
 """Deepest nesting of a free map such as a driver's config."""
 MAX_BLOCKS = 10_000
-"""Longest list of blocks, such as the groups of a job. A job may have fewer (limits.py); this bounds the work before that."""
+"""The maximum length of a list of blocks.
+
+Job limits may be lower (limits.py); this bounds the work done before they apply.
+"""
 
 _INT_MIN, _INT_MAX = -(1 << 63), (1 << 64) - 1
 
-# Numbers that Go's client reads into unsigned fields; so it does all that end in "Index".
+# Fields that Go's client decodes as unsigned, in addition to all those that end in "Index".
 _UNSIGNED = frozenset({("RequestedDevice", "Count"), ("Job", "Version")})
 
 # Keys that requests may carry though the stored form has no field for them; canonicalize.py consumes them.
@@ -150,7 +153,8 @@ def _decoder(hint: Any) -> _Decoder:
 def _list_decoder(item_hint: Any) -> _Decoder:
     item = _decoder(item_hint)
     go_type = f"[]{_go_type(item_hint)}"
-    # A null among structs is a nil pointer, which nobody can mean; among scalars it is Go's zero value.
+    # A null in a list of structs would be a nil pointer, which is never intended. In a list of scalars, it is Go's
+    # zero value.
     zero = _ZEROS.get(item_hint)
     blocks = go_type.startswith("[]*")
 

@@ -18,7 +18,7 @@ MAX_DEPENDENCIES = 200
 """Of a job, those of its groups included."""
 BATCH_TYPES = ("batch", "sysbatch")
 DEPENDENCIES_FORMAT = 7
-"""The log format from which on jobs have dependencies, and children a queue."""
+"""The first log format that supports job dependencies and child job queues."""
 
 JobKey = tuple[str, str]
 """Namespace and job id."""
@@ -106,9 +106,9 @@ _Node = tuple[str, str, str, str]
 
 
 def find_cycle(job: Job, find: FindJob) -> str:
-    """Return the circle that registering `job` would close, as `a -> b -> a`; "" for none.
+    """Return the cycle that registering `job` would create, as `a -> b -> a`, or "".
 
-    find: the other jobs as they are registered. Costs as much as what the job depends on, directly and indirectly.
+    find: looks up other registered jobs. The cost is proportional to the job's transitive dependencies.
     """
     own = (job.namespace, job.id)
 
@@ -154,7 +154,7 @@ def _next(node: _Node, find: FindJob) -> Iterator[_Node]:
 
 
 def _shown(circle: list[_Node], job: Job) -> str:
-    """The jobs on a circle; with their groups when it stays within one job."""
+    """Format the jobs in a cycle, including groups if the cycle is within one job."""
     within = len({node[:2] for node in circle}) == 1
     names: list[str] = []
     for namespace, job_id, group, _ in circle:

@@ -298,7 +298,7 @@ def _object(
     if kind == EDITED and all(one.type == NONE for one in fields) and not objects:
         return []
     if not fields and not objects and kind != EDITED:
-        # An empty block that is there or not is a difference, though it has nothing to show.
+        # Adding or removing an empty block is a change, even though there is nothing to show.
         return [ObjectDiff(type=kind, name=name)]
     return [ObjectDiff(type=kind, name=name, fields=fields or None, objects=objects or None)]
 

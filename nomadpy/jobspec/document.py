@@ -273,7 +273,7 @@ class _Yaml:
                 )
             own.append(Entry(key.value, where, self.node(value, depth - 1)))
         said = {entry.key for entry in _unique(own, self._name)}
-        # What stands in the map itself wins over what is merged, and an earlier source over a later one.
+        # The map's own keys override merged ones, and earlier merge sources override later ones.
         for entry in merged:
             if entry.key not in said:
                 said.add(entry.key)

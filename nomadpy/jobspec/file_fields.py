@@ -33,7 +33,7 @@ _WITHOUT_EFFECT: dict[type[msgspec.Struct], frozenset[str]] = {
     ServiceCheck: frozenset(("id",)),
 }
 _NOTES = ("x-", "x_", "_", "$", "//", "#")
-"""How keys begin that are notes to people, or parts for YAML's aliases."""
+"""Prefixes of keys that hold comments or YAML anchors."""
 _WANTED = {str: "text", int: "a whole number", float: "a number", bool: "true or false"}
 
 
@@ -108,7 +108,7 @@ class _Walk:
 
     def _item(self, node: Node, hint: Any, key: str) -> Any:
         if isinstance(node, Scalar) and _without_none(hint) is str:
-            # A null in a list of text can only be the word.
+            # A null in a list of strings can only mean the literal word.
             return node.text
         return self.value(node, hint, key)
 
@@ -154,7 +154,7 @@ class _Walk:
                 return {one.key: self._driver(one.node, inner, key) for one in node.entries}
             return plain(node)
         if hint is str and isinstance(node, Scalar):
-            # An empty value is none; a null among arguments can only be the word.
+            # An empty value means unset, but a null in a list of arguments can only mean the literal word.
             return node.text if node.text or node.value is not None else None
         return plain(node) if hint in _WANTED else _lossless(node)
 
@@ -188,7 +188,7 @@ class _Walk:
 
 
 def _converted(value: Any, kind: Any) -> Any:
-    """A scalar as the number or flag of its field, also when it stands in quotes or is 32.0; None when it is none."""
+    """Convert a scalar to its field's number or bool type, even if it is quoted or written as 32.0. Return None on failure."""
     if type(value) is kind or (kind is float and type(value) is int):
         return value
     if kind is bool:
@@ -205,7 +205,7 @@ def _converted(value: Any, kind: Any) -> Any:
 
 
 def _lossless(node: Node) -> Any:
-    """Values of unknown meaning: a number or flag only where it is spelled so that its text can be had back."""
+    """Convert an untyped value to a number or bool only if the original text can be recovered."""
     if isinstance(node, Scalar):
         if node.value is None or isinstance(node.value, str):
             return node.value

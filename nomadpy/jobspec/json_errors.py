@@ -14,9 +14,9 @@ _SPACE = " \t\r\n"
 
 
 def syntax_error(text: str) -> str:
-    """Return what is wrong with `text`, e.g. `invalid character 'n' looking for beginning of value`.
+    """Describe the syntax error in `text`, e.g. `invalid character 'n' looking for beginning of value`.
 
-    A text that stops too early is `unexpected EOF`; one that is sound JSON is named as unreadable, since it was refused.
+    Truncated input is `unexpected EOF`. Valid JSON gets a generic error, since the real parser rejected it.
     """
     # What closes each open array or object, innermost last; and what may come next.
     open_ends: list[str] = []

@@ -22,7 +22,7 @@ MAX_SERVICES = 1_000
 MAX_META_BYTES = 131_072
 """The longest string that Linux passes to a process: metadata becomes environment variables."""
 LARGE_FROM = 50
-"""So many groups, tasks and services take several milliseconds to check."""
+"""The number of groups, tasks, and services at which validation takes several milliseconds."""
 
 _RULES = ("Constraints", "Affinities", "Spreads")
 _Block = Mapping[str, Any]

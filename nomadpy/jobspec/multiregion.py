@@ -89,13 +89,16 @@ def regional_copy(raw: Block, name: str, rollout: RegionRollout | None = None) -
 
 
 def is_coordinated(job: Job) -> bool:
-    """Whether this version was registered in all regions. Those of scaling, reverts and failover are a region's own."""
+    """Return whether this version was registered in all regions.
+
+    Versions from scaling, reverts, and failover are local.
+    """
     rollout = job.multiregion.rollout if job.multiregion else None
     return rollout is not None and rollout.version == job.version and job.type == "service"
 
 
 def given_back(job: Job) -> Job:
-    """Return the job without what it took over. A group that somebody has scaled since keeps its count."""
+    """Return the job without its failover counts. A group that has been scaled since then keeps its count."""
     block = job.multiregion
     if block is None or block.taken_over is None:
         return job

@@ -7,7 +7,7 @@ from nomadpy.jobspec.repeats import is_repeat
 from nomadpy.models.job import Job
 
 REPEATS_FORMAT = 9
-"""The log format from which on schedules may be ISO 8601 repeats; an older leader could not launch them."""
+"""The first log format that supports ISO 8601 repeating intervals, which an older leader could not launch."""
 
 
 def uses_repeats(job: Job) -> bool:

@@ -168,7 +168,7 @@ def _max_run(duration: int | None, job_type: str) -> Iterable[str]:
 
 
 def _queues(job: Job) -> Iterable[str]:
-    """Of the extension that lets so many children run at once."""
+    """Validate the max_running extension, which limits concurrent child jobs."""
     launches, dispatches = job.periodic, job.parameterized_job
     if launches is not None and launches.max_running < 0:
         yield f"periodic max_running must be at least 1, or 0 for no limit; got {launches.max_running}"

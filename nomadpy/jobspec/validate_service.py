@@ -127,7 +127,7 @@ def _service_faults(service: Service, labels: set[str]) -> list[str]:
 
 
 def _port_faults(label: str, labels: set[str], text: str) -> list[str]:
-    # A number is a port by itself, and what is interpolated is known on the node only.
+    # A number is already a port, and interpolated values are known only on the client.
     if not label or label in labels or label.isdigit() or "${" in label:
         return []
     return [text]

@@ -59,7 +59,7 @@ def _shape(task: Task) -> list[str]:
     elif (length := len(task.name.encode("utf-8", "replace"))) > MAX_NAME_BYTES:
         faults.append(f"Task name is too long: {length} bytes, but the limit is {MAX_NAME_BYTES}")
     elif task.name in ("alloc", ".", "..", *AGENT_FOLDERS):
-        # A task's folder lies beside the allocation's shared one and those of the agent.
+        # A task's directory is a sibling of the shared allocation directory and the client's own directories.
         faults.append(f"Task name cannot be {go_quote(task.name)}")
     if not task.driver:
         faults.append("Missing task driver")

@@ -27,7 +27,7 @@ class Budget:
         self._counted = up
 
     def allows(self, alloc: Allocation) -> bool:
-        """Whether it may leave. One that is not up takes nothing away."""
+        """Return whether the allocation can be moved. Moving one that is not up does not use the budget."""
         return alloc.id not in self._counted or self.up > self.least
 
     def take(self, alloc: Allocation) -> None:
@@ -70,7 +70,7 @@ def is_up(alloc: Allocation) -> bool:
 
 
 def up_since_ns(alloc: Allocation) -> int:
-    """Since when it is up: its creation, the last start of a running task, or its health, whichever came last."""
+    """Return when it came up: the latest of its creation, a running task's last start, and becoming healthy."""
     told = []
     for state in (alloc.task_states or {}).values():
         if state.state == "running":
@@ -78,5 +78,5 @@ def up_since_ns(alloc: Allocation) -> int:
     status = alloc.deployment_status
     if alloc.deployment_id and status is not None:
         told.append(to_ns(status.timestamp))
-    # These are by the clock of the node, which may be ahead. The report cannot be older than what it tells.
+    # These times come from the node's clock, which may be ahead. An event cannot be later than its report.
     return max(alloc.create_time, min(max(told, default=0), alloc.modify_time))

@@ -19,7 +19,7 @@ from nomadpy.scheduler.outcome import Outcome
 from nomadpy.scheduler.placement.feasibility import Feasibility
 from nomadpy.scheduler.snapshot import Snapshot
 
-# An evaluation with one of these triggers was woken from waiting, and waits on under its own id.
+# An evaluation with one of these triggers was unblocked, and blocks again under the same ID.
 _WOKEN = frozenset({"queued-allocs", "max-plan-attempts"})
 
 
@@ -60,7 +60,7 @@ def conclude(
     if outcome.failed or outcome.waits:
         eligibility = _eligibility(outcome.feasibilities)
         if outcome.quota and outcome.no_node and not eligibility.classes:
-            # Both the quota and a node may be what it waits for.
+            # It may be waiting for both quota and node capacity.
             eligibility = ClassEligibility({}, escaped=True)
         if evaluation.triggered_by in _WOKEN or evaluation.status == "blocked":
             ended = reblocked(

@@ -63,9 +63,9 @@ def blocked(
     now_ns: int,
     entropy: Entropy,
 ) -> Evaluation:
-    """Return a new evaluation that waits for capacity for what `evaluation` could not place.
+    """Return a new blocked evaluation for the allocations that `evaluation` could not place.
 
-    quota: it waits for that one too. waits: and for these.
+    It waits for capacity, and also for `quota` and `waits` if given.
     """
     return Evaluation(
         id=entropy.uuid(),
@@ -99,7 +99,7 @@ def reblocked(
     snapshot_index: int,
     now_ns: int,
 ) -> Evaluation:
-    """Return an evaluation that was blocked, woken, and must go on waiting."""
+    """Return an evaluation that was unblocked and must block again."""
     return msgspec.structs.replace(
         evaluation,
         status="blocked",
@@ -125,7 +125,7 @@ def follow_up(
     now_ns: int,
     entropy: Entropy,
 ) -> Evaluation:
-    """Return a pending evaluation of the same job that is due at `wait_until` (RFC 3339; the zero time is at once)."""
+    """Return a pending evaluation of the same job, due at `wait_until` (RFC 3339; the zero time means immediately)."""
     return Evaluation(
         id=entropy.uuid(),
         priority=evaluation.priority,
@@ -153,11 +153,11 @@ def failed(
     entropy: Entropy,
     follow_up_wait_ns: int = 0,
 ) -> list[Evaluation]:
-    """Return the evaluation as failed, for `description`, and the one that tries again.
+    """Return the evaluation marked as failed with `description`, and the evaluation that retries it.
 
-    With follow_up_wait_ns the latter is pending and due after that time (`failed-follow-up`): the evaluation itself was
-    at fault. Without, its plans kept being refused, and the latter is blocked (`max-plan-attempts`) without class
-    eligibility, so that any change of capacity wakes it.
+    With follow_up_wait_ns, the evaluation itself failed, and the retry is pending until that delay passes
+    (`failed-follow-up`). Otherwise, its plans were repeatedly rejected, and the retry is blocked
+    (`max-plan-attempts`) with no class eligibility, so that any capacity change unblocks it.
     """
     if follow_up_wait_ns:
         again = msgspec.structs.replace(

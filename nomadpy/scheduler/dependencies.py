@@ -115,7 +115,7 @@ class Dependencies:
         *,
         own: bool,
     ) -> Standing:
-        """own: the groups are of the job that asks. Then its present version must run, or a new one would not keep the order."""
+        """`own` means the groups belong to the dependent job, so its current version must be running to preserve the order."""
         if not groups:
             return Standing("waits", f"{name} to exist")
         if condition == COMPLETE:
@@ -148,7 +148,7 @@ class Dependencies:
         if newest and under_way(self._snapshot, target, groups):
             return False
         if target.type == "sysbatch":
-            # It is done where it was placed; on which nodes that should be, only its evaluation knows.
+            # It finished wherever it was placed. Only its evaluation knows which nodes it should have run on.
             if not newest or target.status != "dead":
                 return False
             last = {(a.node_id, a.task_group): a for a in self._allocs(run, groups)}
@@ -236,7 +236,7 @@ class Dependencies:
         if target.status == "dead":
             return refused or "it stopped without completing"
         if refused and not any(one.running or one.starting or one.complete for one in counts):
-            # Other groups of it run on.
+            # Its other groups are still running.
             return refused
         deployment = self._snapshot.latest_deployment(target.namespace, target.id)
         if (

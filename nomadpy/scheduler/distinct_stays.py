@@ -28,7 +28,7 @@ class DistinctStays:
             if job
             else {}
         )
-        # Most evaluations update nothing, so they are counted at the first question.
+        # Most evaluations update nothing, so count lazily.
         self._uncounted = (one for one in allocs if job and same_version(one.job, job))
 
     def admit(self, alloc: Allocation) -> bool:

@@ -96,7 +96,7 @@ def _by_dependencies(job: Job, allocs: list[Allocation], known: Dependencies) ->
 
 
 _Found = tuple[str, Dependency, list[str], Standing]
-"""Who has a dependency, the dependency, the groups that it holds back, and how far it is."""
+"""A dependency's owner, the dependency, the groups that it holds, and its status."""
 
 
 def _failed(job: Job, found: list[_Found]) -> dict[str, str]:
@@ -136,7 +136,7 @@ def _wait(job: Job, holder: str, dependency: Dependency, text: str) -> Wait:
 
 
 def _begun(job: Job, allocs: list[Allocation]) -> set[str]:
-    """The groups of which something of the present version was placed, or runs on as it is."""
+    """Return the groups that have an allocation of the current version, or one that can keep running as is."""
     found: set[str] = set()
     verdicts: dict[tuple[str, int], bool] = {}
     for alloc in allocs:
@@ -169,9 +169,9 @@ def withhold_nodes(work: NodeWork, groups: frozenset[str]) -> dict[str, int]:
 
 
 def withhold(wanted: Reconciled, groups: frozenset[str]) -> dict[str, int]:
-    """Take out what is to be placed of these groups; return how many places stay empty or old, by group.
+    """Remove these groups' placements, and return the number of slots left empty or outdated per group.
 
-    What is lost, moved or failed of an earlier version is replaced in that version.
+    Lost, migrating, or failed allocations of an earlier version are replaced at that version.
     """
     missing: dict[str, int] = {}
     placements = []

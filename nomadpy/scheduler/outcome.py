@@ -82,10 +82,10 @@ class Outcome(msgspec.Struct):
 
 
 def spare_needless(cluster: Cluster, outcome: Outcome) -> None:
-    """Cancel evictions that later ones of the same pass made unnecessary, the most important allocations first.
+    """Cancel evictions that later evictions in the same pass made unnecessary, highest priority first.
 
-    Each allocation of a pass evicts as few as it needs, one after the other: what the last one frees may leave room for
-    those that went for the first.
+    Each placement evicts as little as it needs, in order, so the capacity freed for the last one may be enough to
+    keep allocations that were evicted for the first.
     """
 
     def importance(alloc: Allocation) -> tuple[int, str]:

@@ -62,10 +62,10 @@ def updated_in_place(
     deployment: Deployment | None,
     quota: QuotaRoom | None = None,
 ) -> list[Allocation]:
-    """Return the allocations as the job's present version has them, each on its node with its ports, devices and cores.
+    """Return the allocations updated to the job's current version, keeping their nodes, ports, devices, and cores.
 
-    deployment: the one that rolls out the job; those of its groups become part of it, and their health is judged anew.
-    quota: what has no room in it for more memory than before keeps what it has.
+    deployment: the job's deployment; allocations in its groups join it and have their health reevaluated. quota: an
+    allocation keeps its current resources if the quota cannot cover more memory.
     """
     groups = {group.name: group for group in job.task_groups or ()}
     asks: dict[str, GroupAsk] = {}

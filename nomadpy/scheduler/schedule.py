@@ -23,7 +23,7 @@ from nomadpy.scheduler.service import schedule_groups
 from nomadpy.scheduler.snapshot import Snapshot
 from nomadpy.scheduler.system import schedule_nodes
 
-# What a bug or an impossible job may raise; it must not take other jobs with it.
+# Exceptions from a bug or an impossible job, which must not affect other jobs.
 UNDECIDABLE = (
     NomadError,
     ArithmeticError,
@@ -34,8 +34,11 @@ UNDECIDABLE = (
 )
 
 MOST_ALLOCATIONS = 1_000_000
-"""More of one job are not scheduled. Registration refuses such a job, but the state of an earlier release may hold one, and
-its names alone would fill the memory."""
+"""Jobs with more allocations are not scheduled.
+
+Registration rejects such jobs, but state from an earlier release may contain one, and its allocation names alone
+would exhaust memory.
+"""
 
 _SCHEDULERS: dict[str, Callable[..., Decision]] = {
     "service": schedule_groups,
@@ -56,13 +59,14 @@ def schedule(
     contention: Contention | None = None,
     lane: Lane | None = None,
 ) -> Decision:
-    """Return what to do about the evaluation's job.
+    """Return the decision for the evaluation's job.
 
-    now_ns: wall clock, ns since 1970. entropy: makes ids and picks dynamic ports. table: the nodes as the caller
-    keeps them between passes; it changes the speed and nothing else. dry_run: for Job.Plan, on a snapshot that has the
-    proposed job. contention: the frameworks with which service and batch jobs share what is free.
-    lane: the nodes that they prefer while other planners work.
-    Raises InvalidRequestError for a type that has no scheduler.
+    now_ns: wall clock time in ns since 1970. entropy: generates IDs and picks dynamic ports. table: the caller's
+    node cache, which affects only speed. dry_run: for Job.Plan, on a snapshot that contains the proposed job.
+    contention: the frameworks that share free capacity with service and batch jobs. lane: the nodes to prefer while
+    other planners are running.
+
+    Raises InvalidRequestError if the job type has no scheduler.
     """
     scheduler = _SCHEDULERS.get(evaluation.type)
     if scheduler is None:
@@ -121,9 +125,9 @@ def schedule_batch(
     contention: Contention | None = None,
     lane: Lane | None = None,
 ) -> list[Decision | Exception]:
-    """Return what to do about evaluations of different jobs, each as if the plans before it had been applied.
+    """Return decisions for evaluations of different jobs, each as if the earlier plans had been applied.
 
-    An evaluation that cannot be decided has its error instead, and the others go on.
+    An evaluation that fails yields its error instead, and the rest continue.
     """
     decisions: list[Decision | Exception] = []
     if not table.catch_up(snapshot):

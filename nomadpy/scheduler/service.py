@@ -319,7 +319,7 @@ class _GroupPass:
 
     def _place(self, cluster: Cluster, version: _Version, place: Placement) -> None:
         name, group = place.group.name, version.group
-        # Not all allocations of the group are alike: what one was refused, another may be given.
+        # The group's allocations are not identical, so one may fit where another did not.
         own = bool(group.volumes) and (volumes.per_alloc(group) or volumes.sticky(group))
         index = index_of(place.name) if own and volumes.per_alloc(group) else 0
         key = (group.name, version.job.version, index)
@@ -383,7 +383,7 @@ class _GroupPass:
         return self._allowed[name] >= 0
 
     def _withhold(self) -> None:
-        """Place nothing of a gang (all_at_once) since not all of it can be; what it would have displaced stays."""
+        """Place nothing from a gang (all_at_once) that does not fit entirely, and keep whatever it would have displaced."""
         outcome = self._outcome
         missing = ", ".join(f'"{name}"' for name in outcome.failed)
         withheld = {alloc.id for alloc in self._placed}
@@ -423,9 +423,10 @@ class _GroupPass:
     def _refuse(
         self, name: str, placer: GroupPlacer, beyond: list[str] | None = None, *, reason: str = ""
     ) -> None:
-        """Note a place that stays empty. beyond: the limits of the quota that do not suffice; None: no node will do.
+        """Record an unfilled slot.
 
-        reason: why not, although nodes have room.
+        beyond: the exceeded quota limits, or None if no node is suitable. reason: the cause when nodes do have
+        capacity.
         """
         if beyond is None:
             self._outcome.no_node.add(name)

@@ -236,7 +236,7 @@ class _NodePass:
         return [*alone[: self._roll(job, alone)], *chosen], canaries
 
     def _adopt(self, job: Job, work: NodeWork) -> None:
-        """Make what runs part of the new deployment, which judges its health anew."""
+        """Add running allocations to the new deployment, which reevaluates their health."""
         again = {place.group for place in work.places}
         again.update(alloc.task_group for alloc in work.destructive)
         for alloc in self._allocs:
@@ -362,7 +362,7 @@ class _NodePass:
         if choice is None and group in self._preemptors:
             choice = self._preemptors[group].choose(state)
         if choice is None:
-            # A node that the job's others forbid (distinct_*) is none of the job's, like one that cannot run it.
+            # A node ruled out by distinct_* constraints is treated like an infeasible node.
             if placer.is_exhausted(state) or placer.volumes.problem(state):
                 self._refuse(placer, group, state)
             return False
@@ -393,7 +393,7 @@ class _NodePass:
         targets: dict[str, Node],
         feasible: Callable[[Node, str], bool],
     ) -> None:
-        """Nodes that cannot run a group are no failure, unless there is no other."""
+        """Infeasible nodes are not a failure unless no node is feasible."""
         if group not in self._outcome.failed and not any(
             feasible(node, group) for node in targets.values()
         ):

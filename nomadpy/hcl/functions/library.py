@@ -36,9 +36,9 @@ def library(
     random_bytes: Callable[[int], bytes],
     files: Iterable[Function] = (),
 ) -> dict[str, Function]:
-    """Return every function. new_uuid and random_bytes (of that many) are the chance that some of them need.
+    """Return all functions. `new_uuid` and `random_bytes` supply randomness for those that need it.
 
-    files: the functions of FILE_FUNCTIONS where files may be read; elsewhere they are refused.
+    files: implementations of FILE_FUNCTIONS if file access is allowed; otherwise those functions are rejected.
     """
     known = dict(_pure())
     known["uuidv4"] = Function("uuidv4", new_uuid)

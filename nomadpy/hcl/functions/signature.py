@@ -57,7 +57,7 @@ class Function(NamedTuple):
     rest: Parameter | None = None
     bounded: bool = False
     steps: int = 0
-    """What a call costs beside the size of its arguments (nomadpy/hcl/budget.py)."""
+    """Return the cost of a call, excluding the size of its arguments (nomadpy/hcl/budget.py)."""
 
     def call(self, values: Sequence[Any], limit: int) -> Any:
         """The result. Raises ArgumentError, FunctionError or ConversionError."""

@@ -27,7 +27,7 @@ def _bounded(length: int, limit: int) -> None:
 
 
 def _one_to_one(change: Any) -> Any:
-    """Change each character for itself, as Go does: the result has as many."""
+    """Map each character individually, as Go does, so that the length is unchanged."""
     return lambda value: "".join(
         changed if len(changed := change(char)) == 1 else _single(char, changed) for char in value
     )

@@ -39,7 +39,7 @@ REASONS = {
     "health_check_config": "the job has no port named health and no shell command to check",
 }
 TIERS = {"preferred": 70, "preemptible": 40, "revocable": 20}
-"""As priorities. A job may evict those that are at least 10 below it."""
+"""Priorities for Aurora's tiers. A job can preempt jobs whose priority is at least 10 lower."""
 
 
 def read(inputs: Inputs) -> list[Workload]:

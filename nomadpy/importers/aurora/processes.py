@@ -19,7 +19,7 @@ from nomadpy.importers.start_order import held_back, late_start
 SANDBOX = "/alloc/data"
 MOST_BYTES = 2**50
 ALL_DONE = "all_done"
-"""The main task of a group whose processes are all prestart tasks. No task of a process has an underscore in its name."""
+"""The main task for a group whose processes are all prestart tasks. Process task names never contain underscores."""
 
 
 def read_processes(spec: Field) -> list[Container]:
@@ -70,9 +70,9 @@ def main_process(processes: list[Container]) -> Container:
 
 
 def _sharing(process: Container, processes: list[Container]) -> float:
-    """By what the task's resources are divided for a process.
+    """Return the divisor for a process's share of the task's resources.
 
-    Stages do not run together, so each has all that the sidecars of the first stage leave.
+    Stages do not overlap, so each stage gets everything that the first stage's sidecars leave.
     """
     together = sum(one.sidecar or not one.stage for one in processes)
     if process.sidecar or not process.stage:
@@ -150,7 +150,7 @@ def _in_order(task: Field, containers: dict[str, Container], *, service: bool) -
 
 
 def _start_early(task: Field, containers: dict[str, Container], late: dict[str, set[str]]) -> None:
-    """Make prestart sidecars of lasting processes that are held back. The last main task stays one, and is reported."""
+    """Turn delayed long-running processes into prestart sidecars. The last main task is kept as is and reported."""
     processes = {one["name"].text(): one for one in task["processes"]}
     for name, others in late.items():
         container = containers[name]
@@ -163,7 +163,7 @@ def _start_early(task: Field, containers: dict[str, Container], late: dict[str, 
 
 
 def _all_as_prestart(processes: list[Container]) -> list[Container]:
-    """Let processes that run once wait only for their own predecessors, which only prestart tasks can do."""
+    """Make one-off processes wait only for their own predecessors, which requires them to be prestart tasks."""
     for one in processes:
         if one.stage != "poststop":
             one.stage = "prestart"

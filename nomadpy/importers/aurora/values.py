@@ -56,7 +56,7 @@ class Budget:
             raise ValueError(f"evaluating the file exceeded the limit of {MAX_STEPS} steps")
 
     def pay(self, value: Any) -> Any:
-        """Return a value after paying for its whole size, so that comparing or copying it is bounded too."""
+        """Charge the budget for a value's full size and return it, which also bounds comparing and copying it."""
         self.spend(len(value) if isinstance(value, str) else 10)
         if isinstance(value, int | float) and not abs(value) <= MAX_NUMBER:
             raise ValueError("a number is too large")

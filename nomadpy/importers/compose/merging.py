@@ -16,7 +16,7 @@ _MAPS = ("environment", "labels", "sysctls", "depends_on", "networks")
 
 
 def normalize(service: Field) -> None:
-    """Give one form to each field that has two, so that files with different forms can be merged."""
+    """Normalize fields that have two syntaxes, so that files using different ones can be merged."""
     for one in (*(service[key] for key in _MAPS), service["deploy"]["labels"]):
         _make_map(one)
     _make_host_list(service["extra_hosts"])
@@ -67,7 +67,7 @@ def _changes_driver(base: Field, later: Field) -> bool:
 
 def _joined(earlier: list[Field], later: list[Field], setting: str) -> list[Field]:
     if setting == "extra_hosts":
-        # A lookup takes the first address of a name, so the earlier one has to go.
+        # Lookups use a name's first address, so remove the earlier entry.
         replaced = {_host(one) for one in later}
         return [one for one in earlier if _host(one) not in replaced] + later
     if setting in ("env_file", "volumes", "configs", "secrets", "tmpfs"):

@@ -39,7 +39,7 @@ class Project:
         return slug(self.inputs.name, name)
 
     def path(self, name: str, where: Field) -> str:
-        """A path begins at the first file; in a file that is extended, at that file."""
+        """Resolve a path relative to the first file or, within an extended file, relative to that file."""
         folder = os.path.dirname(where.file) if where.file in self._extended else self._folder
         if name.startswith("~/"):
             name = self.variables.get("HOME", "~") + name[1:]
@@ -74,7 +74,7 @@ class Project:
     def _combine(self, documents: list[Field]) -> Field:
         """Each file resolves its own `extends`; only then does it override the earlier files."""
         files = [one["services"].entries() for one in documents]
-        # Compose refuses to extend a service that only another named file has; here that is found.
+        # Compose refuses to extend a service that is defined only in another listed file; this importer allows it.
         anywhere = {name: one for services in files for name, one in services.items()}
         resolved = [
             {name: self._extend(one, anywhere | services) for name, one in services.items()}

@@ -91,7 +91,7 @@ def _container(project: Project, name: str, service: Field) -> Container:
     container = Container(
         slug(name),
         image=service["image"].required(),
-        # An empty entrypoint takes away that of the image, which Docker wants to hear as [""].
+        # An empty entrypoint clears the image's entrypoint, which Docker expects as [""].
         entrypoint=words(service["entrypoint"]) or ([""] if service["entrypoint"] else []),
         args=words(service["command"]),
         env=_environment(project, service),

@@ -65,7 +65,7 @@ def _value(inside: str, known: Mapping[str, str], where: Field, depth: int) -> s
     if operator == "?":
         raise where.error(f"requires the variable {name}: {other or 'set it or add it to .env'}")
     if not operator:
-        # What follows a $ in a password is a part of it.
+        # The text after a $ may be part of a password.
         shown = f"the variable {name}" if name.isupper() else "a variable in this value"
         where.differs(
             f"{shown} is not set and expands to an empty string; use $$ for a literal dollar sign"

@@ -106,7 +106,7 @@ def _container(spec: Field, task: Field) -> Container:
 
 
 def _secret(entry: Field, container: str, task: Field) -> Secret:
-    """It is called like its variable; with the container's name where that variable has several sources."""
+    """Name the secret after its variable, adding the container name if the variable has several sources."""
     name = entry["name"].required()
     entries = [one for spec in task["containerDefinitions"] for one in spec["secrets"]]
     sources = {one["valueFrom"].required() for one in entries if one["name"].text() == name}
@@ -193,7 +193,7 @@ def _amount(field: Field, unit: str) -> float:
 
 
 def _resources(task: Field, specs: dict[str, Field], containers: dict[str, Container]) -> None:
-    """Containers that name no amount share what the others leave of the task's."""
+    """Split the task's remaining resources among containers that specify none."""
     total_mb = _amount(task["memory"], "GB")
     units = _shares(_amount(task["cpu"], "vCPU"), [one["cpu"].number() for one in specs.values()])
     named = [one["memoryReservation"].number() or one["memory"].number() for one in specs.values()]

@@ -273,7 +273,7 @@ class _Manifests:
 def _command(unit: Unit, config: Field) -> Block:
     command, args = unit.words(config["entrypoint"]), unit.words(config["command"], config["args"])
     if command == [""]:
-        # Docker's way to drop the entrypoint of the image. In a pod, any command does that.
+        # This is how Docker clears the image's entrypoint. In a pod, any command does that.
         command, args = args, []
         if not command:
             config["entrypoint"].skip("without a command, the pod runs the image's entrypoint")
@@ -299,7 +299,7 @@ def _security(task: Field) -> Block:
 
 
 def _report_start_order(tasks: list[Field]) -> None:
-    """Report prestart tasks that start beside an earlier one: an init container waits for its end."""
+    """Report prestart tasks that run concurrently with an earlier one, because init containers run in sequence."""
     previous = ""
     for task in tasks:
         if task["Lifecycle"]["Hook"].text() != "prestart":

@@ -21,7 +21,7 @@ class _Dumper(yaml.SafeDumper):
         return True
 
 
-# Go's readers take more words for numbers and flags than PyYAML does; this has them quoted.
+# Go's YAML parsers treat more strings as numbers and bools than PyYAML does, so quote those too.
 _Dumper.add_implicit_resolver(
     "tag:yaml.org,2002:float", re.compile(r"([yYnN]|[-+]?[\d._]+([eE][-+]?\d+)?|0o\d+)$"), None
 )

@@ -36,7 +36,7 @@ def group_block(group: Group, workload: Workload, names: Names, variables: Varia
         meta=group.meta,
     )
     for wait in group.waits:
-        # A service that is repaired later should still let the others start.
+        # If a dependency recovers later, the services that depend on it should still start.
         failure = "" if wait.condition == "complete" and wait.group else "wait"
         block.add(
             "depends_on",
@@ -66,7 +66,7 @@ def rule_block(rule: Rule) -> Block:
 
 
 def _agent_features(group: Group, names: Names) -> list[Rule]:
-    """The constraint that keeps a group off agents that would run it wrongly."""
+    """Return the constraint that keeps a group off clients that would run it incorrectly."""
     needed = [ORDERED_PRESTART] if any(one.after for one in group.containers) else []
     if names.upstreams:
         needed.append(REDIRECTED_UPSTREAMS)
@@ -90,7 +90,7 @@ def _policies(group: Group, workload: Workload) -> Iterator[Block]:
 
 
 def _update(update: Update, group: Group, *, everywhere: bool) -> Block:
-    # A second instance cannot start beside one that holds a volume or port of its own.
+    # A second instance cannot start while the first holds a dedicated volume or port.
     exclusive = any(one.kind == "member" for task in group.containers for one in task.mounts)
     exclusive |= everywhere or any(port.static for port in group.ports.values())
     canaries = 0 if exclusive else min(update.extra, group.count)

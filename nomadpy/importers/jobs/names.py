@@ -95,7 +95,7 @@ def names_for(group: Group, namespace: str, routes: list[Route]) -> Names:
 
 
 def _own_hosts(group: Group) -> list[str]:
-    """Docker writes /etc/hosts anew for `extra_hosts`, without the allocation's own name."""
+    """Docker regenerates /etc/hosts for `extra_hosts`, dropping the allocation's own hostname."""
     label = next(iter(group.ports), "")
     address = reference(f"NOMAD_ALLOC_IP_{label}") if label else "127.0.0.1"
     names = [*group.own_names, group.hostname or reference("NOMAD_SHORT_ALLOC_ID")]

@@ -62,7 +62,7 @@ def stack_of(name: str, workloads: list[Workload]) -> Stack:
             job = parse_job(NamedText(f"{workload.id}.hcl", text), {})
             check(canonicalize(decode(job, Job)))
         except HclFaultsError as cause:
-            # The further lines quote the job, whose environment may hold a password.
+            # The remaining lines quote the job, whose environment may contain a password.
             first = cause.message.partition("\n")[0]
             raise workload.origin.error(f"cannot be converted to a job: {first}") from cause
         except NomadError as cause:

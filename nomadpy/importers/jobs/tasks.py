@@ -24,7 +24,7 @@ from nomadpy.models.lifecycle import START_AFTER
 
 VOLUME_KINDS = ("volume", "member", "external")
 OPEN_FOLDERS = ("data", "tmp")
-"""The folders of an allocation that every user may write to."""
+"""The allocation directories that every user can write to."""
 _LEAST_MEMORY_MB = 10
 _YEAR_S = 365 * 86400
 
@@ -190,7 +190,7 @@ def _template(file: File, number: int, variables: Variables) -> Block:
     else:
         data = content.decode()
         if "{{" in data:
-            # With a delimiter that the file does not hold, all of it is plain text.
+            # Using a delimiter that does not occur in the file makes all of it plain text.
             unused = (f"[[{n}[" for n in itertools.count() if f"[[{n}[" not in data)
             block.attributes["left_delimiter"] = next(unused)
     block.attributes["data"] = Verbatim(data)

@@ -62,7 +62,7 @@ class Objects:
         return found
 
     def report_unused(self) -> None:
-        """Report each object that nothing has asked for as a whole."""
+        """Report every object that nothing references."""
         for (kind, _, _), one in self._all.items():
             if one not in self._used:
                 known = kind in ("ConfigMap", "Secret", "PersistentVolumeClaim")

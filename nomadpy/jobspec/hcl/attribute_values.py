@@ -77,7 +77,7 @@ def duration(value: Any, node: ast.Node) -> int:
             return parse_duration(value)
         except ValueError as cause:
             start, end = first_part(node)
-            # Only what is written out in the file is repeated: other values may be secret.
+            # Echo only literals from the file, because other values may be secret.
             said = cause if isinstance(node, ast.Literal) else 'expected a string such as "30s"'
             raise FaultError(
                 start, end, "Unsuitable value type", f"Unsuitable duration value: {said}"

@@ -44,7 +44,7 @@ class BlockReader:
         self._is_json = is_json
 
     def guarded(self, otherwise: Any, read: Callable[..., Any], *arguments: Any) -> Any:
-        """The result of `read(*arguments)`, or `otherwise` when it finds a mistake, which is kept."""
+        """Return `read(*arguments)`. If it fails, record the error and return `otherwise`."""
         try:
             return read(*arguments)
         except FaultError as error:

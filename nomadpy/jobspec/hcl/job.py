@@ -175,7 +175,7 @@ def _top_level(body: ast.Body, scope: Scope, reader: BlockReader) -> ast.Block |
 
 
 def _complete(job: dict[str, Any], name: str) -> dict[str, Any]:
-    """Name the job, give tasks outside of groups a group each, and spread what stands once for all tasks."""
+    """Name the job, wrap each top-level task in a group, and copy shared settings to every task."""
     job["ID"] = job["ID"] if job["ID"] is not None else name
     job["Name"] = job["Name"] if job["Name"] is not None else name
     alone = [

@@ -169,7 +169,7 @@ class Scope:
         except FaultError as error:
             fault = error.fault
             if given.node is None:
-                # The text is the value itself, and may be secret, so that no place in it is shown.
+                # The text is the value itself and may be secret, so do not show any of it.
                 fault = fault._replace(start=-1, end=-1)
             self._report(given.source, fault)
 

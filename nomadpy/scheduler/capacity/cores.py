@@ -60,7 +60,8 @@ def assign(
     left = sorted(free)
     given: dict[str, list[int]] = {}
     pins = pins or {}
-    # Who needs a certain NUMA node chooses first, then who needs any one, the largest first; the others take what remains.
+    # Tasks pinned to a NUMA node choose first, then those that need any single one, largest first. The rest take
+    # what remains.
     order = sorted(
         asked,
         key=lambda one: (

@@ -164,12 +164,13 @@ def assign(
     taken: Mapping[DeviceKey, int],
     pins: Mapping[str, int] | None = None,
 ) -> Chosen | None:
-    """Return which devices each request is given, or None when not all can be met.
+    """Return the devices assigned to each request, or None if any request cannot be met.
 
-    pins: the NUMA node of tasks whose requests have `beside`; without them that means nothing. Of the models that will
-    do, the one with the most affinity, then the one with which later requests get what they like most, then the one that
-    the node names first. Of a model's devices the first free ones; for a share the device with the least left that
-    suffices, so that others stay whole.
+    pins: the NUMA node for tasks whose requests set `beside`, which is ignored without a pin.
+
+    Among matching models, this prefers the highest affinity, then the model that leaves later requests their
+    preferred devices, then the node's order. Within a model, it takes the first free devices. For a share, it takes
+    the fullest device that fits, so that the others stay whole.
     """
     return _choose(asked, groups, taken, pins or {})
 
@@ -180,14 +181,14 @@ def _choose(
     taken: Mapping[DeviceKey, int],
     pins: Mapping[str, int],
 ) -> Chosen | None:
-    """Meet the requests one after the other; one that cannot be met sends an earlier one to its next model."""
+    """Satisfy the requests in order, backtracking to an earlier request's next model when one fails."""
     if not asked:
         return []
     request, *rest = asked
     fitting = [group for group in groups if accepts(request, group)]
     if request.affinities and len(fitting) > 1:
         fitting.sort(key=lambda group: -_affinity(request, group))
-    # Where nobody after it likes anything, the first way is as good as any.
+    # If no later request has affinities, the first solution is as good as any.
     picky = any(one.affinities for one in rest)
     best: Chosen | None = None
     most: list[float] = []

@@ -88,10 +88,10 @@ class FitResult(msgspec.Struct, frozen=True):
 def flatten(
     tasks: Mapping[str, Amount], lifecycles: Mapping[str, TaskLifecycle | None], disk_mb: int
 ) -> Amount:
-    """Return the most that the tasks of a group use at one time.
+    """Return the peak resources that a group's tasks use at the same time.
 
-    Prestart tasks end before the main ones begin, and poststop ones start after them, so only the largest of the
-    three counts; sidecars run beside all of them.
+    Prestart tasks exit before the main tasks start, and poststop tasks start afterward, so only the largest of the
+    three stages counts. Sidecars run alongside all of them.
     """
     sidecar = before = main = after = Amount()
     for name, amount in tasks.items():
@@ -159,7 +159,7 @@ def capacity(node: Node) -> Capacity:
 
 
 def allocs_fit(node: Node, allocs: Iterable[Allocation]) -> FitResult:
-    """Whether the node can hold all of `allocs` at once; terminal ones are left out of the sum."""
+    """Check whether all of `allocs` fit on the node together, ignoring terminal allocations."""
     have = capacity(node)
     ports = NodePorts(node)
     cpu = memory = disk = count = 0

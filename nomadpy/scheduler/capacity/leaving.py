@@ -17,9 +17,9 @@ from nomadpy.scheduler.capacity.fit import usage
 
 
 def beyond(use: DeviceUse, successor: dict[DeviceKey, int]) -> DeviceUse:
-    """Return what of `use` the successor does not take over. What it does is taken off `successor`.
+    """Return the part of `use` that the successor does not take over, and subtract the rest from `successor`.
 
-    The two never run at the same time, so a device counts with the larger of their shares.
+    The two never run at the same time, so each device counts with the larger of their shares.
     """
     left: list[tuple[DeviceKey, int]] = []
     for key, milli in use:
@@ -34,9 +34,9 @@ def beyond(use: DeviceUse, successor: dict[DeviceKey, int]) -> DeviceUse:
 def taken_by_leaving(
     new: Collection[Allocation], live: Iterable[Allocation], leaving: Iterable[Allocation]
 ) -> str:
-    """Return which thing one of the new allocations wants that a stopping one still holds, or "".
+    """Return a resource that a new allocation needs and a stopping one still holds, or "".
 
-    live: what the node is to run, the new ones among it. leaving: what has yet to exit there.
+    live: the allocations that the node should run, including new ones. leaving: those that have not exited yet.
     """
     holders = [alloc for alloc in leaving if holds_alone(alloc)]
     if not holders:

@@ -17,7 +17,7 @@ from nomadpy.scheduler.capacity.devices import Chosen, DeviceGroup, DeviceKey, D
 APART = "devices: none beside free cores"
 
 _MOST_TRIALS = 4096
-"""A group of many such tasks on a node of many NUMA nodes has more ways than are worth a look."""
+"""Caps the search, because many tasks and many NUMA nodes produce too many combinations."""
 
 _Pins = dict[str, int]
 """Task to the NUMA node that it is to have; those left out take what they get."""
@@ -58,7 +58,7 @@ def assign(
         given = cores.assign(wanted, free, places, pins)
         if given is None:
             return None
-        # Who needs a certain NUMA node chooses first; the answer has the order of the question.
+        # Pinned tasks choose first, but the result keeps the input order.
         order = sorted(
             range(len(on)), key=lambda place: not (on[place].beside and on[place].task in pins)
         )
@@ -78,7 +78,7 @@ def assign(
     for task, affinity in linked.items():
         own_cores = [one for one in asked_cores if one.task == task]
         own_devices = tuple(one for one in asked_devices if one.task == task)
-        # What a task could not have on an empty node it cannot have beside the others.
+        # A request that does not fit on an empty node cannot fit alongside other tasks.
         alone: list[int | None] = [
             number for number in order if attempt(own_cores, own_devices, {task: number})
         ]
@@ -95,7 +95,7 @@ def assign(
 
 
 def _pins(tasks: Sequence[str], choices: Sequence[Sequence[int | None]]) -> Iterator[_Pins]:
-    """Every way to give the tasks a NUMA node, those first in which fewer go without."""
+    """Yield every assignment of tasks to NUMA nodes, starting with those that leave the fewest unassigned."""
     ways = list(itertools.islice(itertools.product(*choices), _MOST_TRIALS))
     without = tuple(None for _ in tasks)
     if len(ways) == _MOST_TRIALS and all(None in choice for choice in choices):

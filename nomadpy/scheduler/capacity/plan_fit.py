@@ -81,7 +81,7 @@ def node_plan_fits(
 
 
 def _devices_are_there(node: Node, alloc: Allocation) -> bool:
-    """What was chosen on an older snapshot may have been taken out since, or have failed."""
+    """A device chosen from an older snapshot may have been removed or failed since then."""
     devices = usage(alloc).devices
     if not devices:
         return True

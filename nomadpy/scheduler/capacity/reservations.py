@@ -59,7 +59,7 @@ class Reservations:
     def problem(
         self, node_id: str, have: Capacity, live: list[Allocation], owner: Owner, more: Size
     ) -> str:
-        """Return whose reservation keeps an owner from taking `more` beside the `live` allocations of a node, or ""."""
+        """Return the role whose reservation prevents an owner from adding `more` to a node's `live` allocations, or ""."""
         own = role_of(self._snapshot, owner)
         held = {
             role: size

@@ -103,7 +103,7 @@ def explain_job(
 
 
 def _held(found: GroupExplanation, groups: frozenset[str]) -> GroupExplanation:
-    """Of a group that is held back, room is not what it lacks now."""
+    """If a group is on hold, report the hold instead of capacity as the cause."""
     if found.name not in groups or not found.missing:
         return found
     summary = f"{found.missing} of {found.wanted} are on hold"
@@ -140,7 +140,7 @@ class _Looker:
         waits = any(e.status == "blocked" for e in self._evaluations())
         current = [a for a in allocs if self._is_current(a, waits=waits)]
         if len(current) < len(allocs):
-            # An update that waits for a place: what runs of older versions makes room for it.
+            # For an update that is waiting for placement, allocations of older versions free up their capacity.
             for alloc in allocs:
                 if alloc not in current:
                     self._cluster.remove(alloc)
@@ -156,7 +156,7 @@ class _Looker:
         for alloc in current:
             by_node.setdefault(alloc.node_id, []).append(alloc.id)
         if self._job.type in ("system", "sysbatch"):
-            # Nodes that have it already are no obstacle.
+            # Nodes that already run it are not obstacles.
             open_nodes = [one for one in verdicts if one.node_id not in by_node]
             count = len(current) + sum(
                 1 for one in open_nodes if all(o.kind in _ROOM for o in one.obstacles or ())
@@ -209,7 +209,7 @@ class _Looker:
         )
 
     def _halted(self, group: TaskGroup) -> str:
-        """Why nothing of the group is placed although nodes may have room, or ""."""
+        """Return why nothing in the group is being placed even though nodes may have capacity, or ""."""
         job, snapshot = self._job, self._snapshot
         latest = snapshot.latest_deployment(job.namespace, job.id)
         if (
@@ -285,7 +285,7 @@ class _Looker:
             found += [
                 one
                 for one in self._room_obstacles(state, placer)
-                # What is not there is not taken either.
+                # Do not also report missing devices as being in use.
                 if not (lacks and one.kind == "devices")
             ]
         if state is not None and all(one.kind != _VOLUME for one in found):
@@ -506,7 +506,7 @@ def _needs(node: Node, wanted: Requirements) -> list[Obstacle]:
         if not has_network(node, mode)
     ]
     if not found:
-        # What is not told apart above, in the scheduler's words.
+        # For anything not covered above, use the scheduler's own reason.
         problem = Feasibility(wanted).problem(node)
         if problem:
             found.append(Obstacle(kind="requirement", asked=problem, text=problem))

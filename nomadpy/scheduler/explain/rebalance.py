@@ -43,9 +43,9 @@ LOOKED_AT = 5_000
 def rebalance(
     snapshot: Snapshot, request: RebalanceRequest, *, entropy: Entropy, now_ns: int
 ) -> RebalanceResponse:
-    """Return the moves; nothing is changed, and dry_run is not looked at.
+    """Return the proposed moves without changing anything; dry_run is ignored.
 
-    All moves are made at once, so together they leave every group what its availability block asks for.
+    All moves happen concurrently, so together they must respect every group's availability block.
     """
     table = NodeTable()
     table.catch_up(snapshot)
@@ -184,7 +184,7 @@ class _Search:
         return deployment is None or deployment.status not in DEPLOYMENT_ACTIVE
 
     def _try(self, alloc: Allocation, row: NodeRow) -> Move | None:
-        """Let the scheduler place it anew, and take the move when the goal gains."""
+        """Have the scheduler place it again, and keep the move if it improves the goal."""
         job = self._snapshot.job(alloc.namespace, alloc.job_id)
         group = find_group(job, alloc.task_group) if job else None
         if job is None or group is None:

@@ -20,7 +20,7 @@ HAS_ITS_SHARE = (
     "the job has reached its fair share, so free capacity is offered to frameworks first"
 )
 STOPPING = "stopping"
-"""What an obstacle `has` that goes away by itself: an allocation holds the thing, and has yet to exit."""
+"""The `has` value of a temporary obstacle: a stopping allocation holds the resource and has not exited yet."""
 _SHOWN = 6
 _KNOWN_DRIVERS = ("docker", "exec", "java", "podman", "qemu", "raw_exec")
 _SWITCH = {
@@ -87,7 +87,7 @@ def summary(facts: Facts, count: int, placed: int, missing: int, fitting: int) -
 
 
 def suggest(facts: Facts) -> list[str]:
-    """What to do, the surest first. Empty when there is nothing to say."""
+    """Return suggestions, most reliable first, or an empty list if there are none."""
     if not facts.nodes:
         return [
             "no clients have registered; start one: nomadpy agent -config FILE (with client { enabled = true })"
@@ -252,7 +252,7 @@ def _volumes(facts: Facts) -> list[str]:
     ]
     if found:
         return [*facts.held, *found]
-    # Volumes of the names are there, and none will do.
+    # Volumes with these names exist, but none is usable.
     reasons: dict[str, list[str]] = {}
     for verdict in facts.verdicts:
         if verdict.fits:
@@ -297,7 +297,7 @@ def _sizes(facts: Facts) -> list[str]:
                 f"node: the largest, {largest.node.name}, has {whole:,}"
             )
         elif not usable:
-            # Something else keeps every node out; what is free there does not matter.
+            # Something else rules out every node, so free capacity is irrelevant.
             continue
         else:
             roomiest = max(free, key=lambda node: (free[node], node))
@@ -321,7 +321,7 @@ def _sizes(facts: Facts) -> list[str]:
 
 
 def in_namespace(name: str) -> str:
-    """The flag that makes a proposed command ask the namespace of the job; none for the default one."""
+    """Return the -namespace flag for a suggested command, or "" for the default namespace."""
     return "" if name == "default" else f" -namespace {shlex.quote(name)}"
 
 
@@ -353,7 +353,7 @@ def _quota(facts: Facts) -> list[str]:
 
 
 def _exits(facts: Facts) -> list[str]:
-    """Nodes that will do by themselves in a moment."""
+    """Suggest waiting if a node will become usable once a stopping allocation exits."""
     if any(verdict.fits for verdict in facts.verdicts):
         return []
     waits = [

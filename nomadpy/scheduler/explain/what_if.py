@@ -42,7 +42,7 @@ from nomadpy.state.store import StateStore
 from nomadpy.state.transaction import Transaction
 
 _ROUNDS = 200
-"""How often one job is looked at before it is said not to come to rest."""
+"""How many times a job is evaluated before it is reported as not converging."""
 MOST_NODES = 10_000
 
 _Key = tuple[str, str]
@@ -56,9 +56,9 @@ def what_if(
     now_ns: int,
     entropy: Entropy,
 ) -> WhatIfResponse:
-    """Return what would come of the changes. changed: the request's jobs, complete and valid.
+    """Return the predicted result of the changes. `changed` holds the request's jobs, canonicalized and validated.
 
-    Raises NotFoundError for a node or job that there is not, InvalidRequestError for sizes without sense.
+    Raises NotFoundError for an unknown node or job, and InvalidRequestError for invalid sizes.
     """
     world = World(snapshot, now_ns, entropy)
     world.change(request, list(changed))
@@ -120,7 +120,7 @@ class World:
                 self._due[(job.namespace, job.id)] = None
 
     def settle(self) -> bool:
-        """Look at every job until nothing changes; False when one did not come to rest."""
+        """Evaluate every job until nothing changes. Return False if one does not converge."""
         rounds: dict[_Key, int] = {}
         calm = True
         # Priorities do not change from here on, so a heap of ranks stays in order.
@@ -156,7 +156,7 @@ class World:
                 if stop.desired_status == "evict" and alloc is not None:
                     schedule_again([(alloc.namespace, alloc.job_id)])
             self._all_healthy(key)
-            # What it gave back may do for who waits; and it may have more to do itself.
+            # The capacity it freed may unblock waiting jobs, and it may have more work itself.
             if plan.stops:
                 schedule_again({*self._failed, *self._waiting})
             schedule_again([key])
@@ -336,10 +336,10 @@ class World:
         return node.name if node is not None else alloc.node_name
 
     def _changes(self, after: Snapshot) -> tuple[list[Allocation], dict[str, Allocation], set[str]]:
-        """What counted and no longer does, what counts and did not, and the nodes whose load may have changed.
+        """Return the removed allocations, the added allocations, and the nodes whose load may have changed.
 
-        Most of a large state is as it was, so nothing is sorted or kept that did not change: one call of `sorted` for
-        all allocations would hold the interpreter for a quarter of a second.
+        Most of a large state is unchanged, so only changes are kept and sorted. Calling `sorted` on all allocations
+        would hold the GIL for a quarter of a second.
         """
         gone: list[Allocation] = []
         new: dict[str, Allocation] = {}

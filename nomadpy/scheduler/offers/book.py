@@ -20,11 +20,14 @@ from nomadpy.models.node import Node
 from nomadpy.scheduler.offers import drf
 
 OFFER_TIMEOUT_S = 10.0
-"""Then an offer is overdue, and goes to whoever else wants it. Otherwise it stays: a framework that is so far behind its
-stream would never see an open offer."""
+"""After this long, an offer is overdue and goes to any other framework that wants it.
+
+If none does, it stays open, because a framework that lags this far behind its stream would otherwise never see an
+open offer.
+"""
 OFFER_LIFE_S = 120.0
 SECOND_PASS_S = 60.0
-"""For so long after a decline, a framework gets that node only if nobody else wants it."""
+"""For this long after declining a node, a framework is offered it only if no other framework wants it."""
 
 
 class _Filter(msgspec.Struct):
@@ -189,7 +192,7 @@ class OfferBook:
         return self.close(self._own(owner, self.open))
 
     def expire(self, now_s: float) -> list[OpenOffer]:
-        """Note who has overdue offers, withdraw those whose life is over, and drop filters that have ended."""
+        """Mark frameworks with overdue offers, rescind expired offers, and drop expired filters."""
         late = [one for one in self.open.values() if one.unanswered_for(OFFER_TIMEOUT_S, now_s)]
         for one in late:
             self.demands[one.owner].stalled = True

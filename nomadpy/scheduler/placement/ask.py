@@ -93,7 +93,7 @@ class GroupAsk:
         self.devices = devices.requests(self._tasks)
         self._beside = any(one.beside for one in self.devices)
         self.prefers_devices = any(one.affinities for one in self.devices)
-        # Without cores every node is asked for the same.
+        # Without reserved cores, the request is the same on every node.
         self._plain = None if self.cores else self._amount(0)
         # Two asks with equal signatures take the same from every node.
         amount = self._amount(1)

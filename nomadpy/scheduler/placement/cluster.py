@@ -77,7 +77,8 @@ class NodeState:
         self.groups: dict[str, int] = {}
         self._table = table
         self._came: dict[str, Allocation] = {}
-        # Stopped by this pass, with what still counts of their devices; of these, who gives way now.
+        # Allocations stopped by this pass, with the devices that they still hold, and the one currently yielding to
+        # its successor.
         self._leaving: dict[str, DeviceUse] = {}
         self._away: set[str] = set()
         self._ports: NodePorts | None = None
@@ -125,7 +126,7 @@ class NodeState:
     def hold_again(
         self, alloc: Allocation, amount: Amount, successor: dict[DeviceKey, int] | None = None
     ) -> None:
-        """Undo `give_way`. successor: the devices of the one that came for it; what it takes over is counted once."""
+        """Undo `give_way`. `successor` holds the replacement's devices; anything it takes over is counted once."""
         if alloc.id not in self._away:
             return
         if successor:
@@ -136,7 +137,7 @@ class NodeState:
             self._ports.add(alloc)
 
     def wanted(self) -> list[Allocation]:
-        """What runs on the node and shall go on, as the pass has it."""
+        """Return the allocations that will keep running on the node under this pass's plan."""
         return [
             alloc
             for alloc in self._present()
@@ -144,7 +145,7 @@ class NodeState:
         ]
 
     def holders(self) -> list[Allocation]:
-        """Whose ports and volumes are taken: what runs on the node, or has yet to exit."""
+        """Return the allocations that hold ports and volumes on the node: those that are running or have not exited yet."""
         return [alloc for alloc in self._present() if alloc.id not in self._away]
 
     def _present(self) -> list[Allocation]:
@@ -218,7 +219,10 @@ class Cluster:
         return sorted(self._states)
 
     def place(self, state: NodeState, alloc: Allocation, amount: Amount) -> None:
-        """Count a new allocation on a node. Those that gave way for it hold again what they have until they exit."""
+        """Count a new allocation on a node.
+
+        Allocations that yielded to it hold their resources again until they exit.
+        """
         state.come(alloc, amount)
         if self.quota is not None:
             self.quota.come(alloc)
@@ -244,9 +248,9 @@ class Cluster:
         self.log.append(Change(state.index if state else -1, node, group, -1))
 
     def give_way(self, alloc: Allocation) -> bool:
-        """Let the next allocation have what one that was removed holds alone, as its successor; False when that is nothing.
+        """Let the next allocation take over a removed allocation's exclusive resources. Return False if it has none.
 
-        Ends with `place` or `restore`, or with `end_turn` when no node was found.
+        Follow this with `place` or `restore`, or with `end_turn` if no node was found.
         """
         state = self.get(alloc.node_id)
         if state is None or not (holds_alone(alloc) or _has_volumes(alloc)):

@@ -175,7 +175,7 @@ class Feasibility:
 
 
 def failed_constraint(constraints: tuple[Constraint, ...], node: Node) -> str:
-    """Return the first constraint that does not hold, as text, or ""."""
+    """Return the first unsatisfied constraint as text, or an empty string."""
     for one in constraints:
         if not holds(one.operand or "=", resolve(one.l_target, node), resolve(one.r_target, node)):
             return f"{one.l_target} {one.operand or '='} {one.r_target}"
@@ -212,7 +212,7 @@ def resolve(target: str, node: Node) -> str | None:
 
 
 def _unmet(group: TaskGroup) -> str:
-    """Better nowhere than on a node without the volume that the tasks count on."""
+    """Leaving the group unplaced is better than running it without a volume that its tasks depend on."""
     for volume in (group.volumes or {}).values():
         if volume.type == "csi":
             return f"missing CSI Volume {volume.source}"

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from nomadpy.scheduler.capacity.devices import WHOLE
 
 _STEPS = 4
-"""Steps by which what is usual doubles: so coarse, it seldom changes, and scores that depend on it can be kept."""
+"""Steps per doubling of typical usage. Coarse steps keep the value stable, so dependent scores can be cached."""
 _FULLNESS = 0.1
 """Devices that a node may strand more than another whose cpu, memory or devices are empty where the other's are full."""
 _NO_DEVICES_WANTED = 2.0
@@ -47,7 +47,7 @@ class Beside(NamedTuple):
 
 
 def usual(held: Beside, there: Beside) -> PerDevice:
-    """Return what is usual beside a device: as allocations hold it; while none does, as the nodes have it."""
+    """Return typical per-device usage, based on allocations or, if none has devices, on node capacity."""
     known = held if held.milli > 0 else there
     if known.milli <= 0:
         return PerDevice(1.0, 1.0)
@@ -61,7 +61,7 @@ def _coarse(amount: float) -> float:
 
 
 def stranded(free: float, cpu: int, memory_mb: int, beside: PerDevice) -> float:
-    """Return how many of `free` devices no usual task could use for want of free cpu (MHz) or memory (MiB)."""
+    """Return how many of the `free` devices a typical task could not use for lack of CPU (MHz) or memory (MiB)."""
     return max(0.0, free - min(cpu / beside.cpu, memory_mb / beside.memory_mb))
 
 
@@ -77,10 +77,9 @@ class Node(NamedTuple):
 
 
 def score(node: Node, cpu: int, memory_mb: int, devices: float, beside: PerDevice) -> float:
-    """Return how good it is that a node gives cpu (MHz), memory (MiB) and devices: near 1 very, 0.5 as if nothing
-    were lost, near 0 not at all.
+    """Score taking CPU (MHz), memory (MiB), and devices from a node: near 1 is best, 0.5 is neutral, and near 0 is worst.
 
-    Not more than is free.
+    The amounts must not exceed what is free.
     """
     free_cpu, free_memory = node.free_cpu - cpu, node.free_memory_mb - memory_mb
     empty = _share(free_cpu, node.cpu) + _share(free_memory, node.memory_mb)

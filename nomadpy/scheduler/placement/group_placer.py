@@ -115,11 +115,11 @@ class GroupPlacer:
         # The cached ranking holds for the places that are not in `_moved`, `_own` for those that are.
         self._moved: set[int] = set()
         self._own = Order()
-        # What metrics say of a node, and what its score was made of, until it is scored anew.
+        # Each node's metrics and score components, cached until it is rescored.
         self._told: dict[int, NodeScoreMeta] = {}
         self._scored: dict[int, dict[str, float]] = {}
         self._by_use: dict[tuple[int, ...], tuple[float, dict[str, float]]] = {}
-        # All that metrics say besides scores, and how often refusals had changed when they said it.
+        # The metrics other than scores, and the rejection change count when they were computed.
         self._metric: tuple[tuple[int, int, int], AllocationMetric] | None = None
         self._passed = 0  # how many of the ranking's keys, from the best on, have been moved
         self._ranked = SpreadOrder()
@@ -143,11 +143,11 @@ class GroupPlacer:
         preferred: str = "",
         previous: Allocation | None = None,
     ) -> Choice | None:
-        """Return the best node that has room, or None.
+        """Return the best node that has capacity, or None.
 
-        penalties: nodes to avoid if others will do. preferred: a node to take if it can hold the allocation at all.
-        previous: whom it comes after, whose sticky volumes it takes over.
-        The caller tells the cluster when it places what was chosen.
+        penalties: nodes to avoid if possible. preferred: a node to use if the allocation fits there at all.
+        previous: the allocation being replaced, whose sticky volumes it inherits. The caller must notify the
+        cluster when it places the choice.
         """
         if not self._sticky:
             return self._select(penalties, preferred)
@@ -173,7 +173,7 @@ class GroupPlacer:
             self._refresh(index)
 
     def expect_newcomer(self) -> None:
-        """From now on look at nodes as for an allocation that comes after none."""
+        """Evaluate nodes from now on for an allocation that has no predecessor."""
         if self._sticky:
             self.aim_at(self._claims.aims(self._group, None)[-1])
 
@@ -241,7 +241,7 @@ class GroupPlacer:
         )
 
     def withheld(self, reason: str) -> AllocationMetric:
-        """Return that nodes have room and `reason` stands against all of them."""
+        """Return a failure in which nodes have capacity but `reason` rules all of them out."""
         self._catch_up()
         nodes = len(self._cluster.view.rows)
         told = self._metrics([])
@@ -274,7 +274,7 @@ class GroupPlacer:
         return self._exhausted.places()
 
     def forbidden(self, state: NodeState) -> str:
-        """Why the job's other allocations, or the volumes or reservations there, keep the group off a node, or ""."""
+        """Return why the job's other allocations, volumes, or reservations keep the group off a node, or ""."""
         return self._rule(state) if self._rules else ""
 
     def lacks(self, state: NodeState) -> tuple[Amount, bool]:
@@ -301,12 +301,12 @@ class GroupPlacer:
         state.forget_ports()
         parts = self._parts(state)
         if self._wanted.lane is not None:
-            # Who is evicted does not depend on which server plans.
+            # The choice of evictions must not depend on which server is planning.
             parts[BINPACK] = self._wanted.score(state)
         return parts
 
     def take(self, state: NodeState, scores: list[NodeScoreMeta]) -> Choice | None:
-        """Return the choice of a node as its state is now, with these scores told; None when it does not hold."""
+        """Choose a node in its current state and report these scores. Return None if the allocation does not fit."""
         if self.ask.shortage(state):
             return None
         try:
@@ -317,7 +317,7 @@ class GroupPlacer:
         return Choice(state, grant, metrics)
 
     def _rule(self, state: NodeState) -> str:
-        """Why the job's other allocations, or the volumes or reservations there, keep the group off a node, or ""."""
+        """Return why the job's other allocations, volumes, or reservations keep the group off a node, or ""."""
         found = self._distinct.problem(state.node, state.groups) if self._distincts else ""
         if not found and state.node.id in self._reservations.by_node:
             more, owner = size_of(self.ask.amount(state.have)), owner_of(self._job)
@@ -383,7 +383,7 @@ class GroupPlacer:
             and not self._distincts
             and not self._spreads
         ):
-            # One place after the other is filled: the shape of nearly every pass.
+            # The common case: slots are filled one after another.
             self._log_position = start + 1
             place = log[start].place
             if place >= 0 and not self._filtered.reason(place):
@@ -407,7 +407,7 @@ class GroupPlacer:
                 self._refresh(index)
 
     def _refresh(self, index: int) -> None:
-        """Score a node anew, or set it aside when the group no longer fits."""
+        """Rescore a node, or set it aside if the group no longer fits."""
         state = self._cluster.state(index)
         self._told.pop(index, None)
         self._scored.pop(index, None)
@@ -445,7 +445,7 @@ class GroupPlacer:
         if self._packing_only and not self._penalised:
             have, same = state.have, state.groups.get(self._group.name, 0)
             if not have.devices and self._wanted.lane is None:
-                # The shape of nearly every pass. Nodes of one size and use share their score and its parts.
+                # The common case. Nodes with the same size and usage share a score and its components.
                 use = (
                     have.cpu,
                     have.memory_mb,

@@ -38,7 +38,7 @@ class Wanted(msgspec.Struct, frozen=True):
     algorithm: str
     ask: GroupAsk
     per_device: PerDevice | None = None
-    """What is usual beside a device, where the algorithm looks at it."""
+    """Typical CPU and memory per device, if the algorithm uses it."""
     lane: Lane | None = None
 
     @property
@@ -165,7 +165,7 @@ class NodeRanking:
         self._read = len(log)
 
     def lane_has(self, count: int) -> bool:
-        """Whether so many nodes of the lane have room; they come first in the order."""
+        """Return whether this many nodes in the lane have capacity. They sort first."""
         keys = self.order.keys
         return 0 < count <= len(keys) and -keys[count - 1][0] > OUTSIDE
 

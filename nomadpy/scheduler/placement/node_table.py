@@ -36,7 +36,7 @@ from nomadpy.scheduler.snapshot import Snapshot
 from nomadpy.state.changes import Change, ChangeSet
 
 FEED_LIMIT = 20_000
-"""Change sets that wait for a pass; beyond it the table reads the state anew."""
+"""The maximum number of change sets queued between passes. Beyond it, the table reloads the state."""
 _LOG_LIMIT = 50_000
 _VIEWS_KEPT = 32
 _RANKINGS_KEPT = 64
@@ -130,7 +130,7 @@ class NodeView:
         self._rankings[key] = ranking
 
     def per_device(self) -> PerDevice:
-        """Return what is usual beside a device on these nodes."""
+        """Return the typical CPU and memory per device on these nodes."""
         return usual(self._held, self._there)
 
     def changed(self, node_id: str, amount: Amount, by: int, *, live: bool) -> None:
@@ -166,7 +166,7 @@ class NodeTable:
         self._sums_do: tuple[AllocatedResources | None, bool] = (None, False)
 
     def note(self, changes: ChangeSet) -> None:
-        """Take the changes of one entry; every entry in order, or a later pass reads the state anew."""
+        """Record one log entry's changes. Every entry must be recorded in order, or a later pass reloads the state."""
         if changes.restored or len(self._feed) >= FEED_LIMIT:
             self._gap = changes.index
         else:
@@ -230,10 +230,10 @@ class NodeTable:
         return None if node is None else self._row(node)
 
     def plan_fits(self, node_id: str, wanted: NodePlan, known: Container[str]) -> tuple[bool, str]:
-        """Whether a plan's part on one node holds with all that is assumed; the reason when not.
+        """Check a plan's changes on one node, including assumed plans, and return the reason if they do not fit.
 
-        known: ids of the plan's placements that exist already.
-        As `node_plan_fits` says it, without adding up what is there where sums are all that counts.
+        known: IDs of the plan's placements that already exist. The result matches `node_plan_fits`, but uses cached
+        totals when they are sufficient.
         """
         node = self._state.node(node_id)
         if node is None or not wanted.placements:
@@ -329,7 +329,7 @@ class NodeTable:
         self._count(before, after)
 
     def _apply(self, changes: list[Change]) -> list[str]:
-        """Take changes over; returns the nodes whose rows are to be made anew."""
+        """Apply changes, and return the nodes whose rows must be rebuilt."""
         nodes: list[str] = []
         for change in changes:
             if change.table == "allocs":

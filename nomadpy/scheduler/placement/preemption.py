@@ -28,9 +28,10 @@ PRIORITY_GAP = 10
 """How much lower the priority of an allocation must be for it to be evicted."""
 
 _FEW = 24
-"""Up to so many candidates on a node, pairs and the published way are tried as well."""
+"""With at most this many candidates on a node, pairs and Nomad's published algorithm are also tried."""
 _TOP_SCORES = 5
-# Where sums do not tell (static ports, devices) a trial costs as much as a placement; so many nodes are tried.
+# When totals are not enough (static ports, devices), a trial costs as much as a placement, so try only this many
+# nodes.
 _TRIED_NODES = 256
 _RATE, _ORIGIN = 0.0048, 2048.0
 
@@ -116,9 +117,9 @@ def least_harm(
     enough: Callable[[Sequence[Candidate]], bool],
     gone: dict[tuple[str, str, str], int],
 ) -> list[Candidate] | None:
-    """Return a set that suffices and of which none can be left out, or None when all of them do not suffice.
+    """Return a minimal set that frees enough capacity, or None if even all candidates are not enough.
 
-    among: by priority, ascending. enough: whether a set makes the room; more never makes it less.
+    among: sorted by ascending priority. enough: whether a set frees enough; it must be monotonic.
     """
     if not among or not enough(among):
         return None
@@ -126,7 +127,7 @@ def least_harm(
     for cut in _tiers(among):
         pool = list(among[:cut])
         if best is not None and best[0].net_priority <= pool[-1].priority + 1:
-            # Whatever takes in this priority does at least that harm.
+            # Any set that includes this priority does at least this much harm.
             break
         if not enough(pool):
             continue
@@ -138,7 +139,7 @@ def least_harm(
 
 
 def _tiers(among: Sequence[Candidate]) -> list[int]:
-    """Where the priority rises: the lengths of the beginnings that hold whole priorities."""
+    """Return the lengths of the prefixes that end at a priority boundary."""
     return [
         number
         for number in range(1, len(among) + 1)
@@ -166,7 +167,7 @@ def _sets(
     yield _pruned(pool, enough)
     if len(pool) > _FEW:
         return
-    # What Nomad's published way takes and keeps, so that no more harm is done than by that.
+    # Also try the set that Nomad's published algorithm picks, so that the result is never worse.
     taken = _nearest_to_what_is_missing(pool, need, enough)
     yield _pruned(taken, enough)
     kept: list[Candidate] = []
@@ -180,7 +181,7 @@ def _sets(
 def _nearest_to_what_is_missing(
     pool: Sequence[Candidate], need: Amount, enough: Callable[[Sequence[Candidate]], bool]
 ) -> list[Candidate]:
-    """The least important first, and of these each time the nearest in size to what the others leave missing."""
+    """Pick the lowest priority first and, within it, the candidate closest in size to the remaining shortfall."""
     taken: list[Candidate] = []
     missing = need
     for _, tier in groupby(pool, key=lambda one: one.priority):
@@ -313,7 +314,7 @@ class Preemptor:
         found = least_harm(among, need, sums, self._gone)
         scores = self._trial(state, found) if found else None
         if found is None or scores is None:
-            # Something besides sums stands in the way: a port, a core, a device.
+            # Something other than totals is in the way: a port, a core, or a device.
             dear = True
             found = least_harm(among, need, held, self._gone)
             scores = self._trial(state, found) if found else None

@@ -64,7 +64,7 @@ class QuotaRoom:
             self._count(alloc, 1)
 
     def may_stay(self, alloc: Allocation) -> bool:
-        """Whether what the pass has stopped may go on after all, beside what came since."""
+        """Return whether an allocation that the pass stopped can keep running after all, given what was placed since."""
         use = self._use(alloc) if alloc.namespace in self._members else {}
         return not excesses(self._limits, self._used, use)
 

@@ -62,11 +62,11 @@ def balanced_score(cpu: int, memory_mb: int, cpu_total: int, memory_total: int) 
 
 
 def with_devices(score: float, full: float, pack: PackScore) -> float:
-    """Return the score of a node that has devices: how full these are (0 to 1) counts twice as much as the rest.
+    """Return the score of a node that has devices. Device utilization (0 to 1) counts twice as much as everything else.
 
-    Devices are what such a node is bought for. A task without any would strand them as well, by taking the cpu beside
-    them; so it counts for every task, and they go to nodes without devices first. `./run bench fragmentation` shows
-    what that is worth.
+    Devices are the reason such a node exists. A task without devices can still strand them by using the node's CPU,
+    so this applies to every task, and such tasks prefer nodes without devices. `./run bench fragmentation` measures
+    the benefit.
     """
     wanted = 1 - full if pack is empty_score else full
     return (score + _DEVICES * wanted) / (1 + _DEVICES)

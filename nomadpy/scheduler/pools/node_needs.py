@@ -23,7 +23,7 @@ from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.table import values
 
 MOST_JOBS = 100
-"""Blocked jobs in one trial; of more, each trial takes others."""
+"""The maximum number of blocked jobs per trial. If there are more, each trial uses a different subset."""
 KEEP = "autoscaler.keep"
 """A node with this key in its meta is never removed."""
 _EVERY_NODE = ("system", "sysbatch")

@@ -26,7 +26,7 @@ from nomadpy.scheduler.pools.pool_requests import (
 )
 
 MODEL_KEPT_S = 86_400
-"""For so long a removed node stands for new ones; after that the script may make other machines."""
+"""How long a removed node serves as the template for new ones. After that, the script may create different machines."""
 
 Unneeded = Mapping[str, int]
 """Since when each node has been little used, by id."""
@@ -79,7 +79,7 @@ def _grow(pool: Pool, entropy: Entropy) -> Step | None:
             id=entropy.uuid(), count=count, index=pool.snapshot.index, ready=len(pool.ready)
         )
     else:
-        # The id stays, so that a broken image does not lead to ever more machines.
+        # Keep the ID so that a broken image does not create machines without limit.
         addition = replace(last, phase="asking", count=pool.joined(last) + count)
     return pool.step(f"requesting {count} more: {why}", "add", addition=addition)
 
@@ -115,7 +115,7 @@ def _lacking(pool: Pool, most: int, entropy: Entropy) -> int:
         return 0
     model = _model(pool)
     if model is None:
-        # Only a first node can show what the script makes.
+        # The only way to learn what the script creates is to add a first node.
         return 0 if pool.present else 1
     return nodes_lacking(pool.snapshot, blocked, model, most, now_ns=pool.now_ns, entropy=entropy)
 

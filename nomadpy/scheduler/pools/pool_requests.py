@@ -116,7 +116,7 @@ def continue_addition(pool: Pool) -> Step | None:
         return pool.step("retrying the request: the outcome of the last attempt is unknown", "add")
     if addition.phase == "joining" and pool.now_ns >= addition.until:
         why = f"only {told} within node_timeout; the rest count toward max until you delete them"
-        # A script that makes working nodes is asked again without a growing pause.
+        # If the script creates working nodes, retry without backoff.
         return _addition_failed(pool, replace(addition, failures=0) if joined else addition, why)
     return None
 
@@ -219,7 +219,7 @@ def cancel_drain(pool: Pool, node: Node, why: str, *, error: bool = False) -> St
 
 
 def after_script(pool: Pool, action: Action, failure: str) -> Step | None:
-    """Record the outcome of a call. failure: "" when it succeeded. None if the pool was deleted meanwhile."""
+    """Record a call's outcome; `failure` is "" on success. Return None if the pool has since been deleted."""
     addition, removal = pool.scaling.addition, pool.scaling.removal
     until = pool.now_ns + pool.rules.node_timeout_ns
     if action == "add" and addition is not None:

@@ -80,10 +80,10 @@ def replaced_while_unknown(alloc: Allocation, group: TaskGroup | None) -> bool:
 
 
 def has_finished(alloc: Allocation) -> bool:
-    """Whether a batch allocation has done its work.
+    """Return whether a batch allocation finished its work.
 
-    One that was evicted, moved or stopped is complete as well when its tasks obeyed the signal. It has only finished if its
-    main tasks ended by themselves before it arrived.
+    An allocation that was evicted, migrated, or stopped is also marked complete if its tasks obeyed the signal. It
+    counts as finished only if its main tasks exited on their own before the signal arrived.
     """
     if alloc.client_status != "complete":
         return False
@@ -158,7 +158,7 @@ def _failed_for_good(alloc: Allocation) -> bool:
 
 
 def retried_deployment(latest: Deployment, evaluation: Evaluation) -> str:
-    """Return the id of a failed deployment that a user asks to try again, or "": the job was run or evaluated anew."""
+    """Return the ID of a failed deployment that a user retried by rerunning or reevaluating the job, or ""."""
     asked = evaluation.triggered_by == "job-register"
     return latest.id if asked and latest.status == "failed" else ""
 
@@ -199,7 +199,8 @@ def _sort_terminal(
             )
         )
     ):
-        # While it is deployed, its failure is the deployment's to judge. In a failed one it would fail again.
+        # During a deployment, the deployment handles the failure. In a failed deployment, a replacement would fail
+        # again.
         sets.kept.append(alloc)
         return
     when_ns = next_attempt(alloc, policy, evaluation.id, now_ns)
@@ -244,7 +245,7 @@ def _sort_live(
             sets.kept.append(alloc)
         return
     if unknown and alloc.next_allocation in live:
-        # The node is back, but has not said yet what became of this one.
+        # The node has reconnected but has not reported this allocation's status yet.
         sets.unknown.append(alloc)
         return
     transition = alloc.desired_transition
@@ -265,7 +266,7 @@ def _timed_out(alloc: Allocation, rules: Disconnect, evaluation: Evaluation, now
 def _superseded(
     live: dict[str, Allocation], rules: Disconnect, snapshot: Snapshot
 ) -> frozenset[str]:
-    """The losers among originals that run again on a returned node and the replacements made meanwhile."""
+    """Return the allocations to stop when a reconnected original and its replacement are both running."""
     losers: set[str] = set()
     for alloc in live.values():
         replacement = live.get(alloc.next_allocation)

@@ -82,9 +82,9 @@ def missing(
     if job.type != "service" or update is None or update.max_parallel <= 0:
         return 0
     if job.stable and not canaries.canarying:
-        # It has proved itself, so going back to it need not wait for anybody.
+        # This version is known to be good, so reverting to it does not need promotion.
         return 0
-    # Of the old version nothing may be left for the moment: all of it was lost, and comes back.
+    # The old version may have no allocations right now, because all were lost and are being replaced.
     if not destructive and not canaries.canarying:
         return 0
     if state is not None and state.promoted:
@@ -133,7 +133,7 @@ def names(
 
 
 def described(deployment: Deployment) -> Deployment:
-    """Return a new deployment with the words for what it waits for."""
+    """Return a new deployment whose description says what it is waiting for."""
     waiting = [
         state
         for state in (deployment.task_groups or {}).values()

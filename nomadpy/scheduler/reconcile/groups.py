@@ -135,7 +135,7 @@ class GroupReconciler:
         kept, migrating = self._shrink(count, kept, sets.migrating, canaries, updates)
         same, in_place, destructive = self._compare(job, group, kept, {one.id for one in waiting})
         if self._rollout.retried and (sets.failed_now or destructive or len(kept) < group.count):
-            # They are part of the new deployment, which judges their health anew.
+            # They join the new deployment, which reevaluates their health.
             in_place += [alloc for alloc in same if not terminal(alloc)]
             same = [alloc for alloc in same if terminal(alloc)]
         further = reconcile_canaries.missing(job, group, state, canaries, destructive)
@@ -201,7 +201,7 @@ class GroupReconciler:
             reschedule_now=len(sets.failed_now),
             reschedule_later=len(sets.failed_later),
         )
-        # What has failed and is not replaced, since its place is taken, is no work that a deployment waits for.
+        # The deployment does not wait for a failed allocation whose slot is already filled.
         busy = places or destructive or in_place or migrating or sets.failed_later
         if busy or further or not self._rollout.is_complete(group):
             self._complete = False
@@ -280,9 +280,9 @@ class GroupReconciler:
         canaries: CanarySet,
         updates: dict[str, int],
     ) -> tuple[list[Allocation], list[Allocation]]:
-        """Stop what exceeds the count: what promoted canaries stand in for, what does no good, the highest indexes.
+        """Stop allocations beyond the count: those replaced by promoted canaries, then useless ones, then the highest indexes.
 
-        Canaries that wait to be promoted do not count, and stay.
+        Canaries awaiting promotion are not counted or stopped.
         """
         beside = canaries.present if canaries.canarying else []
         if beside:
@@ -330,9 +330,10 @@ class GroupReconciler:
     def _one_of_each_name(
         self, kept: list[Allocation], updates: dict[str, int]
     ) -> list[Allocation]:
-        """Stop what has the name of another one: a canary was promoted, and the job changed before the old one was stopped.
+        """Stop allocations with duplicate names, which occur if a job changes after promotion but before the old one is stopped.
 
-        A higher count would let both stay. Of batch jobs nothing runs twice, and what has ended keeps its name.
+        Otherwise, a higher count would keep both. Batch allocations never run twice, and finished ones keep their
+        names.
         """
         if self._job is None or self._job.type != "service":
             return kept
@@ -349,7 +350,7 @@ class GroupReconciler:
     def _compare(
         self, job: Job, group: TaskGroup, kept: list[Allocation], waiting: set[str]
     ) -> tuple[list[Allocation], list[Allocation], list[Allocation]]:
-        """Part what is of another version: nothing to do, update in place, replace."""
+        """Split allocations of other versions into unchanged, in-place updates, and replacements."""
         same: list[Allocation] = []
         in_place: list[Allocation] = []
         destructive: list[Allocation] = []
@@ -412,9 +413,9 @@ class GroupReconciler:
 
 
 def _replace_given_up(job: Job, group: TaskGroup, sets: AllocSets) -> None:
-    """Replace failed allocations without attempts left, where a new version would update them in place.
+    """Replace failed allocations that are out of attempts when a new version would otherwise update them in place.
 
-    They cannot be updated, and they would keep their places. The new deployment would wait for them without end.
+    They cannot be updated but would keep their slots, so the new deployment would wait for them forever.
     """
     given_up = {
         alloc.id: alloc

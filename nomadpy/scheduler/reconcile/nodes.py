@@ -80,7 +80,7 @@ def reconcile_nodes(
         else:
             live.setdefault(key, []).append(alloc)
     for (node_id, group), present in sorted(live.items()):
-        # More than one is a leftover of a fault: the newest stays.
+        # Duplicates are left over from a failure; keep the newest.
         for extra in present[:-1]:
             _stop(work, extra, NOT_NEEDED)
         _judge(work, job, snapshot.node(node_id), group, present[-1], feasible)
@@ -153,7 +153,7 @@ def _judge(
 
 
 def stop_surplus(work: NodeWork, admit: Callable[[Allocation], bool]) -> None:
-    """Stop the allocations that a new distinct_* constraint leaves no room for."""
+    """Stop the allocations that violate a new distinct_* constraint."""
     updated, work.in_place = work.in_place, []
     for alloc in updated:
         if admit(alloc):

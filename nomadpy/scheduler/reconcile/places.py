@@ -64,9 +64,9 @@ def _to_replace(
 def after_taken(
     places: list[Placement], allocs: list[Allocation], *, downgrade: bool
 ) -> list[Placement]:
-    """Let new places follow what was taken from the group and found no room at that time.
+    """Link new slots to allocations that were taken from the group and could not be replaced at the time.
 
-    It was there, so it comes back also while a deployment is halted or waits for its canaries.
+    They existed before, so they are restored even while a deployment is halted or waiting for canaries.
     """
     taken = {
         alloc.name: alloc
@@ -74,7 +74,7 @@ def after_taken(
         if server_terminal(alloc)
         and not alloc.next_allocation
         and not is_canary(alloc)
-        # One that the job gave up is lost too when its node fails before it has exited.
+        # A stopped allocation is also lost if its node fails before it exits.
         and alloc.desired_description != NOT_NEEDED
         and (
             alloc.client_status == "lost"

@@ -18,7 +18,7 @@ from nomadpy.models.plan import AllocStop
 _NEARLY_NOW_NS = 1_000_000_000
 # Failed allocations that are due within this of each other share one follow-up evaluation.
 _FOLLOW_UP_WINDOW_NS = 5_000_000_000
-# Groups of these types have no policy of their own; they follow the defaults of their long-lived or finite like.
+# These job types have no policy of their own, so they use the service or batch defaults.
 _ON_NODES = {
     kind: msgspec.convert(defaults.reschedule_policy(like), ReschedulePolicy)
     for kind, like in (("system", "service"), ("sysbatch", "batch"))
@@ -132,10 +132,11 @@ def _events(alloc: Allocation) -> list[RescheduleEvent]:
 
 
 def _delay(policy: ReschedulePolicy, events: list[RescheduleEvent], failed_at: int) -> int:
-    """The wait in ns before the next replacement.
+    """Return the delay in ns before the next replacement.
 
-    It grows with every replacement, up to max_delay, and starts anew once a replacement has lived longer than
-    max_delay. Events do not say how long each replacement lived, but two of them more than twice max_delay apart do.
+    It grows with each replacement up to max_delay, and resets once a replacement has run longer than max_delay.
+    Events do not record how long a replacement ran, but a gap of more than twice max_delay between two events
+    implies it.
     """
     if policy.delay_function not in ("exponential", "fibonacci"):
         return policy.delay

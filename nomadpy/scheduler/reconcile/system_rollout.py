@@ -94,10 +94,10 @@ class Rollout:
         in_place: bool,
         destructive: list[Allocation],
     ) -> tuple[list[Allocation], bool]:
-        """Return who is replaced now, and whether all that is placed now is a canary.
+        """Return the allocations to replace now, and whether all current placements are canaries.
 
-        nodes: how many are to have the group; placing: on how many of them it is placed anew. failed: what has failed on
-        its node, and waits for another try or gets it now.
+        nodes: how many nodes should run the group. placing: how many of them get a new placement. failed: failed
+        allocations that are being retried now or are waiting for a retry.
         """
         update = group.update
         job = self._job
@@ -109,7 +109,7 @@ class Rollout:
             or nodes <= 0
         ):
             return destructive, False
-        # A version that has proved itself needs none: going back to it waits for nobody.
+        # A version that is known to be good needs no canaries, so reverting to it does not wait for promotion.
         canaries = -(-nodes * update.canary // 100) if destructive and not job.stable else 0
         self._begin(
             job,
@@ -146,7 +146,7 @@ class Rollout:
         return destructive[: max(0, update.max_parallel - len(unsure))], False
 
     def conclude(self, *, failed: bool) -> None:
-        """Finish the deployment when nothing is left to do. failed: some node has no room."""
+        """Finish the deployment if no work remains. `failed` means that some node lacks capacity."""
         deployment = self.deployment
         if deployment is None or self.is_new or failed or not self._complete:
             return

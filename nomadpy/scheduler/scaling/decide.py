@@ -91,7 +91,7 @@ class _Advised(msgspec.Struct, frozen=True):
 def wake(
     policy: Policy, *, count: int, bounds: Bounds, use: Use, seen: Seen, now_ns: int
 ) -> tuple[Verdict, Seen] | None:
-    """Return the count of a group without allocations for which connections wait; None when it is not such a one."""
+    """Return the count for a group that has no allocations but has waiting connections. Otherwise, return None."""
     first = bounds.within(1)
     if count or not use.waiting or not first:
         return None
@@ -111,9 +111,9 @@ def decide(
     seen: Seen,
     now_ns: int,
 ) -> tuple[Verdict, Seen]:
-    """Return what is to be done, and the evaluations to give in next time.
+    """Return the decision, and the history to pass to the next call.
 
-    last: of any scaling, also by a user or another autoscaler.
+    last: the most recent scaling from any source, including a user or another autoscaler.
     """
     allowed = bounds.within(count)
     if allowed != count:
@@ -129,7 +129,7 @@ def decide(
     failed = [result for result in results if result.error]
     unsure = any(r.check.on_error != "ignore" for r in failed) or not _measured(results)
     if unsure:
-        # What could not be measured might ask for more.
+        # A check that has no value might have wanted a higher count.
         wanted = max(wanted, count)
     seen = _remember(seen, policy, now_ns, wanted)
     steady = Verdict(count=count, wanted=wanted, why=why, deciding=followed.check)
@@ -195,7 +195,7 @@ def _highest(results: Sequence[Result], count: int) -> _Advised:
         groups.setdefault(name, []).append(_Advised(said, advice.why, result.check.name))
     best = _Advised(-1, "no check has reported a value", "")
     for rows in groups.values():
-        # Checks of a group are alternatives. When none of them has advice, it stands for the present count.
+        # Checks in a group are alternatives. If none has a recommendation, the group recommends the current count.
         one = max(rows, key=lambda row: row.count)
         if one.count < 0:
             one = _Advised(count, one.why, one.check)
@@ -206,7 +206,7 @@ def _highest(results: Sequence[Result], count: int) -> _Advised:
 
 def _remember(seen: Seen, policy: Policy, now_ns: int, wanted: int) -> Seen:
     oldest_ns = now_ns - _window(policy)
-    # An evaluation that asked for no more than a later one decides nothing any more.
+    # An evaluation is irrelevant once a later one wants at least as many.
     recent = [row for row in seen.wanted if oldest_ns < row[0] <= now_ns and row[1] > wanted]
     recent.append((now_ns, wanted))
     since_ns = now_ns if not seen.wanted or seen.since_ns > now_ns else seen.since_ns

@@ -36,7 +36,7 @@ KINDS: dict[str, Kind] = {
     "dispatch": Kind(("pending",), name="JOB", needed=True),
     "url": Kind(("value",), name="PATH"),
 }
-"""By driver. The first three are there without a word in the configuration."""
+"""Metrics by driver. The first three are available without configuration."""
 BUILT_IN = ("nomad-apm", "proxy", "dispatch")
 
 

@@ -120,7 +120,7 @@ def _count(group: TaskGroup, old: TaskGroup, wishes: Wishes, *, stopped: bool) -
 
 
 def _changed(group: TaskGroup, old: TaskGroup) -> bool:
-    """Whether the file's count is another one than before. One that follows the policy's minimum is none of its own."""
+    """Return whether the file's count has changed. A count that defaults to the policy's minimum is not explicit."""
     was = _file_count(old)
     follows = (
         group.scaling is not None

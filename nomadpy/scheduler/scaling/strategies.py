@@ -94,7 +94,7 @@ class TargetValue(Strategy, frozen=True, kw_only=True, tag="target-value"):
             return Advice(None, why)
         measured = count if found.of is None else min(found.of, count)
         unmeasured = count - measured
-        # Allocations that were not measured count as idle when the load asks for more, and as loaded when it asks for less.
+        # Unmeasured allocations count as idle when scaling out, and as loaded when scaling in.
         more, less = _up(measured * factor), _up(measured * factor) + unmeasured
         return Advice(more if more > count else min(less, count), why)
 

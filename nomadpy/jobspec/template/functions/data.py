@@ -162,7 +162,10 @@ def _toml_value(value: Any) -> str:
 
 
 def is_in(container: Any, value: Any) -> bool:
-    """Whether a list has the value, or a text the other text. A number of another kind is another value."""
+    """Return whether a list contains the value, or a string contains the substring.
+
+    Numbers of different types are not equal.
+    """
     if isinstance(container, str):
         return isinstance(value, str) and value in container
     if isinstance(container, list | tuple):
@@ -191,7 +194,7 @@ def contains_not_all(values: Any, container: Any) -> bool:
 
 
 def merge_map(first: Any, second: Any) -> dict[str, Any]:
-    """The first map, and what it lacks or has empty from the second."""
+    """Return the first map, with missing or empty values filled in from the second."""
     return _merged(_map("mergeMap", first), _map("mergeMap", second), overrides=False)
 
 

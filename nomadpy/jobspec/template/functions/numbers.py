@@ -104,7 +104,7 @@ def _computed(
 def _integer(name: str, text: str, least: int, most: int) -> int:
     if not text:
         return 0
-    # Python would take time for a million digits.
+    # Python would be slow to parse a million digits.
     if not _INTEGER.fullmatch(text) or len(text) > 30:
         raise TemplateFaultError(f"{name}: invalid syntax in {text!r}")
     value = int(text)
