@@ -70,9 +70,7 @@ def _in_order(documents: list[Field]) -> list[tuple[str, Field]]:
         return [(name, specs[name]) for name in order.static_order()]
     except CycleError as cause:
         circle = cause.args[1]
-        raise specs[circle[0]]["parents"].error(
-            f"lead in a circle: {' -> '.join(circle)}"
-        ) from cause
+        raise specs[circle[0]]["parents"].error(f"form a cycle: {' -> '.join(circle)}") from cause
 
 
 def _join(spec: Field, parents: list[str], homes: dict[str, Workload]) -> Workload:

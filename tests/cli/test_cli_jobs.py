@@ -247,7 +247,7 @@ def test_a_directory_and_binary_as_a_job_file(
     assert "Cannot read" in run(capsys, "job", "run", str(tmp_path))[2]
     binary = tmp_path / "a.json"
     binary.write_bytes(b"\xff\xfe\xff")
-    assert "not valid UTF-8" in run(capsys, "job", "run", str(binary))[2]
+    assert "neither valid UTF-8" in run(capsys, "job", "run", str(binary))[2]
 
 
 @pytest.mark.parametrize(("name", "status"), [("plan-new", 1), ("plan-change", 1)])

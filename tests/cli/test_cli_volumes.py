@@ -185,7 +185,7 @@ def test_create_says_what_the_servers_say_and_what_is_wrong_with_the_file(
     assert (status, "no such file" in err) == (1, True)
     (tmp_path / "binary.hcl").write_bytes(b"\xff\xfe?")
     status, _, err = run(capsys, "volume", "create", str(tmp_path / "binary.hcl"))
-    assert (status, "is not valid UTF-8" in err) == (1, True)
+    assert (status, "is neither valid UTF-8" in err) == (1, True)
 
 
 def test_register_is_sent_and_said(

@@ -187,7 +187,7 @@ def test_files_that_cannot_be_read_are_named(tmp_path: pathlib.Path) -> None:
     with pytest.raises(ConfigError, match="there is no file or folder"):
         load([str(tmp_path / "none.hcl")], {})
     (tmp_path / "a.hcl").write_bytes(b"\xff\xfe?")
-    with pytest.raises(ConfigError, match="is not valid UTF-8"):
+    with pytest.raises(ConfigError, match="is neither valid UTF-8"):
         load([str(tmp_path / "a.hcl")], {})
 
 

@@ -148,7 +148,7 @@ def test_an_attribute_no_node_has_is_told_with_the_nearest_name() -> None:
         "web", make_group(), constraints=[constraint("${attr.kernel.nam}", "=", "linux")]
     )
     (text,) = unplaced(a_cluster(), job).suggestions
-    assert text.startswith("no node has ${attr.kernel.nam}, which constraint")
+    assert text.startswith("no node has ${attr.kernel.nam}, which is used in constraint")
     assert text.endswith('Did you mean "attr.kernel.name"?')
 
 

@@ -130,7 +130,7 @@ def test_what_there_is_not_is_refused() -> None:
     world = a_cluster("n1")
     with pytest.raises(NotFoundError, match='no node is named "nn"'):
         ask(world, nodes_down=["nn"])
-    with pytest.raises(NotFoundError, match='no job "x"'):
+    with pytest.raises(NotFoundError, match='job "x" not found'):
         ask(world, jobs_stopped=["x"])
     with pytest.raises(InvalidRequestError, match="nodes to add must be"):
         ask(world, nodes_added=[AddedNodes(count=0, like="n1")])
