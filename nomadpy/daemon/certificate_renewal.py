@@ -73,7 +73,11 @@ class CertificateRenewal:
                 await self.renew()
             except (NomadError, OSError) as error:
                 left_s = (material.not_after_ns - self._clock.now_ns()) / _NS
-                log.warning("certificate not renewed yet", error=str(error), ends_in_s=int(left_s))
+                log.warning(
+                    "certificate renewal failed; retrying",
+                    error=str(error),
+                    expires_in_s=int(left_s),
+                )
                 await asyncio.sleep(max(1.0, min(RETRY_S, left_s / 10)))
 
     async def _follow_address(self) -> None:

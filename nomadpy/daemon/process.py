@@ -14,8 +14,6 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
 from nomadpy import logs
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.link import ClientCaller, LocalLink, caller_of_servers, is_about
@@ -29,8 +27,8 @@ from nomadpy.config.check import check_tls
 from nomadpy.config.interfaces import host_network
 from nomadpy.config.model import Config
 from nomadpy.daemon import server_setup
+from nomadpy.daemon.agent_tls import AgentTls
 from nomadpy.daemon.audit import audit_log
-from nomadpy.daemon.certificate_renewal import CertificateRenewal
 from nomadpy.daemon.client_setup import ClientParts
 from nomadpy.daemon.expiry_report import report_expiry
 from nomadpy.daemon.faults.handlers import SelfFaults
@@ -53,14 +51,12 @@ from nomadpy.daemon.lock import lock_data_dir
 from nomadpy.daemon.log_export import LogExporter
 from nomadpy.daemon.log_file import log_path
 from nomadpy.daemon.serf_port import open_serf_port
-from nomadpy.daemon.trust_file import load_gate
-from nomadpy.daemon.trust_sync import TlsControl, TrustSync, ca_changes
 from nomadpy.daemon.watchdog import Watchdog
 from nomadpy.entropy import SystemEntropy
 from nomadpy.errors import ConfigError, NomadError
 from nomadpy.faults.sockets import bind_source
 from nomadpy.metrics import Registry
-from nomadpy.pki.tls import TLSMaterial, https_server_context, load_material, renew_https
+from nomadpy.pki.tls import https_server_context, renew_https
 from nomadpy.raft.files import RealFiles
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.dispatch import Dispatcher
@@ -89,14 +85,12 @@ class Node:
         host = self._host_network = host_network(config)
         self._make_data_dir()
         self._lock = lock_data_dir(Path(config.data_dir))
-        self._gate = load_gate(Path(config.data_dir), Path(config.tls.cert_file))
-        self._trust: TrustSync | None = None
-        self._material = self._load_tls()
+        self._tls = AgentTls(config, self._clock)
         self._https: ssl.SSLContext | None = None
         self.metrics = Registry(self._clock, _metric_labels(config))
         role = "server" if config.server.enabled else "client"
         self.network = TLSNetwork(
-            self._material if config.tls.rpc else None,
+            self._tls.material if config.tls.rpc else None,
             role=role,
             region=config.region,
             federated=config.other_regions,
@@ -116,7 +110,7 @@ class Node:
                 metrics=self.metrics,
                 clock=self._clock,
                 entropy=self._entropy,
-                gate=self._gate,
+                gate=self._tls.gate,
             )
             if config.server.enabled
             else None
@@ -158,7 +152,7 @@ class Node:
         )
         api_config = self._api_config()
         self.api = ApiServer(build_app(api_config))
-        self._gate.subscribe(self.api.close_revoked)
+        self._tls.gate.subscribe(self.api.close_revoked)
         if self.agent is not None:
             self._task_sockets.serve(
                 build_app(
@@ -167,7 +161,7 @@ class Node:
                 )
             )
         self._gauges()
-        report_expiry(self._material, self.server, self.agent)
+        report_expiry(self._tls.material, self.server, self.agent)
 
     # -- building ---------------------------------------------------------------------------------------
 
@@ -178,26 +172,12 @@ class Node:
         except OSError as cause:
             raise ConfigError(f"data_dir {home} cannot be made: {cause.strerror}") from cause
 
-    def _load_tls(self) -> TLSMaterial | None:
-        tls = self.config.tls
-        if not (tls.rpc or tls.http):
-            return None
-        # A server whose certificate ended while it was off signs the next one itself (kept_authority.py).
-        signs = tls.auto_renew and self.config.server.enabled
-        return load_material(
-            Path(tls.ca_file),
-            Path(tls.cert_file),
-            Path(tls.key_file),
-            now_ns=None if signs else self._clock.now_ns(),
-            ca_changes=ca_changes(self._gate.bundle, auto_renew=tls.auto_renew),
-        )
-
     def _build_client(self) -> ClientParts:
         return ClientParts(
             self.config,
             server=self.server,
             http=self._http,
-            network=GatedNetwork(self.network, self._gate),
+            network=GatedNetwork(self.network, self._tls.gate),
             calls=self._agent_calls,
             task_sockets=self._task_sockets,
             clock=self._clock,
@@ -256,9 +236,9 @@ class Node:
     def _api_config(self) -> ApiConfig:
         config = self.config
         if config.tls.http:
-            assert self._material is not None
+            assert self._tls.material is not None
             self._https = https_server_context(
-                self._material,
+                self._tls.material,
                 verify_client=config.tls.verify_https_client,
                 minimum=config.tls.tls_min_version.lower(),
             )
@@ -268,7 +248,7 @@ class Node:
             web_label=(label.text, label.background_color, label.text_color),
             addresses=tuple(self._listen["http"]),
             tls=self._https,
-            is_revoked=self._gate.is_revoked,
+            is_revoked=self._tls.gate.is_revoked,
             max_connections_per_client=config.limits.http_max_conns_per_client,
             prometheus=config.telemetry.prometheus_metrics,
             metrics_require_token=config.telemetry.require_token,
@@ -280,8 +260,8 @@ class Node:
 
     def _certificate_gauges(self, registry: Registry) -> None:
         # Certificates are replaced while the node runs.
-        if self._material is not None:
-            certificate_gauges(registry, self._material, self._clock.now_ns())
+        if self._tls.material is not None:
+            certificate_gauges(registry, self._tls.material, self._clock.now_ns())
 
     def _gauges(self) -> None:
         metrics, telemetry = self.metrics, self.config.telemetry
@@ -340,8 +320,7 @@ class Node:
                     tasks.create_task(self._attach_locally(), name="attach")
                 if self._attachments is not None:
                     tasks.create_task(self._attachments.run(), name="attachments")
-                if self._material is not None:
-                    self._maintain_tls(tasks)
+                self._maintain_tls(tasks)
         finally:
             watchdog.stop()
             self._runtime.close()
@@ -352,42 +331,21 @@ class Node:
             self._lock.close()
 
     def _maintain_tls(self, tasks: asyncio.TaskGroup) -> None:
-        caller: Caller
         servers: Caller | tuple[Pool, ServerList]
         if self.server is not None:
-            servers = caller = self.server.server
+            servers = self.server.server
         else:
             assert self._pool is not None
             assert self.servers is not None
-            caller = caller_of_servers(self._pool, self.servers)
             servers = self._pool, self.servers
-        tls = self.config.tls
-        renewal = CertificateRenewal(
-            caller,
-            self._known_material,
-            self.read_certificates_again,
-            self._clock,
-            self._host_network,
-        )
-        control = TlsControl(
-            material=self._known_material,
+        self._tls.start(
+            tasks,
+            servers,
             reload=self.read_certificates_again,
-            renew=renewal.renew,
-            auto_renew=tls.auto_renew,
-            verifies_users=tls.http and tls.verify_https_client,
+            credentials=None if self.agent is None else self.agent.credentials,
+            network=self._host_network,
+            entropy=self._entropy,
         )
-        data_dir = Path(self.config.data_dir)
-        credentials = None if self.agent is None else self.agent.credentials
-        self._trust = TrustSync(servers, self._gate, control, data_dir, self._entropy, credentials)
-        tasks.create_task(self._trust.run(), name="trust-sync")
-        if tls.auto_renew:
-            tasks.create_task(renewal.run(), name="certificate-renewal")
-
-    def _known_material(self) -> TLSMaterial:
-        """What is in use, with the CA changes that the next reload applies."""
-        assert self._material is not None
-        changes = ca_changes(self._gate.bundle, auto_renew=self.config.tls.auto_renew)
-        return msgspec.structs.replace(self._material, ca_changes=changes)
 
     async def leave(self) -> None:
         """Take this node's server out of the configuration, before the process ends."""
@@ -424,15 +382,15 @@ class Node:
 
     def read_certificates_again(self) -> str:
         """New connections use them; those open stay. Returns what was done. Raises ConfigError."""
-        if self._material is None:
+        if self._tls.material is None:
             return "this node has no certificates, and nothing else is reloaded: restart it to change its settings"
         try:
-            material = self._known_material().read_again(now_ns=self._clock.now_ns())
+            material = self._tls.read_again()
             if self.config.tls.rpc:
                 self.network.reload(material)
             if self._https is not None:
                 renew_https(self._https, material)
-            self._material = material
+            self._tls.replaced(material)
         except ConfigError as error:
             log.error("certificates not reloaded, the old ones stay in use", error=error.message)
             raise ConfigError(
@@ -440,8 +398,6 @@ class Node:
             ) from error
         report_expiry(material, self.server, self.agent)
         log.info("certificates reloaded")
-        if self._trust is not None:
-            self._trust.reloaded()
         return "certificates reloaded; restart the node to change other settings"
 
 

@@ -36,7 +36,7 @@ def load_gate(data_dir: Path, certificate_file: Path, gate: PeerGate | None = No
         ) from cause
     else:
         if saved.cas and not _is_issued_by_any(certificate_file, saved.cas):
-            # The host has rejoined after a rotation that it missed.
+            # The certificate was replaced while the agent was stopped, as `cluster init -restore` does.
             saved = TrustBundle(
                 revoked_keys=saved.revoked_keys, revoked_serials=saved.revoked_serials
             )

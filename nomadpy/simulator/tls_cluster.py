@@ -54,12 +54,12 @@ class TlsHost:
         self.gate = PeerGate()
         self._sync: TrustSync | None = None
         self._task: asyncio.Task[None] | None = None
-        self._load()
+        self.reload()
 
     def boot(self, gate: PeerGate) -> None:
         """Read the files, as a starting agent does."""
         self.gate = load_gate(self.directory, self._files[1], gate)
-        self._load()
+        self.reload()
 
     def start(
         self,
@@ -69,9 +69,9 @@ class TlsHost:
         """Run the trust sync until `stop`."""
         cluster = self._cluster
         caller = caller_of_servers(*servers) if isinstance(servers, tuple) else servers
-        renewal = CertificateRenewal(caller, self._current, self._load, cluster.clock)
+        renewal = CertificateRenewal(caller, self._current, self.reload, cluster.clock)
         control = TlsControl(
-            material=self._current, reload=self._load, renew=renewal.renew, auto_renew=True
+            material=self._current, reload=self.reload, renew=renewal.renew, auto_renew=True
         )
         entropy = SeededEntropy(f"{cluster.seed}-{self._name}-trust")
         self._sync = TrustSync(servers, self.gate, control, self.directory, entropy, credentials)
@@ -98,7 +98,8 @@ class TlsHost:
             self.material, ca_changes=ca_changes(self.gate.bundle, auto_renew=True)
         )
 
-    def _load(self) -> None:
+    def reload(self) -> None:
+        """Read the files again, as on SIGHUP."""
         ca, certificate, key = self._files
         changes = ca_changes(self.gate.bundle, auto_renew=True)
         self.material = load_material(ca, certificate, key, ca_changes=changes)

@@ -1,4 +1,4 @@
-"""Writes of what lets machines join: the authority of the nodes' certificates, and join tokens."""
+"""Writes of the cluster's CA and of join tokens."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ def set_node_authority(tx: Transaction, authority: RootKey) -> None:
     """
     existing = tx.node_authority()
     if existing is not None and existing.ca_certificate_pem != authority.ca_certificate_pem:
-        raise ConflictError("the cluster has another authority already")
+        raise ConflictError(
+            "the cluster already has a different CA. To replace it, run `nomadpy cluster rotate-ca`"
+        )
     created = tx.index if existing is None else existing.create_index
     authority = msgspec.structs.replace(authority, create_index=created, modify_index=tx.index)
     tx.put(schema.NODE_AUTHORITY, schema.ONLY, authority)
@@ -29,10 +31,10 @@ def set_node_authority(tx: Transaction, authority: RootKey) -> None:
 def upsert_join_token(tx: Transaction, token: JoinToken) -> None:
     """Store a new token. Raises ConflictError when its id is taken, or there are MAX_TOKENS."""
     if tx.join_token(token.id) is not None:
-        raise ConflictError(f"there is a join token {token.id} already")
+        raise ConflictError(f"join token {token.id} already exists")
     if len(tx.rows(schema.JOIN_TOKENS)) >= MAX_TOKENS:
         raise ConflictError(
-            f"there are {MAX_TOKENS} join tokens; delete some: nomadpy cluster token delete"
+            f"the limit of {MAX_TOKENS} join tokens has been reached. Delete some with `nomadpy cluster token delete`"
         )
     token = msgspec.structs.replace(token, create_index=tx.index, modify_index=tx.index)
     tx.put(schema.JOIN_TOKENS, token.id, token)
@@ -45,23 +47,23 @@ def delete_join_token(tx: Transaction, token_id: str) -> None:
             if token.expires_ns <= tx.now_ns:
                 tx.delete(schema.JOIN_TOKENS, token.id)
     elif tx.delete(schema.JOIN_TOKENS, token_id) is None:
-        raise NotFoundError(f"there is no join token {token_id}")
+        raise NotFoundError(f"join token {token_id} not found")
 
 
 def use_join_token(tx: Transaction, token_id: str, role: JoinRole, machine: str) -> None:
     """Let a machine in. machine: the digest of its key. Raises PermissionDeniedError with the reason."""
     token = tx.join_token(token_id)
     if token is None:
-        raise PermissionDeniedError("the join token was deleted, or expired long ago")
+        raise PermissionDeniedError("the join token was deleted or has expired")
     if token.expires_ns <= tx.now_ns:
         raise PermissionDeniedError("the join token has expired")
     if role == "server" and token.role != "server":
-        raise PermissionDeniedError("the join token is for agents, not for servers")
+        raise PermissionDeniedError("the join token is for clients, not for servers")
     machines = token.machines
     if token.uses and machine not in machines:
         if len(machines) >= token.uses:
             raise PermissionDeniedError(
-                f"the join token was used by {token.uses} other machine{'s' if token.uses > 1 else ''}, as often as it may be"
+                f"the join token has reached its limit of {token.uses} host{'s' if token.uses > 1 else ''}"
             )
         machines = (*machines, machine)
     token = msgspec.structs.replace(

@@ -247,8 +247,8 @@ def _put(tx: Transaction, trust: TrustState) -> None:
 def restored_tables(running: Snapshot, restored: Snapshot) -> dict[str, Table[Any, Any]]:
     """Return this module's tables after a restore, which keeps the running cluster's CA.
 
-    Revocations of both states apply. The snapshot's agents and rotation only count in a new cluster that was
-    created with the snapshot's CA.
+    Revocations of both states apply. The snapshot's agents and rotation only count if both states have
+    the same CA, as after `cluster init -restore`.
     """
     ours, theirs = trust_state(running), trust_state(restored)
     revoked = running.tables[schema.REVOCATIONS.name].writer()
@@ -275,6 +275,4 @@ def restored_tables(running: Snapshot, restored: Snapshot) -> dict[str, Table[An
 
 def _is_recovery(running: Snapshot, restored: Snapshot) -> bool:
     ours, theirs = running.node_authority(), restored.node_authority()
-    return ours is None or (
-        theirs is not None and ours.ca_certificate_pem == theirs.ca_certificate_pem
-    )
+    return (ours and ours.ca_certificate_pem) == (theirs and theirs.ca_certificate_pem)

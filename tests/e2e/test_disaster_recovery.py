@@ -59,6 +59,7 @@ def test_one_command_restores_the_ca_tokens_keyring_and_state(cluster):
     server.configure(cluster.keyring)
     output = server.init("-server", "-restore", cluster.snapshot)
     assert cluster.token not in output
+    assert "contains no revocations" in output
     assert server.admin_token() == cluster.token
     assert (server.config_dir / "nomad-agent-ca.pem").read_bytes() == cluster.ca
     assert not list(server.data_dir.glob("tls/*ca-key*"))
@@ -87,7 +88,7 @@ def test_a_client_accepts_a_new_ca_only_from_a_cluster_restored_from_its_own(clu
     assert "cluster init -restore" in output
     assert (client.config_dir / "nomad-agent-ca.pem").read_bytes() == cluster.ca
 
-    server.cli("operator", "snapshot", "restore", cluster.snapshot)
+    assert "later revocations" in server.cli("operator", "snapshot", "restore", cluster.snapshot)
     (server.config_dir / "admin.env").write_text(f"export NOMAD_TOKEN={cluster.token}\n")
     assert "rejoined" in client.join(server)
     assert_recovered(cluster)

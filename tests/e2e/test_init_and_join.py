@@ -195,7 +195,7 @@ def test_a_token_that_is_no_good_is_refused_with_the_reason(machines: Machines) 
     short = machines.new_token(TTL="1s")
     once = machines.new_token(Uses=1)
     machines.run("six", "join", once)
-    assert "was used by 1 other machine" in refused(machines, once)
+    assert "reached its limit of 1 host" in refused(machines, once)
     assert "has expired" in refused(machines, short)
 
 

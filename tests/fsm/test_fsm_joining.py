@@ -50,7 +50,7 @@ def test_a_limited_token_lets_the_same_machine_in_again_and_no_other() -> None:
     m = Machine()
     m.run(c.JoinTokenUpsert(token=token(uses=1)))
     assert [joined(m), joined(m)] == ["", ""]
-    assert "was used by 1 other machine, as often" in joined(m, "m2")
+    assert "reached its limit of 1 host" in joined(m, "m2")
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,7 @@ def test_an_id_is_never_taken_twice_and_tokens_are_limited(monkeypatch: pytest.M
     m.run(c.JoinTokenUpsert(token=token()))
     assert isinstance(m.refused(c.JoinTokenUpsert(token=token(role="server"))), ConflictError)
     m.run(c.JoinTokenUpsert(token=token(id="j2")))
-    assert "delete some" in m.refused(c.JoinTokenUpsert(token=token(id="j3"))).message
+    assert "Delete some" in m.refused(c.JoinTokenUpsert(token=token(id="j3"))).message
 
 
 def test_the_authority_can_be_wrapped_anew_and_not_replaced() -> None:

@@ -111,7 +111,7 @@ async def test_a_certificate_never_has_the_names_of_a_server_unless_it_is_one() 
         ({"secret": ""}, "not known"),
         ({"id": "00000000"}, "not known"),
         ({"id": "", "secret": ""}, "not known"),
-        ({"role": "server"}, "for agents, not for servers"),
+        ({"role": "server"}, "for clients, not for servers"),
     ],
 )
 async def test_who_lacks_the_token_is_refused(fields: dict[str, str], reason: str) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from trust_world import trust_world
+from trust_world import join, trust_world
 from waiting import until
 
 from nomadpy.errors import ConflictError, NotFoundError
@@ -13,6 +13,7 @@ from nomadpy.models.joining import JoinTokenRequest, JoinTokenWrite
 from nomadpy.pki.certificate_ids import ca_id
 from nomadpy.pki.rotation import succeeds
 from nomadpy.rpc.methods import joining
+from nomadpy.state.archive import without_secrets
 from nomadpy.state.trust import trust_state
 
 
@@ -125,9 +126,38 @@ async def test_the_holder_of_a_leaked_ca_key_gets_no_certificate_from_the_new_ca
         assert await world.renewals(pool, forged) == []
 
 
+async def test_a_server_that_missed_a_rotation_keeps_the_certificate_it_rejoined_with(tmp_path):
+    async with trust_world(tmp_path) as world:
+        server = next(one for one in world.servers if one is not world.leader())
+        await server.crash(power=False)
+        await world.rotate(force="true")
+        await asyncio.sleep(30)
+        assert [one["Name"] for one in (await world.rotation())["Waiting"]] == [server.name]
+        await world.rotated()  # after autopilot has removed it
+        assert [one["Name"] for one in (await world.rotation())["LeftBehind"]] == [server.name]
+        files = server.tls.material
+        admission = await join(world, files.key_file.read_bytes(), "server")
+        assert succeeds(
+            admission["Authority"].encode(), trust_state(world.state).chain[0], world.first_ca[0]
+        )
+        files.ca_file.write_text(admission["Authority"])
+        files.certificate_file.write_text(admission["Certificate"])
+        await server.start()
+        await until(lambda: server.process.store.index >= world.state.index)
+        await asyncio.sleep(2)
+        assert_only_new_ca(world, [server.name])
+
+
+async def test_a_redacted_snapshot_holds_no_key_of_the_next_ca(tmp_path):
+    async with trust_world(tmp_path, servers=1, clients=1) as world:
+        await world.rotate()
+        assert trust_state(world.state).next_ca.wrapped is not None
+        assert trust_state(without_secrets(world.state)).next_ca.wrapped is None
+
+
 async def test_a_cluster_with_certificates_made_by_hand_is_told_how_to_rotate(tmp_path):
     async with trust_world(tmp_path, own_ca=False, servers=1, clients=0) as world:
-        with pytest.raises(NotFoundError, match=r"made by hand.*SIGHUP"):
+        with pytest.raises(NotFoundError, match=r"issued manually.*SIGHUP"):
             await world.rotate()
 
 

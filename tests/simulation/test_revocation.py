@@ -7,24 +7,30 @@ import shutil
 
 import msgspec
 import pytest
-from trust_world import trust_world
+from trust_world import TrustWorld, join, trust_world
 from waiting import until
 
+from nomadpy.cli.restore_warnings import new_cluster_warning
 from nomadpy.errors import (
     ConflictError,
     ConnectionLostError,
     InvalidRequestError,
+    LogFormatError,
     NotFoundError,
     PermissionDeniedError,
 )
 from nomadpy.models.calls import NodeRegister, Read, Write
-from nomadpy.models.joining import Join, JoinRequest, JoinTokenRequest, JoinTokenWrite, Renewal
+from nomadpy.models.joining import (
+    AuthorityRequest,
+    AuthorityWrite,
+    Renewal,
+)
 from nomadpy.models.trust import RevocationRequest, RevocationWrite, TrustSyncRequest
 from nomadpy.pki.ca import issue_certificate
-from nomadpy.pki.join_token import decode
+from nomadpy.pki.keyring import Keyring
 from nomadpy.pki.requests import Names, new_key, signing_request
 from nomadpy.rpc.methods import joining, nodes, operator, trust
-from nomadpy.state.trust import revocations
+from nomadpy.state.trust import agent_certificates, revocations
 
 
 async def save(world):
@@ -42,15 +48,6 @@ async def restore(world, chunks):
             await stream.send(chunk)
         await stream.finish()
         assert await stream.receive() is None
-
-
-async def join(world, key, role="client"):
-    made = await world.call(
-        joining.CREATE_TOKEN, JoinTokenWrite(request=JoinTokenRequest(role=role))
-    )
-    token, csr = decode(made["Token"]), signing_request(key, Names()).decode()
-    request = JoinRequest(id=token.id, secret=token.secret.hex(), role=role, signing_request=csr)
-    return await world.call(joining.JOIN, Join(request=request))
 
 
 def voters(world):
@@ -92,11 +89,10 @@ async def test_earlier_certificates_with_other_keys_are_revoked_too(tmp_path):
     async with trust_world(tmp_path, own_ca=False, servers=1, clients=1) as world:
         client = world.clients[0]
         first = client.tls.material.identity
-        await client.crash(power=False)
         pair = issue_certificate(*world.first_ca, "client", "global", now_ns=world.clock.now_ns())
         client.tls.material.certificate_file.write_bytes(pair[0])
         client.tls.material.key_file.write_bytes(pair[1])
-        client.start()
+        client.tls.reload()
         await asyncio.sleep(3)
         (revoked,) = (await world.revoke(client.node_id[:8]))["Revoked"]
         assert revoked["Keys"] == sorted([first.key, client.tls.material.identity.key])
@@ -187,6 +183,61 @@ async def test_a_restore_undoes_neither_a_revocation_nor_a_rotation(tmp_path):
         await world.run_job("web", 2)
         await until(lambda: len(world.running()) == 2, timeout_s=120)
         assert not stolen.running
+
+
+async def test_a_cluster_rebuilt_from_a_snapshot_has_its_revocations_and_says_which(tmp_path):
+    async with trust_world(tmp_path) as world:
+        await world.revoke("c0")
+        await world.rotate()
+        await world.rotated()
+        snapshot, ca = await save(world), Keyring().open(world.state.node_authority())
+        await world.revoke("c1")
+        await asyncio.sleep(1)
+        for server in world.servers:
+            await server.lose_disk()
+            (server.tls.directory / "trust.json").unlink()
+        for server in world.servers:
+            await server.start()
+        await until(world.leader)
+        authority = AuthorityRequest(
+            certificate=ca.ca_certificate_pem.decode(), key=ca.ca_key_pem.decode()
+        )
+        await world.call(joining.SET_AUTHORITY, AuthorityWrite(authority=authority))
+        await restore(world, snapshot)
+        await asyncio.sleep(3)
+        assert [one.name for one in revocations(world.state)] == ["c0"]
+        assert (await world.rotation())["Retired"] == [world.first_ca[0].decode()]
+        warning = new_cluster_warning(world.state, "noon")
+        assert (
+            f"saved at noon and contains only these revocations:\n  client c0 {world.clients[0].node_id}\n"
+            in warning
+        )
+        # The advice works, and a client that saw the later revocation has not forgotten it.
+        assert "revoked" in world.hosts["c2"].gate.rejection(world.hosts["c1"].material.identity)
+        await world.revoke("c1")
+        assert [one.name for one in revocations(world.state)] == ["c0", "c1"]
+
+
+async def test_an_upgraded_cluster_records_nothing_and_revokes_nothing_until_it_is_finalized(
+    tmp_path,
+):
+    world = TrustWorld(1, tmp_path, servers=1, clients=1)
+    (server,) = world.servers
+    server.formats = (1, 9)
+    try:
+        await world.start()
+        await until(lambda: world.leader() and world.state.node_count())
+        await world.store_ca()
+        await server.upgrade()
+        await asyncio.sleep(10)
+        with pytest.raises(LogFormatError):
+            await world.revoke("c0")
+        assert not list(agent_certificates(world.state))
+        await world.call(operator.FINALIZE, Write())
+        await asyncio.sleep(2)
+        await world.revoke("c0")
+    finally:
+        await world.close()
 
 
 async def test_a_shared_certificate_is_only_revoked_by_force(tmp_path):

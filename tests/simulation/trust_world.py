@@ -11,8 +11,9 @@ from waiting import until
 from nomadpy.errors import NomadError, PermissionDeniedError, UnreachableError
 from nomadpy.models.calls import JobWrite, Read, Write
 from nomadpy.models.envelope import WriteOptions
-from nomadpy.models.joining import Renewal
+from nomadpy.models.joining import Join, JoinRequest, JoinTokenRequest, JoinTokenWrite, Renewal
 from nomadpy.models.trust import RevocationRequest, RevocationWrite
+from nomadpy.pki.join_token import decode
 from nomadpy.pki.requests import Names, signing_request
 from nomadpy.rpc.methods import jobs, joining, trust
 from nomadpy.simulator.tls_cluster import TlsCluster
@@ -89,6 +90,15 @@ class TrustWorld(TlsCluster):
                         reason = error.message
                     found += [f"{viewer} rejects {peer}: {reason}"] if reason else []
         return found
+
+
+async def join(world, key, role="client"):
+    made = await world.call(
+        joining.CREATE_TOKEN, JoinTokenWrite(request=JoinTokenRequest(role=role))
+    )
+    token, csr = decode(made["Token"]), signing_request(key, Names()).decode()
+    request = JoinRequest(id=token.id, secret=token.secret.hex(), role=role, signing_request=csr)
+    return await world.call(joining.JOIN, Join(request=request))
 
 
 @contextlib.asynccontextmanager

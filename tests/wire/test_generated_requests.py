@@ -69,6 +69,7 @@ NEVER_WELL = (
     "/debug/pprof/",
     "/v1/client/fs/",
     "/v1/cluster/authority",
+    "/v1/cluster/ca-rotation",
     "/v1/framework/",
     "/v1/executor/",
     "/v1/sentinel/policy/",

@@ -32,6 +32,7 @@ from nomadpy.cli.cluster.standing import (
 from nomadpy.cli.errors import CliError
 from nomadpy.cli.output import say, warn
 from nomadpy.config.cluster_defaults import new_cluster_settings
+from nomadpy.daemon import trust_file
 from nomadpy.models.joining import INTRO_TOKEN_FILE
 from nomadpy.pki.join_token import JoinText
 from nomadpy.pki.requests import signing_request
@@ -107,6 +108,8 @@ def _resume(node: Member, *, requested: Machine, as_service: bool) -> bool:
 def _install(plan: Plan, admission: dict[str, Any]) -> None:
     """Write the server's response to disk. The configuration comes last, because it marks the host as a member."""
     write(Path(plan.config.tls.cert_file), admission["Certificate"])
+    # It may list only CAs and servers that no longer exist. The agent fetches it again when it starts.
+    Path(plan.config.data_dir, trust_file.FILE).unlink(missing_ok=True)
     if introduction := admission.get("Introduction"):
         state_dir = Path(plan.config.client.state_dir)
         state_dir.mkdir(mode=0o711, parents=True, exist_ok=True)

@@ -18,7 +18,7 @@ from nomadpy.cli.errors import CliError
 from nomadpy.cli.flags import Flag, text
 from nomadpy.cli.operator.snapshot_source import SOURCE_FLAGS, SOURCE_HELP, SnapshotSource
 from nomadpy.cli.output import pairs, say, section, table, warn
-from nomadpy.cli.restore_warnings import running_cluster_warning
+from nomadpy.cli.restore_warnings import restore_warning
 from nomadpy.errors import CorruptionError, NomadError
 from nomadpy.models.base import wire_name
 from nomadpy.server.reads.filter_expression import parse
@@ -80,9 +80,8 @@ def restore(call: Call) -> int:
     source = source_of(call)
     with source.open() as file:
         contents = source.check(file)
-        contents.state.close()
         data = file.read()
-    warning = running_cluster_warning(call.client, contents.meta.index)
+    warning = restore_warning(call.client, contents)
     headers = {"Content-Type": "application/octet-stream"}
     uploader = Client(call.client.settings, answer_s=UPLOAD_S)
     answer = uploader.raw("PUT", "/v1/operator/snapshot", data=data, headers=headers)

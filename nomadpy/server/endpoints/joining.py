@@ -1,7 +1,7 @@
-"""Cluster.*: let machines join, and renew the certificates of nodes.
+"""Cluster.*: admit hosts that have a join token, and renew agent certificates.
 
-Any server can sign: the authority's key is in the state, wrapped as root keys are (pki/keyring.py). A machine gets a
-certificate for the role that its token allows, and a node the next one for the role that it has.
+Any server can sign, because the CA key is in the replicated state, wrapped like a root key (pki/keyring.py). A new host
+gets a certificate for the role that its token allows. A renewal keeps the agent's role and key.
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ class Joining:
         if asked.role not in ("server", "client"):
             raise InvalidRequestError(f"Role must be server or client, not {asked.role[:40]!r}")
         if asked.ttl and not MIN_TTL_NS <= asked.ttl <= MAX_TTL_NS:
-            raise InvalidRequestError("TTL must be between a second and seven days")
+            raise InvalidRequestError("TTL must be between 1 second and 7 days")
         if not 0 <= asked.uses <= MAX_USES:
             raise InvalidRequestError(f"Uses must be between 0 (any number) and {MAX_USES}")
         authority = self._signer()
@@ -159,7 +159,7 @@ class Joining:
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Remove a token: it lets nobody in any more."""
         if not request.id:
-            raise InvalidRequestError("the ID of a join token is needed")
+            raise InvalidRequestError("a join token ID is required")
         await self._core.propose(
             commands.JoinTokenDelete(id=request.id), request_id=request.options.request_id
         )
@@ -182,16 +182,14 @@ class Joining:
         digest = "" if token is None else token.secret_hash
         if not hmac.compare_digest(digest, secret_hash(asked.secret)):
             raise PermissionDeniedError(
-                "the join token is not known: it was deleted, has expired, or is of another cluster"
+                "the join token is not known: it was deleted, has expired, predates a CA rotation, or belongs to another cluster"
             )
         role: joining.JoinRole = "server" if asked.role == "server" else "client"
         signing_request = asked.signing_request.encode()
         machine = requests.key_digest(signing_request)
         certificate = self._signed(signing_request, role)
         await core.propose(commands.JoinTokenUse(id=asked.id, role=role, machine=machine))
-        log.info(
-            "machine let in", role=role, token=asked.id, key=machine, told_by=context.peer.name
-        )
+        log.info("host joined", role=role, token=asked.id, key=machine, via=context.peer.name)
         cluster = core.snapshot().cluster_metadata()
         admission = joining.Admission(
             certificate=certificate.decode(),
@@ -267,7 +265,7 @@ class Joining:
         return {_host(address) for address in known}
 
 
-_NONE = "this cluster has no authority of its own: its certificates are made by hand, with `nomadpy tls cert create`"
+_NONE = "this cluster has no CA of its own, because its certificates are issued manually with `nomadpy tls cert create`"
 
 
 def _host(address: str) -> str:

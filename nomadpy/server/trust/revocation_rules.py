@@ -39,8 +39,8 @@ def for_node(
     for one in matches:
         if one.certificate is None:
             raise ConflictError(
-                f"the certificate of {one} is not on record, because it has not connected over TLS since the cluster "
-                "was upgraded. Remove it from the cluster, then revoke its certificate with `nomadpy cluster revoke "
+                f"the certificate of {one} is not on record. If it just joined, try again in a few seconds. Otherwise it "
+                "has not connected over TLS since the upgrade. Remove it from the cluster, then revoke its certificate with `nomadpy cluster revoke "
                 "-cert FILE` or lock it out with `nomadpy cluster rotate-ca`"
             )
     if len({_key(one) for one in matches}) > 1:
