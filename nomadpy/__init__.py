@@ -1,4 +1,4 @@
-"""nomadpy: a distributed orchestrator that speaks Nomad's wire API."""
+"""nomadpy: a distributed orchestrator that is compatible with Nomad's API."""
 
 from typing import TYPE_CHECKING
 

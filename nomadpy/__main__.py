@@ -1,4 +1,4 @@
-"""`python -m nomadpy`: the command line."""
+"""The entry point for `python -m nomadpy`."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""The only reader of the operating system's clocks; everything else takes a Clock."""
+"""The only module that reads the system clocks. Everything else takes a Clock."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """What time it is. The simulator has its own, with skew."""
+    """A source of time. The simulator has its own implementation, with skew."""
 
     def now_ns(self) -> int:
         """Wall clock, nanoseconds since 1970 UTC; may jump."""
@@ -19,7 +19,7 @@ class Clock(Protocol):
 
 
 class SystemClock:
-    """The machine's clocks."""
+    """The host's clocks."""
 
     def now_ns(self) -> int:
         """Wall clock, nanoseconds since 1970 UTC."""

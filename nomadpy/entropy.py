@@ -1,4 +1,4 @@
-"""The only source of chance; everything else takes an Entropy."""
+"""The only source of randomness. Everything else takes an Entropy."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 class Entropy(Protocol):
-    """Chance as an input, so that one seed replays a run."""
+    """Randomness as an input, so that a seed can replay a run."""
 
     def uuid(self) -> str:
         """A random UUID, 36 lower-case characters."""
@@ -60,7 +60,7 @@ def _uuids_of(drawn: bytes) -> list[str]:
 
 
 class SystemEntropy:
-    """Chance from the operating system."""
+    """Randomness from the operating system."""
 
     def __init__(self) -> None:
         self._random = random.SystemRandom()
@@ -95,7 +95,7 @@ class SystemEntropy:
 
 
 class SeededEntropy:
-    """Chance from a seed, for tests and the simulator; never for secrets."""
+    """Seeded randomness, for tests and the simulator. Never use it for secrets."""
 
     def __init__(self, seed: int | str) -> None:
         self._random = random.Random(seed)  # noqa: S311 - not for secrets

@@ -1,8 +1,8 @@
-"""Errors that say whether the thing happened, each with the HTTP status its wire answer has.
+"""Errors that say whether the operation happened, each with an HTTP status.
 
-`DefiniteError`: it did not happen and never will, so a retry is safe. `IndefiniteError`: it may have
-happened or may yet happen, so only an idempotent call may be retried. When unsure, it is indefinite.
-An error crosses the rpc as (code, message, details) and is raised again as the same class on the other side.
+After a `DefiniteError`, the operation did not happen and never will, so it is safe to retry. After an `IndefiniteError`, it may
+have happened or may still happen, so retry only idempotent calls. When in doubt, an error is indefinite. Errors cross RPC as
+(code, message, details) and are raised as the same class on the other side.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ LOCAL_FAILURES = (MemoryError, OSError)
 
 
 class NomadError(Exception):
-    """Root of all errors that a caller may see. `status` is the HTTP status of its answer."""
+    """The base class of all errors that a caller can see. `status` is the HTTP status."""
 
     code: ClassVar[str] = "internal"
     status: int = 500
@@ -44,40 +44,40 @@ class NomadError(Exception):
 
 
 class DefiniteError(NomadError):
-    """It did not happen and never will."""
+    """The operation did not happen and never will."""
 
     code = "definite"
 
 
 class IndefiniteError(NomadError):
-    """It may have happened, or may yet."""
+    """The operation may have happened, or may still happen."""
 
     code = "indefinite"
 
 
 class InvalidRequestError(DefiniteError):
-    """The request cannot be understood or breaks a rule; 400 unless the API promises another."""
+    """The request is malformed or invalid."""
 
     code = "invalid"
     status = 400
 
 
 class ValidationError(DefiniteError):
-    """A well-formed object breaks its rules; Nomad answers these with 500."""
+    """A well-formed object is invalid. Nomad returns 500 for these."""
 
     code = "validation"
     status = 500
 
 
 class NotFoundError(DefiniteError):
-    """The named thing does not exist."""
+    """The object does not exist."""
 
     code = "not-found"
     status = 404
 
 
 class PermissionDeniedError(DefiniteError):
-    """The caller's certificate or token does not allow it; never says which of them."""
+    """The caller's certificate or token does not allow the operation. The message never says which."""
 
     code = "denied"
     status = 403
@@ -87,48 +87,48 @@ class PermissionDeniedError(DefiniteError):
 
 
 class LoginDeniedError(DefiniteError):
-    """The identity that a login shows is not accepted."""
+    """A login's identity was rejected."""
 
     code = "login-denied"
     status = 401
 
 
 class ProviderError(DefiniteError):
-    """An identity provider cannot be used: it does not answer, or not with what it should."""
+    """An identity provider is unreachable or returned an invalid response."""
 
     code = "identity-provider"
     status = 502
 
 
 class ConflictError(DefiniteError):
-    """A check-and-set or an enforced index did not hold."""
+    """A check-and-set or an enforced index failed."""
 
     code = "conflict"
     status = 409
 
 
 class EventsGoneError(DefiniteError):
-    """Events that a reader asks for, or has not read yet, are not kept any more."""
+    """The requested events are no longer buffered."""
 
     code = "events-gone"
     status = 410
 
 
 class TooLargeError(DefiniteError):
-    """A body, frame or value over its limit."""
+    """A body, frame or value exceeds its size limit."""
 
     code = "too-large"
     status = 413
 
 
 class NotLeaderError(DefiniteError):
-    """This server does not lead, nothing entered the log; details: leader_address (may be "")."""
+    """This server is not the leader, and nothing was appended to the log. The detail `leader_address` may be empty."""
 
     code = "not-leader"
 
 
 class NoLeaderError(DefiniteError):
-    """No server leads at the moment, or none can be reached."""
+    """There is no leader, or it is unreachable."""
 
     code = "no-leader"
 
@@ -137,56 +137,56 @@ class NoLeaderError(DefiniteError):
 
 
 class UnreachableError(DefiniteError):
-    """No connection could be made, so the request was never sent."""
+    """The connection failed, so the request was never sent."""
 
     code = "unreachable"
 
 
 class ConnectionLostError(IndefiniteError):
-    """The connection ended after the request was sent and before its answer."""
+    """The connection closed after the request was sent but before the response arrived."""
 
     code = "connection-lost"
 
 
 class ProposalTimeoutError(IndefiniteError):
-    """No answer from raft in time; the command may still commit."""
+    """A Raft proposal timed out. The command may still commit."""
 
     code = "proposal-timeout"
 
 
 class DeadlineError(IndefiniteError):
-    """The other side did not answer in time."""
+    """The peer did not respond in time."""
 
     code = "deadline"
 
 
 class UnsupportedError(DefiniteError):
-    """A method or feature that this node does not have."""
+    """This agent does not support the method or feature."""
 
     code = "unsupported"
     status = 501
 
 
 class ConfigError(DefiniteError):
-    """The daemon's configuration cannot be used; the message names file and line where known."""
+    """The agent's configuration is invalid. The message includes the file and line if they are known."""
 
     code = "config"
 
 
 class AddressError(ConfigError):
-    """Text that can never be the address of a server."""
+    """A string is not a valid server address."""
 
     code = "address"
 
 
 class CorruptionError(DefiniteError):
-    """Data on disk is damaged in a way that must not be repaired silently."""
+    """Data on disk is corrupt and must not be repaired silently."""
 
     code = "corruption"
 
 
 class LogFormatError(DefiniteError):
-    """A log or snapshot of a format that this server does not read, or a write whose format not all servers read yet."""
+    """This server cannot read a log or snapshot format, or a write needs a format that the cluster has not finalized."""
 
     code = "log-format"
     status = 503

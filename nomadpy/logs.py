@@ -1,7 +1,7 @@
-"""Logging: a constant message and fields, as text for people or as JSON lines.
+"""Structured logging, as text or JSON lines.
 
-`log = logs.get(__name__)`, then `log.info("plan applied", eval_id=..., index=...)`. Secrets are never fields.
-The same records fill a bounded ring that `/v1/agent/monitor` reads.
+Use `log = logs.get(__name__)`, then `log.info("plan applied", eval_id=..., index=...)`. Messages are constant, and secrets are
+never fields. Records also go to a ring buffer that `/v1/agent/monitor` reads.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _LEVELS = {
 
 
 class FieldLogger:
-    """A logger whose calls take facts as keyword arguments."""
+    """A logger that takes fields as keyword arguments."""
 
     def __init__(self, logger: logging.Logger, bound: dict[str, Any] | None = None) -> None:
         self._logger = logger
@@ -91,7 +91,7 @@ class TextFormatter(logging.Formatter):
 
 
 class JSONFormatter(logging.Formatter):
-    """One JSON object a line, with the keys of hclog."""
+    """Formats one JSON object per line, with hclog's keys."""
 
     def format(self, record: logging.LogRecord) -> str:
         """Return one JSON object."""
@@ -112,7 +112,7 @@ class JSONFormatter(logging.Formatter):
 
 
 class Line(NamedTuple):
-    """One record. text: as TextFormatter has it; entry: as JSONFormatter has it. caller: file and line of the call."""
+    """A record, formatted both as `text` and as a JSON `entry`. `caller` is the file and line that logged it."""
 
     level: int
     text: str
@@ -134,9 +134,9 @@ Heard = Callable[[Line], None]
 
 
 class RingHandler(logging.Handler):
-    """Keeps the last lines and hands new ones to listeners; a slow listener loses lines, not we.
+    """Buffers recent lines and passes new ones to listeners. A slow listener loses lines instead of blocking the logger.
 
-    A listener may want lines below the level of the log. They are made while it listens, and not kept.
+    Lines below the configured level are generated only while a listener wants them, and are not buffered.
     """
 
     def __init__(self, size: int = RING_LINES) -> None:
@@ -184,7 +184,7 @@ def configure(level: str = "info", *, as_json: bool = False, stream: TextIO | No
     """Set up the root logger once at start; `level` is one of trace, debug, info, warn, error."""
     chosen = _LEVELS.get(level.lower())
     if chosen is None:
-        raise ValueError(f"log level {level!r} is unknown; use one of {', '.join(_LEVELS)}")
+        raise ValueError(f"unknown log level {level!r}; use one of {', '.join(_LEVELS)}")
     handler = logging.StreamHandler(stream or sys.stderr)
     formatter: logging.Formatter = JSONFormatter() if as_json else TextFormatter()
     handler.setFormatter(formatter)

@@ -1,8 +1,7 @@
-"""Hold the gauges of many things of one kind, such as tasks or jobs: a row for each thing, a column for each gauge.
+"""Tables of gauges, with one row per object, such as a task or job, and one column per gauge.
 
-In:      `table.put(key, labels, values)`, once for each thing that changed.
-Out:     rows for both renderings of nomadpy/metrics.py. Labels are rendered when they are new, not at every reading.
-Bounded: at most MAX_ROWS rows; `dropped` counts what came after.
+Call `table.put(key, labels, values)` when an object changes. Labels are rendered once, not on every scrape. A table holds at
+most MAX_ROWS rows, and `dropped` counts the rest.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ Values = Sequence[float | None]
 
 
 class _Row:
-    """own: its labels without those of the node. text: all labels as Prometheus reads them, json: as JSON."""
+    """A row's labels: `own` excludes the node's labels, and `text` and `json` are all labels in Prometheus and JSON form."""
 
     __slots__ = ("json", "own", "text", "values")
 
@@ -30,7 +29,7 @@ class _Row:
 
 
 class GaugeTable:
-    """Gauges that stay until their row is put anew or dropped."""
+    """Gauges that keep their values until their row is replaced or dropped."""
 
     def __init__(
         self, names: Sequence[str], base: dict[str, str], text: Callable[[dict[str, str]], str]

@@ -1,10 +1,8 @@
-"""Counters, gauges and timers of one node, shown as Nomad's /v1/metrics JSON and as Prometheus text.
+"""An agent's counters, gauges and timers, rendered as Nomad's /v1/metrics JSON or as Prometheus text.
 
-In:      `registry.count("nomad.rpc.request")`, `gauge(...)`, `observe(...)`; collectors that fill gauges when asked.
-Out:     `json_body()` (the last whole interval) and `prometheus_text()` (totals since the start).
-Bounded: at most MAX_SERIES series of each kind; what would be one more is dropped, and the dropping is shown. Gauges of
-         single tasks and jobs are in tables with bounds of their own (nomadpy/metric_table.py).
-Not here: who may read it, and whether Prometheus is allowed (api/routes/status.py).
+Record values with `count`, `gauge` and `observe`, or register a collector that sets gauges on demand. `json_body()` reports the
+last complete interval, and `prometheus_text()` reports totals since startup. Each type is limited to MAX_SERIES series, and
+drops are counted. Per-task and per-job gauges live in nomadpy/metric_table.py.
 """
 
 from __future__ import annotations
@@ -39,7 +37,7 @@ _QUANTILES = (0.5, 0.9, 0.99)
 
 
 class _Window:
-    """What was observed of one name within one interval."""
+    """The observations of one metric in one interval."""
 
     __slots__ = ("count", "highest", "lowest", "squares", "total")
 
@@ -69,7 +67,7 @@ class _Window:
 
 
 class _Interval:
-    """All that was observed since `started_ns`."""
+    """All observations since `started_ns`."""
 
     def __init__(self, started_ns: int) -> None:
         self.started_ns = started_ns
@@ -78,7 +76,7 @@ class _Interval:
 
 
 class _Total:
-    """What Prometheus sees of a timer: sum and count since the start, quantiles of the last values."""
+    """A timer as Prometheus sees it: the sum and count since startup, and quantiles of recent values."""
 
     __slots__ = ("count", "recent", "total")
 
@@ -94,9 +92,9 @@ class _Total:
 
 
 class Registry:
-    """The figures of one node. Names are dotted (`nomad.rpc.request`); timers are in milliseconds.
+    """An agent's metrics. Names are dotted (`nomad.rpc.request`), and timers are in milliseconds.
 
-    A name and its labels make a series, so labels must have few values. Not thread-safe: call it on the event loop.
+    Each combination of labels is a series, so keep their cardinality low. Not thread-safe: use it only on the event loop.
     """
 
     def __init__(self, clock: Clock | None = None, labels: dict[str, str] | None = None) -> None:
@@ -217,7 +215,7 @@ class Registry:
         self._refreshers.append(refresher)
 
     async def refresh(self) -> None:
-        """Measure anew what collectors cannot measure themselves; before a rendering that is to be fresh."""
+        """Run the asynchronous measurements that collectors cannot take themselves. Call this before rendering."""
         for refresher in self._refreshers:
             await refresher()
 
@@ -330,9 +328,9 @@ class Registry:
 
 
 class Meter:
-    """Counts and times the same work again and again: `started_s = meter.begin()`, later `meter.end(started_s)`.
+    """Counts and times a hot operation: `started_s = meter.begin()`, then `meter.end(started_s)`.
 
-    The figures are those of `count` and `observe_since`. Their rows are looked up once in an interval instead of each time.
+    Equivalent to `count` and `observe_since`, but it looks up the series only once per interval.
     """
 
     __slots__ = (

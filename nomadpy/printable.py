@@ -1,4 +1,4 @@
-"""Escape text of users and tasks for terminals: control sequences, hidden characters and line breaks."""
+"""Escape untrusted text for terminals: control sequences, invisible characters and line breaks."""
 
 from __future__ import annotations
 

@@ -66,7 +66,7 @@ class Pattern:
             self._set.Compile()
 
     def search(self, text: str) -> bool:
-        """Return whether the pattern matches anywhere in `text`. Other threads run meanwhile."""
+        """Return whether the pattern matches anywhere in `text`. Releases the GIL."""
         encoded = text.encode(errors="replace")
         if self._set is None:
             return self._plain.search(encoded.decode()) is not None
@@ -94,12 +94,10 @@ def total_error(texts: Iterable[str]) -> str:
     for text in dict.fromkeys(texts):
         length += len(text)
         if length > MAX_TOTAL_LENGTH:
-            return f"regular expressions are longer than {MAX_TOTAL_LENGTH} characters together"
+            return f"the regular expressions are longer than {MAX_TOTAL_LENGTH} characters in total"
         classes += text.lower().count(r"\p")
         if classes > MAX_TOTAL_CLASSES:
-            return (
-                f"regular expressions have more than {MAX_TOTAL_CLASSES} Unicode classes together"
-            )
+            return f"the regular expressions have more than {MAX_TOTAL_CLASSES} Unicode classes in total"
         try:
             size += compile_pattern(text).size
         except ValueError as error:
@@ -107,8 +105,8 @@ def total_error(texts: Iterable[str]) -> str:
             first_fault = first_fault or str(error)
         if size > MAX_TOTAL_SIZE:
             return first_fault or (
-                f"regular expressions compile to more than {MAX_TOTAL_SIZE} instructions together: "
-                r"use fewer counted repetitions of Unicode classes such as \pL"
+                f"the regular expressions compile to more than {MAX_TOTAL_SIZE} instructions in total; use fewer "
+                "counted repetitions of Unicode classes such as \\pL"
             )
     return ""
 

@@ -1,7 +1,7 @@
-"""Make `asyncio.timeout` work in the cleanup of a cancelled task, on Python before 3.11.3.
+"""Fix `asyncio.timeout` during the cleanup of a canceled task, on Python before 3.11.3.
 
-There it raises CancelledError instead of TimeoutError, so "wait for a second, then kill it" never kills. Debian 12 has
-Python 3.11.2. Programs call `repair_timeouts` first.
+Those versions raise CancelledError instead of TimeoutError, so "wait a second, then kill it" never kills. Debian 12 ships
+Python 3.11.2. Entry points call `repair_timeouts` first.
 """
 
 from __future__ import annotations

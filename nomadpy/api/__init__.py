@@ -1,4 +1,4 @@
-"""The HTTP API, the same on every node; it reaches the cluster through a Caller only."""
+"""The HTTP API, which every agent serves. It reaches the cluster only through a Caller."""
 
 from nomadpy.api.app import create_app
 from nomadpy.api.context import ApiConfig

@@ -1,4 +1,4 @@
-"""The aiohttp application with the table of all routes."""
+"""The aiohttp application and its route table."""
 
 from __future__ import annotations
 
@@ -97,11 +97,11 @@ def create_app(
     guard: Guard | None = None,
     admit: Callable[[Api, Request], Awaitable[None]] | None = None,
 ) -> web.Application:
-    """Build the application. more_routes take the place of the web interface. audit: see Api.
+    """Build the application.
 
-    guard: checks the tokens of calls that this node answers by itself; None needs none. admit: see Api.
-
-    Every handler reaches the cluster through `caller` alone; `local` is asked what only this node knows.
+    `more_routes` replace the web UI. `guard` checks the tokens of requests that this agent answers locally; None disables that.
+    See Api for `audit` and `admit`. Handlers reach the cluster only through `caller`, and use `local` for this agent's own
+    state.
     """
     api = Api(caller=caller, local=local, config=config, audit=audit, guard=guard, admit=admit)
     app = web.Application(client_max_size=config.max_body_bytes)

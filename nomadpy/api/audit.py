@@ -1,7 +1,7 @@
-"""The audit log: who asked for what over this node's HTTP API, and what came of it.
+"""The audit log of this agent's HTTP API.
 
-Two events for each request, as JSON lines: one before it is served, one before it is answered. An event has the path without
-the query, and neither the body nor the token.
+Each request produces two JSON lines: one before it is handled and one before the response is sent. Events omit the query
+string, the body and the token.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Answer = web.StreamResponse
 
 
 class Sink(Protocol):
-    """Where events go."""
+    """A destination for audit events."""
 
     def write(self, line: bytes) -> None:
         """Append a line. Raises OSError."""
@@ -38,7 +38,7 @@ class Sink(Protocol):
 
 
 class Filter(msgspec.Struct, frozen=True):
-    """Events that are left out: those that match in all three. Endpoints are globs; `*` among the others is any."""
+    """Excludes the events that match all three lists. Endpoints are globs, and `*` in the other lists matches anything."""
 
     endpoints: tuple[str, ...]
     stages: tuple[str, ...]
@@ -54,7 +54,7 @@ class Filter(msgspec.Struct, frozen=True):
 
 
 class AuditLog:
-    """Writes the events of one node."""
+    """Writes an agent's audit events."""
 
     def __init__(
         self,
@@ -88,11 +88,11 @@ class AuditLog:
             return await serve()
         event = await self._event(request, endpoint, operation)
         if stages[0] in wanted and not self._write(event, stages[0]):
-            return _failed("the request was not carried out")
+            return _failed("the request was not processed")
         answer = await serve()
         response = {"status_code": answer.status}
         if stages[1] in wanted and not self._write({**event, "response": response}, stages[1]):
-            return answer if answer.prepared else _failed("the request was carried out")
+            return answer if answer.prepared else _failed("the request was processed")
         return answer
 
     def _left_out(self, endpoint: str, stage: Stage, operation: str) -> bool:
@@ -133,20 +133,20 @@ class AuditLog:
         }
 
     def _write(self, event: dict[str, Any], stage: Stage) -> bool:
-        """Whether the request may go on."""
+        """Write an event, and return whether the request may continue."""
         now = from_ns(self._clock.now_ns())
         payload = {**event, "stage": stage, "timestamp": now}
         whole = {"created_at": now, "event_type": "audit", "payload": payload}
         try:
             self._sink.write(msgspec.json.encode(whole) + b"\n")
         except OSError as error:
-            log.error("audit event cannot be written", error=str(error), enforced=self._enforced)
+            log.error("failed to write audit event", error=str(error), enforced=self._enforced)
             return not self._enforced
         return True
 
 
 def _failed(what: str) -> Answer:
-    text = f"the audit log of this node cannot be written, and its configuration demands it; {what}"
+    text = f"this agent cannot write its audit log, which its configuration requires; {what}"
     return to_aiohttp(text_response(500, text))
 
 

@@ -1,4 +1,4 @@
-"""The request bodies of the API: what Nomad's Go structs of the same names take from JSON."""
+"""API request bodies, matching the JSON of Nomad's Go structs with the same names."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from nomadpy.models.what_if import AddedNodes
 
 
 class JobRegisterRequest(Wire, frozen=True, kw_only=True):
-    """PUT /v1/jobs. The job is passed on raw; the server fills and checks it.
+    """The body of PUT /v1/jobs. The job is passed through undecoded, and the server applies defaults and validates it.
 
-    preserve_counts: not given, enabled scaling policies keep the counts of their groups.
+    If `preserve_counts` is omitted, groups with an enabled scaling policy keep their counts.
     """
 
     job: Job | None = None
@@ -32,7 +32,7 @@ class JobRegisterRequest(Wire, frozen=True, kw_only=True):
 
 
 class JobPlanRequest(Wire, frozen=True, kw_only=True):
-    """preserve_counts, preserve_resources: as in the registration that is planned. Nomad does not have them here."""
+    """A plan request. `preserve_counts` and `preserve_resources` are extensions that mean the same as in a registration."""
 
     job: Job | None = None
     diff: bool = False
@@ -94,7 +94,7 @@ class TagVersionRequest(Wire, frozen=True, kw_only=True):
 
 
 class ScalingRequest(Wire, frozen=True, kw_only=True):
-    """count None records an event only."""
+    """A scaling request. If `count` is None, only an event is recorded."""
 
     count: int | None = None
     target: dict[str, str] | None = None
@@ -117,7 +117,7 @@ class JobStatusesRequest(Wire, frozen=True, kw_only=True):
 
 
 class NodeUpdateDrainRequest(Wire, frozen=True, kw_only=True):
-    """drain_spec None ends a drain."""
+    """A drain update. A `drain_spec` of None cancels the drain."""
 
     node_id: str = ""
     drain_spec: DrainSpec | None = None
@@ -131,7 +131,7 @@ class NodeUpdateEligibilityRequest(Wire, frozen=True, kw_only=True):
 
 
 class NodeMetaApplyRequest(Wire, frozen=True, kw_only=True):
-    """A null value removes the key, so the map is decoded as it is and checked by the handler."""
+    """A metadata update. A null value removes the key, so the handler validates the map itself."""
 
     node_id: str = ""
     meta: dict[str, Any] | None = None
@@ -148,7 +148,9 @@ class AllocSignalRequest(Wire, frozen=True, kw_only=True):
 
 
 class FaultStartRequest(Wire, frozen=True, kw_only=True):
-    """fault: its name, such as packet-slow. amount: how strong, such as 200ms. job: whose task. duration: how long, in nanoseconds."""
+    """A request to inject a fault, such as packet-slow with the amount 200ms. `job` selects a task, and `duration` is in
+    nanoseconds.
+    """
 
     fault: str = ""
     amount: str = ""
@@ -187,7 +189,7 @@ class DeploymentUnblockRequest(Wire, frozen=True, kw_only=True):
 
 
 class EvalDeleteRequest(Wire, frozen=True, kw_only=True):
-    """Either ids or a filter expression."""
+    """Selects evaluations to delete, by ID or by filter expression."""
 
     eval_ids: list[str] | None = None
     filter: str = ""
@@ -217,7 +219,7 @@ class VariableLockRequest(Wire, frozen=True, kw_only=True):
 
 
 class VariableRequest(Wire, frozen=True, kw_only=True):
-    """PUT /v1/var/:path; the path is the URL's, whatever the body says."""
+    """The body of PUT /v1/var/:path. The path in the URL overrides any path in the body."""
 
     namespace: str = ""
     items: dict[str, str] | None = None

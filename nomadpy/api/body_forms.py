@@ -1,6 +1,6 @@
-"""Indent and compress the bodies of answers without holding up the event loop.
+"""Indent and compress response bodies without blocking the event loop.
 
-Queries that wake together get the same body (server/encoded.py), so the work is done once for all of them.
+Blocking queries that wake together share one body, so the work is done once for all of them.
 """
 
 from __future__ import annotations

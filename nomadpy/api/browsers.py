@@ -1,14 +1,12 @@
-"""Turn away what a page of another site asks for through its visitor's browser.
+"""Protect against cross-site requests and DNS rebinding.
 
-The browser can reach ports that the page's author cannot, and it shows the visitor's client certificate. What it cannot do
-is to send a token of its own accord.
+A browser can reach ports that a malicious page's author cannot, and it presents the user's client certificate automatically. It
+does not send a token automatically.
 
-1. It names the page's site in `Origin`. Another site may change nothing here, unless the configuration of the API allows
-   other sites (`Access-Control-Allow-Origin` in `http_api_response_headers`).
-   Where tokens are needed, pages of any site that have one may use what Nomad's web interface asks of other nodes: a client's
-   figures and files, and variables.
-2. A site may have its own name lead to this machine, and is no other site then. A development agent answers to names of
-   this machine only; agents that are reached by name need access control or client certificates against that.
+- Cross-origin writes are rejected unless `http_api_response_headers` sets `Access-Control-Allow-Origin`. With ACLs, any origin
+  that sends a token can use the routes that Nomad's UI calls on other agents: client stats, files and variables.
+- A site can point its own host name at this machine to appear same-origin. A dev agent therefore accepts only local host names.
+  Other agents need ACLs or client certificates to prevent this.
 """
 
 from __future__ import annotations
@@ -31,7 +29,7 @@ def refuse_foreign_pages(config: ApiConfig, request: Request) -> None:
     host = headers.get("Host", "")
     if config.local_names_only and not _is_local(host):
         raise PermissionDeniedError(
-            f"a development agent does not answer to the name {host}: ask it by its address or as localhost"
+            f"a dev agent does not accept the host name {host}; use its IP address or localhost"
         )
     origin = headers.get("Origin")
     if (
@@ -42,7 +40,8 @@ def refuse_foreign_pages(config: ApiConfig, request: Request) -> None:
         and not any(name.lower() == _ALLOWED for name, _ in config.response_headers)
     ):
         raise PermissionDeniedError(
-            f"pages of {origin} may change nothing here: set {_ALLOWED} in http_api_response_headers, or send a token"
+            f"cross-origin writes from {origin} are not allowed; set {_ALLOWED} in http_api_response_headers, or "
+            "send a token"
         )
 
 

@@ -1,4 +1,4 @@
-"""How often one client address may ask for what costs much: a bucket of requests that fills again over time."""
+"""A token bucket rate limit per client address, for expensive requests."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ MAX_CLIENTS = 10_000
 
 
 class TooManyRequestsError(DefiniteError):
-    """The client has asked too often; later it may again."""
+    """The client exceeded its rate limit and can retry later."""
 
     code = "too-many-requests"
     status = 429
 
 
 class ClientLimit:
-    """Counts requests by client address; of IPv6 by the network of 64 bits that one client has."""
+    """Limits requests per client address, or per /64 for IPv6."""
 
     def __init__(self, *, burst: int, per_s: float, what: str) -> None:
-        """burst: how many at once. per_s: how many more each second. what: for the error's text."""
+        """Allow `burst` requests, refilled at `per_s` per second. `what` names the requests in the error message."""
         self._burst = burst
         self._per_s = per_s
         self._what = what
@@ -38,8 +38,8 @@ class ClientLimit:
             del self._clients[next(iter(self._clients))]
         if not allowed:
             raise TooManyRequestsError(
-                f"too many {self._what} from your address: {self._burst} at once and then {self._per_s:g} a second; "
-                "try again later"
+                f"too many {self._what} from your address (the limit is a burst of {self._burst}, then "
+                f"{self._per_s:g} per second); try again later"
             )
 
 

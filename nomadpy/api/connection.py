@@ -1,8 +1,8 @@
-"""One connection of a client: its limits, and the short way to a handler for plain reads.
+"""An HTTP connection, with its limits and a fast path for simple reads.
 
-A chunk that is exactly one plain GET, while nothing else is under way here, is answered at once. Everything else goes to aiohttp's protocol,
-which is made when it is first needed. It gives the connection back after a request whose last byte it has received.
-The idle time is measured here for both.
+If a chunk contains exactly one simple GET and the connection is idle, the request is handled directly. Anything else goes to
+aiohttp's protocol, which is created on first use and hands the connection back after a complete request. The idle timeout for
+both paths is enforced here.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class Connections:
 
 
 class Connection(asyncio.Protocol):
-    """See the module."""
+    """One client connection."""
 
     def __init__(self, owner: Connections) -> None:
         self._owner = owner
@@ -79,7 +79,7 @@ class Connection(asyncio.Protocol):
         self._closing = False
         self._seen_head = False
         self._tail = b""
-        # The plain read that is under way, and what came meanwhile.
+        # The fast-path request in progress, and any data received since it started.
         self._reads = Eager(self._loop, "http-reads")
         self._is_reading = False
         self._waiting = b""
@@ -210,7 +210,7 @@ class Connection(asyncio.Protocol):
         except ConnectionError:
             transport.abort()
         except Exception as error:
-            log.exception("answer not sent", path=request.path, error=type(error).__name__)
+            log.exception("failed to send response", path=request.path, error=type(error).__name__)
             transport.abort()
         self._idle_since = self._loop.time()
         if self._closing:

@@ -1,4 +1,4 @@
-"""What every handler of the API gets, and how a handler is told its route."""
+"""The API's configuration, the context passed to handlers, and route declarations."""
 
 from __future__ import annotations
 
@@ -24,21 +24,21 @@ LOGINS_AT_ONCE, LOGINS_PER_S = 60, 2.0
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class ApiConfig:
-    """Where the API listens, and its limits.
+    """The API's listen addresses and limits.
 
-    addresses: `host:port` (port 0 lets the system choose) or `unix:///path`. tls: None serves plain HTTP; to demand
-    client certificates (verify_https_client), give a context with verify_mode CERT_REQUIRED. is_revoked: checks them.
-    max_body_bytes: a larger request body is answered 413; 32 MiB holds a job with its full 1 MiB source and a
-    payload many times over, and a node still survives a hundred of them at once.
-    max_connections_per_client: more from one IP address are answered 429 and closed; 0 is no limit; unix sockets
-    are never limited. header_timeout_s: from the connection's start (TLS included) to its first whole request head.
-    body_timeout_s: for the whole body. keepalive_s: idle time between two requests. unread_timeout_s: a client that takes nothing
-    of its answer for so long is dropped. unread_stream_timeout_s: the same for streams, whose reader may be a paused pager.
-    prometheus: whether /v1/metrics?format=prometheus answers. response_headers: added to every answer.
-    metrics_require_token: whether /v1/metrics requires agent:read.
-    local_names_only: refuse requests to other names than this machine's (browsers.py).
-    web_interface: whether /ui answers. web_label: a text that it shows on each page, its background and its colour, as CSS
-    has them.
+    - addresses: `host:port` (0 picks a free port) or `unix:///path`.
+    - tls: None serves plain HTTP. Use CERT_REQUIRED to require client certificates, which `is_revoked` then checks.
+    - max_body_bytes: larger bodies get 413. 32 MiB easily fits a job and its source, and an agent can hold a hundred such
+      requests.
+    - max_connections_per_client: further connections from one IP address get 429. 0 is unlimited, as are Unix sockets.
+    - header_timeout_s: from connecting, including TLS, to the end of the first request's headers.
+    - body_timeout_s, keepalive_s: for reading a whole body, and for idling between requests.
+    - unread_timeout_s: disconnects a client that stops reading. Streams use `unread_stream_timeout_s`, because their reader may
+      be a paused pager.
+    - prometheus, metrics_require_token: whether /v1/metrics serves the Prometheus format, and whether it requires agent:read.
+    - response_headers: added to every response.
+    - local_names_only: rejects requests for other host names (browsers.py).
+    - web_interface, web_label: whether /ui is served, and the text, background and color of its label.
     """
 
     addresses: tuple[str, ...] = ("127.0.0.1:4646",)
@@ -68,7 +68,7 @@ Around = Callable[
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Api:
-    """Handed to every handler."""
+    """The context passed to every handler."""
 
     caller: Caller
     local: LocalNode
@@ -100,7 +100,7 @@ StreamHandler = Callable[[Api, web.Request], Awaitable[web.StreamResponse]]
 
 
 class Route(NamedTuple):
-    """One row of a module's ROUTES. methods: space separated, or *; path: see routing.Router."""
+    """An entry in a module's ROUTES. `methods` is space-separated or *, and `path` uses the syntax of routing.Router."""
 
     methods: str
     path: str
@@ -108,7 +108,7 @@ class Route(NamedTuple):
 
 
 class StreamRoute(NamedTuple):
-    """A route that answers bit by bit, or over a websocket. Only aiohttp can serve it."""
+    """A streaming or WebSocket route, which cannot use the fast path."""
 
     methods: str
     path: str

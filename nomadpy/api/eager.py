@@ -1,7 +1,7 @@
-"""Run coroutines one after another: each at once as far as it comes, and in one lasting task from where it has to wait.
+"""Run coroutines eagerly, and fall back to a long-lived task only when one has to wait.
 
-A read that finds everything in memory never waits. A task of its own, and the round of the event loop until that begins, would cost it a
-fifth of its time. Python 3.12 has eager tasks for this, 3.11 does not; both have the functions by which a task is made the current one
+A read that is served from memory never waits, and creating a task for it would add about 20% to its cost. Python 3.12 has eager
+tasks for this, but 3.11 does not. Both have the functions that set the current task
 (https://docs.python.org/3/library/asyncio-extending.html).
 """
 
@@ -17,7 +17,7 @@ Work = Coroutine[Any, Any, None]
 
 
 class Eager:
-    """One thing at a time: `run` may be called again when the work before has ended."""
+    """Runs one coroutine at a time. Call `run` again only after the previous one has finished."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, name: str) -> None:
         self._loop = loop
@@ -49,7 +49,7 @@ class Eager:
         ready.set_result(None)
 
     def cancel(self) -> None:
-        """End for good; what is under way gets a CancelledError."""
+        """Stop permanently, canceling any work in progress."""
         self._ends = True
         if self._task is not None:
             self._task.cancel()

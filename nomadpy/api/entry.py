@@ -1,7 +1,4 @@
-"""What surrounds every handler, whichever way a request comes: its route, the figures, and errors as answers.
-
-Requests come through aiohttp, or straight from a connection when they are plain reads (connection.py).
-"""
+"""Request dispatch: routing, metrics and error responses, for both aiohttp and the fast path in connection.py."""
 
 from __future__ import annotations
 
@@ -28,7 +25,7 @@ PIECE_BYTES = 256 * 1024
 
 
 class Connected(Protocol):
-    """A connection that is told when aiohttp serves its requests."""
+    """A connection that is notified while aiohttp handles its requests."""
 
     def request_began(self, *, is_stream: bool) -> None: ...
 
@@ -36,7 +33,7 @@ class Connected(Protocol):
 
 
 class Entry:
-    """Chooses the handler by path and method, and turns whatever it raises into an answer."""
+    """Selects the handler for a path and method, and turns its exceptions into responses."""
 
     def __init__(self, api: Api, routes: Iterable[AnyRoute]) -> None:
         self.api = api
@@ -80,10 +77,10 @@ class Entry:
             raise
         except Exception as error:
             if _client_has_gone(error):
-                raise ConnectionResetError("the client has gone") from error
+                raise ConnectionResetError("the client disconnected") from error
             log.exception("request failed", method=request.method, path=request.path)
             return text_response(
-                500, f"internal error: {type(error).__name__}; the agent's log says where"
+                500, f"internal error: {type(error).__name__}; see the agent's log for details"
             )
         finally:
             self._meter.end(started_s)
@@ -153,7 +150,7 @@ async def _nothing_here(_api: Api, _request: Request) -> Reply:
 
 
 async def _send_in_pieces(request: web.Request, reply: Reply) -> web.StreamResponse:
-    """Send a long body without handing all of it to the connection at once."""
+    """Send a large body in chunks, to bound the connection's buffer."""
     response = web.StreamResponse(status=reply.status, headers=reply.headers)
     response.content_length = len(reply.body)
     await response.prepare(request)

@@ -1,4 +1,4 @@
-"""NomadError to HTTP: the status, the bare text, and the index headers a server put into the error's details."""
+"""Convert a NomadError into an HTTP response."""
 
 from __future__ import annotations
 
@@ -13,11 +13,10 @@ _PLAIN = " !\"#$&'()*+,/:;<=>?@[]^`{|}~"
 
 
 def error_response(error: NomadError) -> Reply:
-    """The answer an error is on the wire: its message as text, without a newline.
+    """Return the response for an error, with its message as the body.
 
-    details: `index`, `last_contact_ms` and `known_leader`, when a server put them there, become the headers that
-    the answer would have had, so that a blocking query on something absent can go on. `reason` says why the caller was
-    refused, in a header of its own: the text is the same for every refusal.
+    The details `index`, `last_contact_ms` and `known_leader` become the usual query headers, so that a client can block on an
+    object that does not exist yet. `reason` goes in its own header, because every denial has the same body.
     """
     headers = index_headers(error)
     if reason := refusal_reason(error):

@@ -1,7 +1,7 @@
-"""Read a request from its head alone, for the short way to a handler. Pure.
+"""Parse simple GET requests for the fast path. Pure.
 
-Only the plain form of a GET is read: one whole head, no body, and nothing that changes the connection. Everything else is None, and
-aiohttp's parser decides about it. So what is read here must mean the same there; a test compares both.
+Only complete requests with no body and no connection-level headers are accepted. Anything else returns None and is left to
+aiohttp. Both parsers must agree on what is accepted here, and a test compares them.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ Headers = CIMultiDictProxy[str]
 
 
 class HeadRequest:
-    """A GET without a body; offers what handlers read of a request (messages.Request)."""
+    """A GET request without a body. Implements messages.Request."""
 
     __slots__ = ("headers", "match_info", "rel_url")
 

@@ -1,7 +1,4 @@
-"""What the API asks of the node it runs on; everything else goes through the Caller.
-
-The daemon implements it out of the configuration, the server and the agent it has built.
-"""
+"""The interface through which the API queries its own agent. Everything else goes through the Caller."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ from nomadpy.models.operator import AgentHealth, AgentHealthResponse, AgentMembe
 
 
 class LocalNode(Protocol):
-    """One node as only it knows itself. Methods are cheap: none may wait for the cluster for more than a second."""
+    """An agent's view of itself. No method may wait for the cluster for more than a second."""
 
     @property
     def region(self) -> str:
@@ -32,7 +29,7 @@ class LocalNode(Protocol):
 
     @property
     def metrics(self) -> Registry:
-        """The figures of this process; /v1/metrics renders them, the API counts requests in them."""
+        """Return this process's metrics registry."""
         ...
 
     def config(self) -> dict[str, Any]:
@@ -41,7 +38,7 @@ class LocalNode(Protocol):
         ...
 
     def stats(self) -> dict[str, dict[str, str]]:
-        """Groups of figures as text for /v1/agent/self, e.g. {"raft": {"applied_index": "7"}, "client": {...}}."""
+        """Return statistics for /v1/agent/self, such as {"raft": {"applied_index": "7"}, "client": {...}}."""
         ...
 
     def member(self) -> AgentMember:
@@ -102,7 +99,7 @@ class LocalNode(Protocol):
 
     @property
     def debug(self) -> bool:
-        """Whether everybody may look into this process (enable_debug)."""
+        """Return whether enable_debug is set."""
         ...
 
     def profile(self, name: str) -> bytes:

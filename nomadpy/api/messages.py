@@ -1,4 +1,4 @@
-"""What a handler reads of a request, and what it answers."""
+"""The request and response types that handlers use."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ CONTENT_TYPE = "Content-Type"
 
 
 class Request(Protocol):
-    """A request as handlers see it: aiohttp's, or one that was read from a head alone (heads.py). Never changed."""
+    """A read-only request, from either aiohttp or the fast path."""
 
     @property
     def method(self) -> str: ...
@@ -48,10 +48,7 @@ class Request(Protocol):
 
 
 class Reply:
-    """A whole answer. The headers are sent as they are, after them those of the connection.
-
-    A body without a Content-Type is sent without one. body: never changed; several replies may share it.
-    """
+    """A complete response. No Content-Type is added if `headers` has none. `body` is immutable and can be shared."""
 
     __slots__ = ("body", "headers", "status")
 
@@ -68,7 +65,7 @@ def to_aiohttp(reply: Reply) -> web.Response:
 
 
 class _Untyped(web.Response):
-    """A body without a Content-Type; aiohttp would put one."""
+    """A response that suppresses aiohttp's default Content-Type."""
 
     async def _prepare_headers(self) -> None:
         await super()._prepare_headers()

@@ -1,4 +1,4 @@
-"""Figures of this process for the metrics registry: processor time, memory, open files."""
+"""Process metrics: CPU time, memory and open files."""
 
 from __future__ import annotations
 

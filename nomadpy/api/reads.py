@@ -1,4 +1,4 @@
-"""What simple routes share: one Read or Write call, its own flags, and the answer dressed."""
+"""Helpers for routes that make a single read or write call and return its result."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A reply as the bytes that aiohttp would send for it on a connection that stays open. Pure but for the date."""
+"""Serialize a Reply exactly as aiohttp would on a keep-alive connection. Pure, except for the Date header."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def head_of(reply: Reply, more: str) -> bytes:
     headers = reply.headers
     fields = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
     if fields.count("\n") != len(headers) or fields.count("\r") != len(headers):
-        raise ValueError("a response header holds a line break")
+        raise ValueError("a response header contains a line break")
     length = "" if reply.status in _WITHOUT_BODY else f"Content-Length: {len(reply.body)}\r\n"
     text = f"{_status_line(reply.status)}{fields}{length}Date: {rfc822_formatted_time()}\r\n{_SERVER}{more}\r\n"
     return text.encode("utf-8")

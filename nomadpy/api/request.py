@@ -1,6 +1,6 @@
-"""A request's query, headers and body to what calls carry: QueryOptions, WriteOptions, flags, structs.
+"""Parse a request's query, headers and body into call options and structs.
 
-Source: the observed texts of Nomad's 400 answers. Booleans, numbers and durations are read as Go reads them.
+Booleans, numbers and durations are parsed as in Go, and error messages match those observed from Nomad.
 """
 
 from __future__ import annotations
@@ -207,7 +207,7 @@ async def body_bytes(api: Api, request: Request) -> bytes:
                 chunks.append(chunk)
     except TimeoutError as cause:
         raise InvalidRequestError(
-            f"the request body did not arrive within {api.config.body_timeout_s:g} seconds",
+            f"the request body was not received within {api.config.body_timeout_s:g} seconds",
             status=408,
         ) from cause
     except (web.RequestPayloadError, ConnectionError) as cause:
@@ -241,7 +241,7 @@ async def raw_body(
             return await asyncio.to_thread(decode_body, data, kind)
         return decode_body(data, kind)
     except RecursionError as cause:
-        raise InvalidRequestError("the JSON of the request body is nested too deeply") from cause
+        raise InvalidRequestError("the request body's JSON is nested too deeply") from cause
 
 
 def as_struct(raw: dict[str, Any], kind: type[T]) -> T:
@@ -311,5 +311,5 @@ def _switch(text: str | None, name: str) -> bool:
 
 def _too_large(limit: int) -> TooLargeError:
     return TooLargeError(
-        f"the request body is larger than the limit of {limit} bytes; a job source that large belongs in an artifact"
+        f"the request body exceeds the limit of {limit} bytes; use an artifact for large files"
     )

@@ -1,6 +1,6 @@
-"""Answers and streams to responses: Content-Type, index headers, ?pretty, gzip when asked.
+"""Build HTTP responses from RPC results: Content-Type, index headers, ?pretty and gzip.
 
-The server side has built every body. Streams are never compressed: a follower wants each line at once.
+Streams are never compressed, so that each line is delivered immediately.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Which route a request is for, decided by the path as it was sent.
+"""Match a request's raw path to a route.
 
-A path is split at its slashes first and each part is decoded then, so that a name may hold any character: `shop%2Fplan` is
-one name, `shop/plan` is the route `plan` of `shop`.
+The path is split at slashes before it is decoded, so that names can contain any character: `shop%2Fplan` is one name, and
+`shop/plan` is the `plan` route of `shop`.
 """
 
 from __future__ import annotations
@@ -22,14 +22,16 @@ _NAME = re.compile(r"\{(\w+)(?::\.([*+]))?\}")
 
 
 class Found(NamedTuple):
-    """The routes of a path by method (`*` is any), and the names that the path holds, decoded."""
+    """The routes for a path by method (`*` matches any), and its decoded parameters."""
 
     by_method: dict[str, AnyRoute]
     names: dict[str, str]
 
 
 class _Pattern(NamedTuple):
-    """parts: words, or names in braces. tail: the name that takes the rest of the path; least: its least length."""
+    """A route pattern. `parts` are literals or {parameters}. `tail` captures the rest of the path, which needs at least `least`
+    characters.
+    """
 
     parts: tuple[str, ...]
     tail: str
@@ -38,7 +40,7 @@ class _Pattern(NamedTuple):
 
 
 class Router:
-    """The route table. A path is `/v1/node/{id}`, or ends in `{path:.*}` or `{path:.+}` for all that follows."""
+    """The route table. A path looks like `/v1/node/{id}`, and can end in `{path:.*}` or `{path:.+}` to capture the rest."""
 
     def __init__(self, routes: Iterable[AnyRoute]) -> None:
         by_path: dict[str, dict[str, AnyRoute]] = {}

@@ -1,4 +1,4 @@
-"""Serves the application: sockets, TLS, limits on connections and slow clients."""
+"""The HTTP server: sockets, TLS, connection limits and slow clients."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _http_log.addFilter(_is_own_failure)
 
 
 class ApiServer:
-    """Listens on every address of the configuration. `run` serves until it is cancelled."""
+    """Listens on every configured address. `run` serves until it is canceled."""
 
     def __init__(self, app: web.Application) -> None:
         self._app = app

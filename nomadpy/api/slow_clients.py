@@ -1,4 +1,4 @@
-"""Drops a client that does not take its answer, so that it holds no memory and no place among the connections."""
+"""Disconnect clients that stop reading, so that they do not hold memory or a connection slot."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ STALLED = "nomad.nomad.http.stalled_clients"
 
 
 class SlowClient:
-    """Watches one connection while more waits to be sent than its buffer should hold.
+    """Watches a connection whose send buffer is over its limit.
 
-    Whoever writes waits meanwhile, so what is unsent can only become less. When it did not within a time limit, the connection is cut.
+    Writers are paused in that state, so the buffer can only shrink. If it does not shrink within the timeout, the connection is
+    closed.
     """
 
     def __init__(self, transport: asyncio.Transport, client: str, metrics: Registry) -> None:
@@ -48,7 +49,7 @@ class SlowClient:
             return
         self._timer = None
         log.warning(
-            "http client dropped: it did not read its answer",
+            "http client dropped: it stopped reading its response",
             client=self._client,
             unsent_bytes=unsent,
             waited_s=self._limit_s,

@@ -1,7 +1,7 @@
-"""Serve the API to tasks, on a unix socket in the directory of each.
+"""Serve the API on a Unix socket in each task's directory.
 
-A task proves who it is with a token, its workload identity for instance. Without access control tokens say nothing, so the
-sockets are as open as the ports of the API: to everybody, or to nobody where a client certificate is demanded.
+Tasks authenticate with a token, such as their workload identity. Without ACLs, the sockets are as open as the API's port: to
+everyone, or to no one if client certificates are required.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ BACKLOG = 128
 
 
 class TaskSockets:
-    """The sockets of one agent. Serves nothing before `serve` was called."""
+    """A client's task sockets. They accept no requests until `serve` is called."""
 
     def __init__(self) -> None:
         self._server: ApiServer | None = None
@@ -78,8 +78,8 @@ async def admit_task(api: Api, request: Request) -> None:
         tls = api.config.tls
         if tls is not None and tls.verify_mode == ssl.CERT_REQUIRED:
             raise PermissionDeniedError(
-                "Forbidden: tasks may use the API only with access control (acl { enabled = true }), because its "
-                "other clients need certificates"
+                "Forbidden: this API requires client certificates, so tasks can use it only if ACLs are enabled "
+                "(acl { enabled = true })"
             )
     elif await guard.who(token) is None:
         raise PermissionDeniedError("Forbidden")
@@ -96,7 +96,7 @@ def _bind(folder: str, name: str) -> socket.socket:
             listening.bind(path)
             with _pinned(path) as bound:
                 if not stat.S_ISSOCK(os.stat(bound).st_mode):
-                    raise OSError(errno.ENOTSOCK, f"{name} was replaced while it was made")
+                    raise OSError(errno.ENOTSOCK, f"{name} was replaced while it was being created")
                 # Who may enter the directory may ask.
                 os.chmod(bound, 0o666)  # noqa: S103
         listening.listen(BACKLOG)

@@ -1,7 +1,7 @@
-"""/ui: the files of the web interface, as nomadpy/ui/build.py has made them.
+"""/ui: serve the web UI that nomadpy/ui/build.py built.
 
-An address of a page, such as /ui/jobs/web, gets index.html, whose program shows the page. Files in assets/ have a hash of what
-they hold in their name, so browsers may keep them for ever. Each is read and compressed once, when it is first asked for.
+Every page URL, such as /ui/jobs/web, returns index.html. Files in assets/ have a content hash in their name, so browsers can
+cache them indefinitely. Each file is read and compressed once, on first request.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ SWITCHED_OFF = b"The web UI is disabled on this agent. Set ui.enabled = true in 
 
 
 class Files:
-    """What was built. A checkout may be built again while its agent runs, so index.html is looked at each time."""
+    """The built files. index.html is checked on every request, because a checkout can be rebuilt while its agent runs."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder

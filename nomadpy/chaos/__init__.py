@@ -1,1 +1,1 @@
-"""Test how a service stands faults: a probe, faults by a schedule, and figures for each fault."""
+"""Test how a service tolerates faults: probes, a fault schedule, and results for each fault."""

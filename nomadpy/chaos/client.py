@@ -1,4 +1,4 @@
-"""HTTP to one node, over a connection that is kept, with errors that say whether the request may have happened."""
+"""A keep-alive HTTP client for one node, whose errors say whether the request may have taken effect."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from nomadpy.pki.pem import client_context, load_certificate
 
 
 class NotDoneError(Exception):
-    """It did not happen: nothing was sent, or the answer refused it."""
+    """The request had no effect: it was not sent, or it was rejected."""
 
 
 class OutcomeUnknownError(Exception):
-    """It may have happened, or may yet happen."""
+    """The request may have taken effect, or may still do so."""
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """A status below 500. body: parsed JSON, or text. index: X-Nomad-Index, 0 for none. raw: the body as sent."""
+    """A response with a status below 500. `body` is parsed JSON or text, and `index` is X-Nomad-Index or 0."""
 
     status: int
     body: Any
@@ -33,7 +33,7 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 class NodeClient:
-    """One client's connection to one node; not for more than one thread."""
+    """One client's connection to one node. Not thread-safe."""
 
     def __init__(self, name: str, address: str, tls: ssl.SSLContext | None, timeout_s: float = 5.0):
         """address: host:port; tls None is plain HTTP."""
@@ -135,12 +135,12 @@ def tls_from_environment() -> ssl.SSLContext:
     ca, cert, key = (os.environ.get(name, "") for name in names)
     for name, file in zip(names, (ca, cert, key), strict=True):
         if file and not Path(file).is_file():
-            raise ValueError(f"{name}: there is no file {file}")
+            raise ValueError(f"{name}: the file {file} does not exist")
     if bool(cert) != bool(key):
-        raise ValueError("NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY are needed together")
+        raise ValueError("NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY must be set together")
     try:
         return tls_context(ca, cert, key)
     except ssl.SSLError as cause:
         raise ValueError(
-            f"{', '.join(names)}: not the PEM files of one identity: {cause}"
+            f"{', '.join(names)}: cannot load these PEM files as a certificate and key: {cause}"
         ) from cause

@@ -1,4 +1,4 @@
-"""When a run is given up: `errors > 5 % over 10s` or `p99 > 500ms`, judged over the last requests. Pure."""
+"""Parse and evaluate abort conditions, such as `errors > 5 % over 10s` or `p99 > 500ms`. Pure."""
 
 from __future__ import annotations
 
@@ -24,10 +24,7 @@ _FORM = re.compile(
 
 
 class Condition(msgspec.Struct, frozen=True, kw_only=True):
-    """text: as the user wrote it. quantile: None for the share of failed requests.
-
-    most: a share from 0 to 1, or milliseconds. More than that is too much.
-    """
+    """An abort condition. `quantile` is None for the error rate. `most` is the threshold, as a fraction or in milliseconds."""
 
     text: str
     quantile: float | None
@@ -40,10 +37,12 @@ def parse_condition(text: str) -> Condition:
     form = _FORM.fullmatch(text)
     how = "write it as 'errors > 5 %', 'errors > 5 % over 30s' or 'p99 > 500ms'"
     if form is None:
-        raise ValueError(f'"{text[:80]}" is no condition: {how}')
+        raise ValueError(f'"{text[:80]}" is not a valid condition: {how}')
     what, number, unit, over = form[1].lower(), form[2], form[3], form[4]
     if (what == "errors") != (unit == "%"):
-        raise ValueError(f'"{text[:80]}": errors are a share in %, and quantiles a duration; {how}')
+        raise ValueError(
+            f'"{text[:80]}": errors take a percentage, and percentiles take a duration; {how}'
+        )
     try:
         window_s = parse_duration(over) / SECOND if over else WINDOW_S
         if what == "errors":
@@ -53,14 +52,14 @@ def parse_condition(text: str) -> Condition:
     except ValueError as cause:
         raise ValueError(f'"{text[:80]}": {cause}; {how}') from cause
     if what == "errors" and most >= 1:
-        raise ValueError(f'"{text[:80]}": errors are never more than 100 %')
+        raise ValueError(f'"{text[:80]}": the error rate cannot exceed 100 %')
     if not 1 <= window_s <= LONGEST_WINDOW_S:
-        raise ValueError(f'"{text[:80]}": the window is from 1s to 1h')
+        raise ValueError(f'"{text[:80]}": the window must be between 1s and 1h')
     return Condition(text=text.strip(), quantile=asked, most=most, window_s=window_s)
 
 
 class Watch:
-    """The requests that ended in a condition's window."""
+    """The requests that completed within a condition's window."""
 
     def __init__(self, condition: Condition) -> None:
         self.condition = condition

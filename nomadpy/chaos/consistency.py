@@ -1,4 +1,4 @@
-"""Run a workload against a cluster beside the probe, and check its history."""
+"""Run a workload against a cluster alongside the probes, and check its history."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class Consistency:
             self._workers.read_finals()
         results = self.workload.check(History(self._ops))
         if silent:
-            why = f"{', '.join(silent)} did not answer within {RECOVERY_S:g} s after the run"
+            why = f"{', '.join(silent)} did not respond within {RECOVERY_S:g} s after the run"
             results.append(Result(checker="final reads", valid=None, summary=why))
         return results
 

@@ -1,4 +1,4 @@
-"""Figures that every report of a run has: quantiles, and when which fault was at work."""
+"""Statistics shared by all reports: latency percentiles and the periods when each fault was active."""
 
 from __future__ import annotations
 

@@ -1,9 +1,7 @@
-"""What happened, one line of JSON an operation: the only thing that checkers look at.
+"""The history of a run, with one JSON line per record. It is the checkers' only input.
 
-A client's operation has two records, its invocation and its completion. The completion says:
-ok    it happened, between the two;
-fail  it did not happen and never will;
-info  it may have happened, or may yet happen at any later time.
+Each operation has an invocation and a completion. The completion's type is `ok` if it took effect between the two, `fail` if it
+never will, and `info` if it may have or may still.
 """
 
 from __future__ import annotations
@@ -27,10 +25,11 @@ T = TypeVar("T")
 
 
 class Op(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One record. time: nanoseconds since the run began. process: a client's number, NEMESIS, OBSERVER (who leads) or SCALES (what nodes take).
+    """A history record. `time` is in nanoseconds since the run began. `process` is a client number, NEMESIS, OBSERVER
+    (leadership) or SCALES (resource usage).
 
-    version: the object's ModifyIndex as read, or as the write was answered; 0 for an object that is not there.
-    cas: the index that a write demanded. A refused check-and-set has value and version of what was there instead.
+    `version` is the ModifyIndex that was read or written, or 0 for a missing object. `cas` is the index that a write required.
+    A failed check-and-set has the value and version that it found.
     """
 
     time: int
@@ -47,7 +46,7 @@ class Op(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Call(msgspec.Struct, frozen=True, kw_only=True):
-    """An invocation with its completion; end_ns is FOREVER while it may still happen."""
+    """An invocation and its completion. `end_ns` is FOREVER if the operation may still take effect."""
 
     invoke: Op
     done: Op
@@ -96,7 +95,7 @@ def short(value: Any) -> str:
 
 
 class History:
-    """All records of a run in the order of their times."""
+    """All records of a run, in time order."""
 
     def __init__(self, ops: Iterable[Op]) -> None:
         self.ops = sorted(ops, key=lambda op: op.time)
@@ -110,7 +109,7 @@ class History:
             if op.process < 0:
                 continue
             if op.type == "invoke":
-                # A process that begins anew without having ended was cut off: unknown.
+                # A process that invokes again without a completion was interrupted, so the outcome is unknown.
                 self._cut_off(open_calls.pop(op.process, None), last, found)
                 open_calls[op.process] = op
             elif op.process in open_calls:
@@ -133,7 +132,7 @@ class History:
 
 
 class Recorder:
-    """Writes records to a file as they happen, so that a crash of the kit keeps what it saw. For any thread."""
+    """Writes records to a file immediately, so that they survive a crash. Thread-safe."""
 
     def __init__(self, path: Path) -> None:
         self._file = path.open("wb", buffering=1 << 16)

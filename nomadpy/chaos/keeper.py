@@ -1,9 +1,8 @@
-"""The process that carries out faults, and undoes them whatever becomes of the tool that asked for them.
+"""The helper process that injects faults and always undoes them, even if the CLI dies.
 
-It has a session of its own, so Ctrl-C and a closed terminal do not reach it. The tool writes one line of JSON for each
-fault, and holds the pipe open; when the pipe closes, because the run is over or because the tool was killed, every open
-fault is undone and the process ends. Each fault is also undone by the keeper's own timer, so a tool that hangs prolongs
-nothing. Should the keeper itself be killed, the tool undoes what is open (keeping.py).
+It runs in its own session, so Ctrl-C and a closed terminal do not reach it. The CLI writes one JSON line per fault and keeps
+the pipe open. When the pipe closes, the keeper undoes all active faults and exits. Each fault also has its own timer, in case
+the CLI hangs. If the keeper is killed, the CLI undoes the faults instead (keeping.py).
 """
 
 from __future__ import annotations
@@ -38,10 +37,10 @@ _ASKED_AT = re.compile(rb"asked at (\d+\.\d+)$")
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """The commands of a fault, for the user's shell. stop: "" for a fault that ends by itself.
+    """A fault's shell commands. `stop` is "" for a fault that ends on its own.
 
-    own_timer: a node carries it out and undoes it. The start command prints a line when the fault begins, runs until it has
-    ended, and stops it on SIGTERM. The line ends with "asked at" and the monotonic time before its request.
+    With `own_timer`, a node injects and undoes the fault. The start command then prints a line when the fault begins, runs
+    until it ends, and stops it on SIGTERM. That line ends with "asked at" and the monotonic time just before the request.
     """
 
     name: str
@@ -51,18 +50,19 @@ class Fault(msgspec.Struct, frozen=True):
 
 
 class Begin(msgspec.Struct, frozen=True):
-    """Asks for a fault, and says how long it lasts."""
+    """A request to inject a fault for a given duration."""
 
     fault: Fault
     for_s: float
 
 
 class Told(msgspec.Struct, frozen=True, kw_only=True):
-    """What became of a fault. at: by the machine's monotonic clock. group: the process group of its start command.
+    """A fault's status change. `at` is monotonic time, and `group` is the start command's process group.
 
-    began: the start command runs, and `at` is a moment before it could strike.
-    missed: it failed, and the fault is undone at once. ended: it is undone.
-    stuck: the stop command failed or did not end, so the fault may still be at work.
+    - began: the start command is running, and `at` precedes any effect.
+    - missed: the start command failed, and the fault is undone immediately.
+    - ended: the fault was undone.
+    - stuck: the stop command failed or timed out, so the fault may still be active.
     """
 
     name: str
@@ -105,10 +105,10 @@ async def undo(fault: Fault) -> str:
             process = await launch(fault.stop, output)
             code = await asyncio.wait_for(process.wait(), UNDO_S)
         except TimeoutError:
-            return f"the stop command still runs after {UNDO_S:g} s, and is left running"
+            return f"the stop command did not finish within {UNDO_S:g} s and was left running"
         except OSError as cause:
-            return f"{shell()} cannot be run: {cause.strerror}"
-        return "" if code == 0 else f"the stop command ended with {_told(code, output)}"
+            return f"cannot run {shell()}: {cause.strerror}"
+        return "" if code == 0 else f"the stop command failed with {_told(code, output)}"
 
 
 def end_group(group: int, number: int) -> None:
@@ -134,7 +134,7 @@ def _told(code: int, output: IO[bytes]) -> str:
 
 
 class Keeper:
-    """Carries out faults until its input ends."""
+    """Injects faults until its input is closed."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -174,10 +174,10 @@ class Keeper:
                 if code is None:
                     await self._end(process)
                 elif code != 0:
-                    why = f"the start command ended with {_told(code, output)}"
+                    why = f"the start command failed with {_told(code, output)}"
                     self._tell(fault, "missed", why)
         except OSError as cause:
-            self._tell(fault, "missed", f"{shell()} cannot be run: {cause.strerror}")
+            self._tell(fault, "missed", f"cannot run {shell()}: {cause.strerror}")
         why = await undo(fault)
         self._tell(fault, "stuck" if why else "ended", why)
 
@@ -189,7 +189,7 @@ class Keeper:
                 why = "" if self._over.is_set() else await self._follow_node(asked)
             except OSError as cause:
                 why = ""
-                self._tell(fault, "missed", f"{shell()} cannot be run: {cause.strerror}")
+                self._tell(fault, "missed", f"cannot run {shell()}: {cause.strerror}")
             self._tell(fault, "stuck" if why else "ended", why)
 
     async def _follow_node(self, asked: Begin) -> str:
@@ -206,7 +206,7 @@ class Keeper:
                     self._tell(asked.fault, "began", group=process.pid, at=at)
                 code = await process.wait()
                 stopping.cancel()
-            why = f"asking the cluster ended with {_told(code, output)}"
+            why = f"the request to the cluster failed with {_told(code, output)}"
         if not began:
             self._tell(asked.fault, "missed", why)
         return why if began and code else ""
@@ -250,9 +250,9 @@ class Keeper:
         except OSError:
             # The tool is gone; whoever looks at its terminal learns what became of its faults.
             if event in ("ended", "stuck"):
-                words = "is undone" if event == "ended" else f"may still be at work: {text}"
+                words = "was undone" if event == "ended" else f"may still be active: {text}"
                 with contextlib.suppress(OSError):
-                    sys.stderr.write(f"nomadpy chaos is gone; its fault {fault.name} {words}\n")
+                    sys.stderr.write(f"nomadpy chaos exited; its fault {fault.name} {words}\n")
                     sys.stderr.flush()
 
 

@@ -1,4 +1,4 @@
-"""The tool's end of the keeper: asks it for faults, hears what became of them, and undoes them should it be killed."""
+"""The CLI's side of the keeper: request faults, track their status, and undo them if the keeper is killed."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ LONGEST_UNDO_S = 300.0 + 2 * UNDO_S
 
 
 class Keeping:
-    """A keeper process. Leaving the context undoes every open fault, and waits for it."""
+    """A keeper process. Exiting the context undoes all active faults and waits for the process."""
 
     def __init__(
         self, clock: Clock, tell: Callable[[Told], None], lost: Callable[[], None]
@@ -60,7 +60,7 @@ class Keeping:
         assert self._process.stdout is not None
         async with asyncio.timeout(READY_S):
             if await self._process.stdout.readline() != READY:
-                raise RuntimeError("the process that undoes faults did not start")
+                raise RuntimeError("the fault cleanup process did not start")
         await self._tasks.__aenter__()
         self._hearing = self._tasks.create_task(self._hear(self._process), name="keeper")
         return self

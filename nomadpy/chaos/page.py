@@ -1,10 +1,10 @@
-"""The frame of a report: one HTML file that needs nothing else, legible on light and on dark ground."""
+"""The self-contained HTML page for a report, with light and dark themes."""
 
 from __future__ import annotations
 
 from html import escape
 
-# Every colour is told twice, for light and for dark ground.
+# Every color has a light and a dark variant.
 STYLE = """
 :root{color-scheme:light dark;--page:#fff;--ink:#1f2328;--soft:#57606a;--line:#d5d9de;--box:#f4f5f6;
 --ok:#3f8f63;--conflict:#8aa6c1;--fail:#c98a1b;--info:#c23b78;--bad:#b3123c;--fault:#b3123c1f;--struck:#b3123c;--heal:#2c7a4b;

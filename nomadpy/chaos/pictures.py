@@ -1,6 +1,6 @@
-"""Pictures of a run as inline SVG, all with one axis of time and the faults shaded behind.
+"""Charts of a run as inline SVG, with a shared time axis and shaded fault periods.
 
-Colours are the page's (page.py), by classes, so that a picture is legible on light and on dark ground.
+Colors come from the CSS classes in page.py, so the charts work in both themes.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ CHARACTER = 6.2
 S = 1_000_000_000
 TYPES = (
     ("ok", "ok"),
-    ("conflict", "conflict, as the request provides for"),
-    ("fail", "failed: not done"),
+    ("conflict", "expected conflict"),
+    ("fail", "failed"),
     ("info", "unknown outcome"),
 )
 """The outcomes of operations, as a key names them."""
 
 
 class Axis:
-    """From nanoseconds to pixels, with what is behind every picture."""
+    """Maps nanoseconds to pixels, and draws the background that all charts share."""
 
     def __init__(self, history: History, window: tuple[int, int] | None = None) -> None:
         """window: (from, to) in nanoseconds; the whole run without one."""
@@ -127,7 +127,7 @@ def fault_lanes(axis: Axis) -> str:
             if not whom:
                 continue
             fits = int((axis.x(end) - axis.x(start)) / CHARACTER) - 1
-            # What does not fit into the bar stands after it: the same fault does not come again at once.
+            # A label that does not fit goes after its bar, because the same fault never repeats immediately.
             x, kind = (axis.x(start), "on") if len(whom) <= fits else (axis.x(end), "after")
             shapes.append(f"<text x={x + 4:.1f} y={y + 11} class={kind}>{escape(whom)}</text>")
     return axis.svg(6 + ROW * len(names), shapes)
@@ -169,7 +169,7 @@ def latency(
             )
     if is_write is None:
         return key((("ok", "good"), ("fail", "failed"))) + axis.svg(160, shapes)
-    return key(TYPES) + "<p>Round: reads. Square: writes.</p>" + axis.svg(160, shapes)
+    return key(TYPES) + "<p>Circles are reads, and squares are writes.</p>" + axis.svg(160, shapes)
 
 
 def _log_y(ms: float) -> float:
@@ -215,6 +215,6 @@ def quantiles(calls: Sequence[Call], axis: Axis) -> str:
             f"<polyline points='{' '.join(piece)}' class='line {kind}'><title>{q:g}</title></polyline>"
             for piece in pieces
         ]
-    names = {0.5: "half of them", 1.0: "the slowest"}
+    names = {0.5: "median", 1.0: "maximum"}
     names_key = lines_key((f"line {kind}", "", names.get(q, f"{q:g}")) for q, kind in _QUANTILES)
     return names_key + axis.svg(160, shapes)

@@ -1,7 +1,7 @@
-"""Ask a service at a fixed rate, whether it answers or not.
+"""Send requests to a service at a fixed rate, whether or not it responds.
 
-Each request is due at its own moment and is sent then, however many others still wait. Its time counts from that moment.
-A client that waits for one answer before it asks again would ask a slow service less often, and hide its failures.
+Each request is sent on schedule and timed from that moment. A client that waited for each response would send fewer requests to
+a slow service and hide its failures (coordinated omission).
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from nomadpy.clock import Clock
 from nomadpy.pki.pem import system_context
 
 MOST_OPEN = 5000
-"""Requests that may wait for an answer at once, over all probes."""
+"""The maximum number of requests in flight, across all probes."""
 OWN_FILES = 100
 _CHUNK = 1 << 16
 
 
 class Target(msgspec.Struct, frozen=True, kw_only=True):
-    """What is asked, and which answer is good. statuses: empty for every one below 400."""
+    """A probe's URL and its successful statuses. An empty `statuses` accepts anything below 400."""
 
     url: str
     timeout_s: float
@@ -52,9 +52,11 @@ def checked_url(url: str) -> str:
         parts = urlsplit(url)
         port = parts.port
     except ValueError as cause:
-        raise ValueError(f'"{url[:80]}" is no URL: {cause}') from cause
+        raise ValueError(f'"{url[:80]}" is not a valid URL: {cause}') from cause
     if parts.scheme not in ("http", "https") or not parts.hostname or port == 0:
-        raise ValueError(f'"{url[:80]}" is no URL such as http://127.0.0.1:8080/health')
+        raise ValueError(
+            f'"{url[:80]}" is not a valid URL; use one such as http://127.0.0.1:8080/health'
+        )
     return url
 
 
@@ -66,14 +68,14 @@ def allow_files(count: int) -> None:
         return
     if hard != resource.RLIM_INFINITY and hard < wanted:
         raise ValueError(
-            f"{count} requests may wait at once, and this process may open {hard} files: "
-            "lower the rate or the timeout, or raise `ulimit -Hn`"
+            f"up to {count} requests could be in flight, but this process can open only {hard} files; lower the "
+            "rate or the timeout, or raise `ulimit -Hn`"
         )
     resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 def session() -> aiohttp.ClientSession:
-    """Connections are not kept: each request meets the service as a new client does, and names are looked up anew."""
+    """Return a session without connection reuse or DNS caching, so that each request behaves like a new client."""
     connector = aiohttp.TCPConnector(
         limit=0, force_close=True, use_dns_cache=False, ssl=system_context()
     )
@@ -107,7 +109,7 @@ def reason(error: Exception) -> str:
         return "TLS failed"
     number = error.errno if isinstance(error, OSError) else None
     if number in (errno.EMFILE, errno.ENFILE, errno.EADDRNOTAVAIL):
-        return "not sent: this machine has no more files or ports"
+        return "not sent: this host ran out of file descriptors or ports"
     if number == errno.ECONNREFUSED:
         return "connection refused"
     if isinstance(error, aiohttp.ClientConnectorError):
@@ -118,7 +120,7 @@ def reason(error: Exception) -> str:
 
 
 class Prober:
-    """Sends the requests of all probes, and records them."""
+    """Sends and records the requests of all probes."""
 
     def __init__(self, clock: Clock, began: float, record: Callable[[Call], None]) -> None:
         """began: the run's beginning by the monotonic clock. record: is given each request when it has ended."""
@@ -131,7 +133,7 @@ class Prober:
         """Ask each target `rate` times a second until it is over; return when all have answered or timed out."""
         async with session() as client, asyncio.TaskGroup() as tasks:
             for place, target in enumerate(targets):
-                # The probes take turns, so that they do not ask all at the same moment.
+                # Stagger the probes, so that they do not all send at the same moment.
                 first = place / len(targets) / rate
                 tasks.create_task(self._pace(client, target, rate, first, over), name=target.name)
 

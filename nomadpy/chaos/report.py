@@ -1,4 +1,4 @@
-"""A run's report as one HTML file: what each fault did, and pictures of the whole time."""
+"""The HTML report of a run, with results for each fault and charts."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ COLUMNS = (
     "0.95",
     "0.99",
     "slowest",
-    "well again",
+    "recovered",
 )
 
 
 def cells(row: Row) -> list[str]:
     """A row's text, by COLUMNS."""
-    well = "not seen" if row.well_after_s is None else f"after {row.well_after_s:g} s"
+    well = "not observed" if row.well_after_s is None else f"after {row.well_after_s:g} s"
     return [
         row.fault or "no fault",
         f"{row.begin_s:.1f} s" if row.fault else "",
@@ -40,7 +40,7 @@ def cells(row: Row) -> list[str]:
             f"{ms:.0f} ms" if row.slowest_ms else "-"
             for ms in (row.p50_ms, row.p95_ms, row.p99_ms, row.slowest_ms)
         ),
-        ("always well" if row.well_after_s == 0 else well) if row.fault and row.requests else "",
+        ("unaffected" if row.well_after_s == 0 else well) if row.fault and row.requests else "",
     ]
 
 
@@ -53,7 +53,7 @@ def html(outcome: Outcome, rows: Sequence[Row], verdict: str) -> str:
     """The whole page. verdict: in a sentence."""
     history = outcome.history()
     calls, axis = history.calls(), Axis(history)
-    head = "".join(f"<th>{escape(name)}" for name in (*COLUMNS, "failed because"))
+    head = "".join(f"<th>{escape(name)}" for name in (*COLUMNS, "failure reasons"))
     body = "".join(
         "<tr>" + "".join(f"<td>{escape(cell)}" for cell in (*cells(row), reasons(row))) + "</tr>"
         for row in rows
@@ -64,15 +64,15 @@ def html(outcome: Outcome, rows: Sequence[Row], verdict: str) -> str:
         if strike.trouble
     )
     parts = [
-        "<h1>Faults, and how the service stood them</h1>",
+        "<h1>Fault injection results</h1>",
         f"<p class=first>{escape(verdict)}</p>{troubles}",
         f"<table><tr>{head}</tr>{body}</table>",
         _checks(outcome.checks),
         "<h2>Faults</h2>",
-        fault_lanes(axis) or "<p>There were none.</p>",
+        fault_lanes(axis) or "<p>No faults were injected.</p>",
         "<h2>Latency</h2>",
         latency(calls, axis),
-        "<h2>Quantiles of latency, each second</h2>",
+        "<h2>Latency percentiles per second</h2>",
         quantiles(calls, axis),
     ]
     return page("Faults", "\n".join(parts))

@@ -1,4 +1,4 @@
-"""One run: probes ask all the time, faults strike by the schedule, and everything is undone at the end."""
+"""Run a chaos test: probe continuously, inject faults on schedule, and undo everything at the end."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ JUDGED_EVERY_S = 0.2
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run does. rate: requests a second to each target. cleaning: the command that removes what the workload wrote."""
+    """A run's settings. `rate` is requests per second per target, and `cleaning` is the command that removes the workload's data."""
 
     targets: tuple[Target, ...]
     rate: float
@@ -39,9 +39,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
-    """What happened. given_up: which condition was met, and what was found.
-
-    checks: the verdicts on the workload. left_behind: why its data was not removed.
+    """A run's results. `given_up` describes the abort condition that triggered, `checks` are the workload's verdicts, and
+    `left_behind` says why its data was not removed.
     """
 
     calls: list[Call]
@@ -70,7 +69,7 @@ async def not_answering(targets: Sequence[Target]) -> str:
 
 
 class ChaosRun:
-    """Carries out one run. say: is given a line for whatever happens to faults."""
+    """Executes one run, and calls `say` with a line for each fault event."""
 
     def __init__(self, settings: Settings, clock: Clock, say: Callable[[str], None]) -> None:
         self._settings = settings
@@ -150,7 +149,7 @@ class ChaosRun:
                 found = watch.too_much()
                 if found and not self._given_up:
                     self._given_up = f"{watch.condition.text}: {found}"
-                    self._say(f"{self._now()}  given up, {self._given_up}")
+                    self._say(f"{self._now()}  aborted, {self._given_up}")
                     self._halt.set()
 
     def _record(self, call: Call) -> None:
@@ -164,8 +163,8 @@ class ChaosRun:
         strike = self._strikes.get(told.name) or Strike(
             fault=told.name, begin_ns=at, end_ns=at, confirmed_ns=now
         )
-        words = {"began": "begins", "missed": "did not strike", "ended": "is undone"}
-        word = words.get(told.event, "may still be at work")
+        words = {"began": "begins", "missed": "failed to start", "ended": "was undone"}
+        word = words.get(told.event, "may still be active")
         self._say(f"{at / 1e9:7.1f} s  {told.name} {word}{told.text and ': '}{told.text}")
         trouble = "; ".join(filter(None, (strike.trouble, told.text)))
         strike = msgspec.structs.replace(
@@ -180,7 +179,7 @@ class ChaosRun:
     def _lost(self) -> None:
         self._interrupted = True
         self._halt.set()
-        self._say(f"{self._now()}  the process that carries out faults was killed: ending the run")
+        self._say(f"{self._now()}  the fault injection process was killed: ending the run")
 
     def _now(self) -> str:
         return f"{self._clock.monotonic() - self._began:7.1f} s"
@@ -191,7 +190,7 @@ class ChaosRun:
         def interrupted(number: int) -> None:
             self._interrupted = True
             self._halt.set()
-            # A second one ends this process at once, and the keeper undoes what is open.
+            # A second signal exits immediately, and the keeper undoes the active faults.
             loop.remove_signal_handler(number)
             signal.signal(number, signal.SIG_DFL)
             self._say(f"{self._now()}  interrupted: undoing all faults")

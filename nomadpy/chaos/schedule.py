@@ -1,4 +1,4 @@
-"""When which fault strikes: as the user wrote it, or drawn from a seed. Pure: the same input gives the same faults."""
+"""Parse a fault schedule, or generate one from a seed. Pure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,63}", re.ASCII)
 
 
 class Step(msgspec.Struct, frozen=True):
-    """A fault from start_s to end_s of the safety phase. seed: what the fault itself decides by."""
+    """A fault from `start_s` to `end_s` of the safety phase. `seed` drives the fault's own random choices."""
 
     nemesis: str
     start_s: float
@@ -85,7 +85,7 @@ def parse_schedule(text: str, names: Collection[str]) -> list[Step]:
     """
     entries = [entry.strip() for entry in re.split(r",\s*|[\r\n]+", text.removeprefix("\ufeff"))]
     if len(entries) > MOST_FAULTS:
-        raise ValueError(f"the schedule has {len(entries)} faults, and may have {MOST_FAULTS}")
+        raise ValueError(f"the schedule has {len(entries)} faults, but the limit is {MOST_FAULTS}")
     steps = [_step(entry, names, place) for place, entry in enumerate(entries) if entry]
     if not steps:
         raise ValueError("the schedule is empty: write it as NAME@10s+5s, NAME@20s")
@@ -95,8 +95,8 @@ def parse_schedule(text: str, names: Collection[str]) -> list[Step]:
         before = last.get(step.nemesis)
         if before is not None and before.end_s > step.start_s:
             raise ValueError(
-                f"{step.nemesis} begins at {step.start_s:g} s, and has not ended then: "
-                f"it lasts from {before.start_s:g} s to {before.end_s:g} s"
+                f"{step.nemesis} starts at {step.start_s:g} s, while it is still active from {before.start_s:g} s "
+                f"to {before.end_s:g} s"
             )
         last[step.nemesis] = step
     return steps
@@ -106,18 +106,18 @@ def _step(entry: str, names: Collection[str], place: int) -> Step:
     shown = entry[:80]
     name, at, times = entry.rpartition("@")
     if not at:
-        raise ValueError(f'"{shown}" does not say when: write it as NAME@10s+5s')
+        raise ValueError(f'"{shown}" has no start time: write it as NAME@10s+5s')
     name = name.strip()
     if name not in names:
         known = ", ".join(sorted(names)) or "none"
-        raise ValueError(f'"{shown}": there is no fault {name[:80]!r}; there are: {known}')
+        raise ValueError(f'"{shown}": unknown fault {name[:80]!r}; choose from: {known}')
     start, plus, length = times.partition("+")
     start_s = _seconds(start, shown)
     length_s = _seconds(length, shown) if plus else LENGTH_S
     if length_s <= 0:
-        raise ValueError(f'"{shown}": a fault lasts longer than nothing')
+        raise ValueError(f'"{shown}": the duration must be greater than zero')
     if start_s + length_s > MOST_S:
-        raise ValueError(f'"{shown}" ends later than 24 hours after the beginning')
+        raise ValueError(f'"{shown}" ends more than 24 hours after the run starts')
     return Step(name, start_s, start_s + length_s, str(place))
 
 

@@ -1,4 +1,4 @@
-"""What each fault did to a service: failed requests, latency, and how long it was unwell. Pure."""
+"""Compute each fault's effect on a service: failures, latency and recovery time. Pure."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ S = 1_000_000_000
 
 
 class Strike(msgspec.Struct, frozen=True, kw_only=True):
-    """A fault that was at work, in nanoseconds since the run began. trouble: that it did not strike, or is not undone.
+    """An injected fault, with times in nanoseconds since the run began.
 
-    confirmed_ns: from when it was certainly at work; a node may need seconds to begin it. stuck: its stop command failed.
+    `trouble` reports that it failed to start or was not undone, and `stuck` that its stop command failed. `confirmed_ns` is
+    when it was definitely active, which can take a node a few seconds.
     """
 
     fault: str
@@ -30,10 +31,10 @@ class Strike(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
-    """One probe during one fault; fault: "" for the time without any. Times in seconds since the run began.
+    """One probe's results during one fault, or outside all faults if `fault` is "". Times are in seconds since the run began.
 
-    The quantiles are of good answers, 0 without any. well_after_s: from the fault's beginning until the service was well
-    again; 0 when it was well all the time, None when it was not well by the next fault or the end.
+    Percentiles cover successful requests, and are 0 if there were none. `well_after_s` is the time from the fault's start to
+    recovery: 0 if the service was unaffected, and None if it did not recover before the next fault or the end.
     """
 
     fault: str

@@ -1,4 +1,4 @@
-"""Send a workload's requests to the nodes of a cluster, record each, and remove what they wrote."""
+"""Send a workload's requests to a cluster, record them, and clean up afterward."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FINAL_TIMEOUT_S = 30.0
 
 
 class Nodes(Protocol):
-    """The nodes that requests go to."""
+    """The nodes to send requests to."""
 
     @property
     def names(self) -> Sequence[str]:
@@ -35,7 +35,7 @@ class Nodes(Protocol):
 
 
 class Pace(msgspec.Struct, frozen=True, kw_only=True):
-    """rate: requests a second of all workers together; 0 is no limit."""
+    """The combined request rate of all workers, per second. 0 is unlimited."""
 
     seed: int
     concurrency: int
@@ -48,7 +48,7 @@ class Pace(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Workers:
-    """The clients of one run. Each calls `serve` in a thread of its own."""
+    """A run's clients. Each calls `serve` in its own thread."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class Workers:
                 if outcome.type == "info":
                     process += pace.concurrency
                 elif outcome.type == "fail" and outcome.version is None:
-                    # The node does not answer, so a retry at once would only spin.
+                    # The node is not responding, so an immediate retry would only spin.
                     over.wait(0.05)
 
     def read_finals(self) -> None:
@@ -145,7 +145,7 @@ def remove_written(nodes: Nodes, workload: Workload) -> None:
             return
         was_clean = is_clean
         pause.wait(0.5)
-    raise TimeoutError(f"not everything below {workload.prefix} was removed within {CLEAN_S:g} s")
+    raise TimeoutError(f"could not remove everything under {workload.prefix} within {CLEAN_S:g} s")
 
 
 def _clean_once(nodes: Nodes, workload: Workload) -> bool:

@@ -1,4 +1,4 @@
-"""The process that holds one fault of a node: its effect, its timer and its reports.
+"""The process that injects one fault into an agent: its effect, timer and status reports.
 
-It imports neither server nor agent, so that it starts quickly. The agent's side is in daemon/faults/.
+It imports neither the server nor the client, so that it starts quickly. The agent's side is in daemon/faults/.
 """

@@ -1,6 +1,7 @@
-"""Pause or end the agent's process, and start it again.
+"""Pause or kill the agent's process, and restart it.
 
-An agent is started again by its own command line, unless something else did that: the data directory's lock tells.
+The agent is restarted with its original command line, unless the data directory's lock shows that something else already did
+so.
 """
 
 from __future__ import annotations

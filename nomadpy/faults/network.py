@@ -1,7 +1,7 @@
 """Delay or drop a node's packets.
 
-This uses a queue of netfilter and not netem. Some kernels lack netem, it replaces the interface's queueing discipline, and it
-goes on when the process that should undo it is killed.
+This uses a netfilter queue instead of netem. Some kernels lack netem, it replaces the interface's queueing discipline, and it
+stays in effect if the process that should remove it is killed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from nomadpy.faults.rules import Rules
 
 
 class Impairment:
-    """Decides about each packet of a queue. Delayed packets keep their order."""
+    """Issues a verdict for each queued packet. Delayed packets keep their order."""
 
     def __init__(self, queue: PacketQueue, order: Order) -> None:
         self._queue = queue

@@ -1,4 +1,4 @@
-"""What an agent tells the process of a fault, and the lock that this process holds."""
+"""The instructions that an agent sends to a fault process, and the lock that the process holds."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ BEGUN = b"begun\n"
 
 
 class AgentProcess(msgspec.Struct, frozen=True, kw_only=True):
-    """command, folder: how it was started; no command when it cannot be started again. supervised: systemd does that."""
+    """How the agent was started. `command` is empty if it cannot be restarted, and `supervised` means that systemd restarts it."""
 
     pid: int
     lock_file: str
@@ -29,7 +29,7 @@ class AgentProcess(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Contact(msgspec.Struct, frozen=True, kw_only=True):
-    """How the node reaches the servers. tls_files: authority, certificate and key; none without TLS."""
+    """How to reach the servers. `tls_files` are the CA, certificate and key, or empty without TLS."""
 
     servers: list[str]
     region: str
@@ -37,7 +37,7 @@ class Contact(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Link(msgspec.Struct, frozen=True, kw_only=True):
-    """Which packets are the node's: those of an interface, or without one those of its loopback address."""
+    """Identifies the node's packets, by interface or else by loopback address."""
 
     address: str = ""
     interface: str = ""
@@ -45,9 +45,9 @@ class Link(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Order(msgspec.Struct, frozen=True, kw_only=True):
-    """amount: the fault's, as a number. link: only for faults of the network.
+    """A fault to inject. `amount` is its numeric size, and `link` is set only for network faults.
 
-    begin_by: by the machine's monotonic clock. A later fault would strike after its caller has given up.
+    `begin_by` is a monotonic deadline. After it, the caller has given up, so the fault must not start.
     """
 
     fault: NodeFault

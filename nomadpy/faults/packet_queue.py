@@ -1,6 +1,6 @@
-"""A queue of netfilter: the kernel holds packets until this process accepts or drops them.
+"""A netfilter queue, in which the kernel holds packets until this process accepts or drops them.
 
-Only their numbers are read, never their contents. The messages are those of linux/netfilter/nfnetlink_queue.h.
+Only packet IDs are read, never contents. The message formats are from linux/netfilter/nfnetlink_queue.h.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import struct
 from collections.abc import Iterator
 
 MOST_HELD = 65_536
-"""Packets beyond these pass at once."""
+"""Packets beyond this limit pass through immediately."""
 BURST = 256
 
 _NETLINK_NETFILTER, _SOL_NETLINK, _NO_ENOBUFS, _SO_RCVBUFFORCE = 12, 270, 5, 33
@@ -27,7 +27,7 @@ _ATTRIBUTE = struct.Struct("=HH")
 
 
 class PacketQueue:
-    """One queue, by its number. Packets that are held when it is closed are dropped."""
+    """One numbered queue. Closing it drops the packets that it holds."""
 
     def __init__(self, number: int) -> None:
         """Raises OSError without CAP_NET_ADMIN, when the queue is taken, and when the kernel has no queues."""
@@ -54,7 +54,7 @@ class PacketQueue:
                 yield packet
 
     def decide(self, packet: int, *, accept: bool) -> None:
-        """Let a packet go on, or drop it."""
+        """Accept or drop a packet."""
         self._send(_VERDICT, 0, {_VERDICT_HEADER: struct.pack("!II", accept, packet)})
 
     def close(self) -> None:
@@ -78,7 +78,7 @@ class PacketQueue:
         answer = self._socket.recv(4096)
         (code,) = struct.unpack_from("=i", answer, _MESSAGE.size)
         if _MESSAGE.unpack_from(answer)[1] == _ERROR and code:
-            raise OSError(f"queue {self._number} of netfilter cannot be used: {os.strerror(-code)}")
+            raise OSError(f"cannot use netfilter queue {self._number}: {os.strerror(-code)}")
 
     def _send(self, kind: int, flags: int, attributes: dict[int, bytes]) -> None:
         body = _SUBJECT.pack(socket.AF_UNSPEC, 0, self._number)

@@ -1,4 +1,4 @@
-"""Take disk space, memory or CPU time. All of it belongs to this process, so the kernel frees it when the process is killed."""
+"""Consume disk space, memory or CPU time. This process owns all of it, so the kernel frees it if the process is killed."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from nomadpy.faults.order import ANSWERED_S, Order
 REFILL_EVERY_S = 0.1
 LARGEST_PIECE = 1 << 30
 LAST_PIECE = 16 << 20
-"""This much stays free until the agent has answered: a server ends at once when it cannot write."""
+"""Left free until the agent has responded, because a server exits as soon as it cannot write."""
 MEMORY_PIECE = 64 << 20
 
 
 @contextlib.asynccontextmanager
 async def full_disk(order: Order) -> AsyncIterator[None]:
-    """A file without a name takes all free space of the data directory's file system, also what is freed meanwhile."""
+    """Fill the data directory's file system with an unnamed file, including any space that is freed during the fault."""
     with tempfile.TemporaryFile(dir=order.data_dir) as file:
         await _fill_most(file.fileno())
         async with asyncio.TaskGroup() as tasks:

@@ -1,7 +1,7 @@
-"""The process that holds one fault, and undoes it by its own timer.
+"""The process that injects one fault and undoes it on its own timer.
 
-It has a session of its own, so it goes on whatever becomes of the agent, of the connection or of who asked. It reads its
-order on stdin, answers with one line on the descriptor that its argument names, and closes that when the fault is undone.
+It runs in its own session, so it outlives the agent and the caller. It reads its instructions from stdin, writes one status
+line to the file descriptor named by its argument, and closes that descriptor once the fault is undone.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ END_THE_AGENT = ("kill-agent", "restart-agent", "disk-full")
 
 
 class FaultProcess:
-    """Carries out one order."""
+    """Injects one fault."""
 
     def __init__(self, order: Order, answers: IO[bytes]) -> None:
         self._order = order
@@ -114,12 +114,12 @@ class FaultProcess:
                 return lock
             await asyncio.sleep(LOOK_EVERY_S)
         raise InvalidRequestError(
-            f"it carries out another fault of its {self._family} now: stop that, or try again later"
+            f"another {self._family} fault is already active on it; stop that one, or try again later"
         )
 
     def _refuse(self, error: Exception) -> None:
         why = (
-            f"it took over {BEGIN_S:g} seconds to begin"
+            f"the fault did not start within {BEGIN_S:g} seconds"
             if isinstance(error, TimeoutError)
             else str(error)
         )

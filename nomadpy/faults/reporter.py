@@ -1,6 +1,6 @@
-"""Report a running fault to every server, and learn from their replies whether to stop it.
+"""Report an active fault to every server, and learn from their replies whether to stop it.
 
-The fault's process has its own connections, so this works while the agent is killed, paused or cut off.
+The fault process has its own connections, so this works while the agent is killed, paused or partitioned.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ ANSWER_S = 1.0
 
 
 class Reporter:
-    """Reports one fault. ends_at: by the event loop's time, once the fault has begun."""
+    """Reports one fault. `ends_at` is in event loop time, and is set once the fault has started."""
 
     def __init__(self, fault: NodeFault, contact: Contact, stop: Callable[[], None]) -> None:
         """Raises ConfigError when the node's certificates cannot be read."""

@@ -1,7 +1,7 @@
-"""The rules of iptables that send a node's packets to the queue of its fault.
+"""The iptables rules that send a node's packets to its fault queue.
 
-They have `--queue-bypass`, so they do nothing once the fault's process is gone. They stand last in the table `mangle`: the
-machine's own rules there come first, and its firewall still sees every packet.
+They use `--queue-bypass`, so they have no effect once the fault process is gone. They go last in the `mangle` table, so the
+host's own rules and firewall still see every packet.
 """
 
 from __future__ import annotations
@@ -30,7 +30,8 @@ def link_of(
     for address in addresses:
         if address in ("127.0.0.1", "::1"):
             raise InvalidRequestError(
-                f"all programs of the machine share the node's address {address}: give it its own, such as 127.0.1.1"
+                f"the node's address {address} is shared by every program on the host; give it its own, such as "
+                "127.0.1.1"
             )
         if is_loopback(address):
             return Link(address=address, http_port=http_port)
@@ -38,7 +39,7 @@ def link_of(
             if address in held and name != "lo":
                 return Link(address=address, interface=name.partition(":")[0], http_port=http_port)
     raise InvalidRequestError(
-        f"no network interface has the node's address {addresses[0]}: set bind_addr to one that the machine has"
+        f"no network interface has the node's address {addresses[0]}; set bind_addr to one of the host's addresses"
     )
 
 
@@ -57,7 +58,7 @@ def program_for(link: Link) -> str:
 
 
 class Rules:
-    """The rules of one node. Its data directory tells them from those of other nodes on the machine. Methods raise OSError."""
+    """One node's rules, identified by its data directory. Methods raise OSError."""
 
     def __init__(self, data_dir: str, link: Link) -> None:
         digest = hashlib.sha256(os.fsencode(data_dir)).digest()
@@ -114,7 +115,7 @@ class Rules:
                 command, capture_output=True, errors="replace", timeout=COMMAND_S, check=False
             )
         except subprocess.TimeoutExpired as cause:
-            raise OSError(f"{command[0]} did not end within {COMMAND_S:g} seconds") from cause
+            raise OSError(f"{command[0]} did not finish within {COMMAND_S:g} seconds") from cause
         if done.returncode:
             raise OSError(f"{shlex.join(command)}: {done.stderr.strip()}")
         return done.stdout

@@ -1,4 +1,4 @@
-"""Prepare outgoing rpc connections so that the rules of a network fault can tell whose they are."""
+"""Mark outgoing RPC connections, so that network fault rules can tell which node they belong to."""
 
 from __future__ import annotations
 

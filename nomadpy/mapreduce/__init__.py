@@ -1,1 +1,1 @@
-"""MapReduce with the contract of Hadoop streaming: splits, the schedule of attempts, the job of workers and their program."""
+"""MapReduce with the Hadoop streaming contract: input splits, attempt scheduling, the worker job and the worker program."""

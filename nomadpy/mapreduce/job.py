@@ -1,4 +1,4 @@
-"""The batch job of a run: one group of workers, which carries their program as templates."""
+"""The batch job for a run: one group of workers, with their program embedded as templates."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 TASK = "worker"
 LEASE_S = 120
-"""Workers end by themselves when the coordinator has been away for so long."""
+"""Workers exit if the coordinator has been gone for this long."""
 _SECOND = 1_000_000_000
 _PACKAGE = "mapreduce_worker"
 _START = (
@@ -17,7 +17,7 @@ _START = (
 
 
 class Workers(NamedTuple):
-    """How many workers a run has, and what each is. python: the interpreter, as the task finds it."""
+    """The number and size of a run's workers. `python` is the interpreter's path inside the task."""
 
     job_id: str
     number: int

@@ -1,7 +1,7 @@
-"""Decide which attempt runs on which worker: retries, speculative attempts, and maps whose output was lost.
+"""Assign attempts to workers, including retries, speculative attempts and maps whose output was lost. Pure.
 
-No I/O and no clock: the coordinator tells what has happened, and starts what `assign` returns. A worker runs one attempt
-at a time. Reducers start when all maps have output.
+The coordinator reports what happened and starts what `assign` returns. A worker runs one attempt at a time, and reducers start
+once all maps have output.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SLOW_FACTOR = 2.0
 
 
 class Worker(NamedTuple):
-    """An allocation. address: where it serves map output."""
+    """A worker allocation. `address` is where it serves map output."""
 
     alloc_id: str
     node: str
@@ -31,9 +31,10 @@ class Worker(NamedTuple):
 
 @dataclass(eq=False)
 class Task:
-    """One split or one partition. result: the attempt whose output counts; counters, took_s: of the last that did.
+    """A split or a partition. `result` is the attempt whose output is used, and `counters` and `took_s` come from the latest
+    such attempt.
 
-    avoided: nodes on which it failed, or from which its output could not be fetched.
+    `avoided` lists the nodes where it failed or its output could not be fetched.
     """
 
     kind: str
@@ -49,7 +50,7 @@ class Task:
 
 @dataclass(frozen=True, eq=False)
 class Attempt:
-    """One try of a task. sources: for a reducer, the result of each map when it started."""
+    """One attempt at a task. For a reducer, `sources` are the map results at the time it started."""
 
     task: Task
     name: str
@@ -59,7 +60,7 @@ class Attempt:
 
 
 class Schedule:
-    """The state of one run. A method raises DefiniteError when the run has failed for good."""
+    """The state of a run. Methods raise DefiniteError once the run has failed permanently."""
 
     def __init__(self, maps: int, reducers: int, *, max_attempts: int, speculative: bool) -> None:
         self.maps = [Task(MAP, index) for index in range(maps)]
@@ -122,7 +123,7 @@ class Schedule:
         task.failures += 1
         task.avoided.append(attempt.worker.node)
         if task.result is None and task.failures >= self._max_attempts:
-            raise DefiniteError(f"{task.kind} {task.index} has no attempt left: {reason}")
+            raise DefiniteError(f"{task.kind} {task.index} has no attempts left: {reason}")
 
     def interrupted(self, attempt: Attempt, reason: str) -> None:
         """The connection to the worker broke, which does not count against the program."""
@@ -141,10 +142,10 @@ class Schedule:
         if self.reduces and not self.done:
             results = [task.result for task in self.maps if task.result]
             gone = [one for one in results if one.worker.alloc_id not in alloc_ids]
-            self._lose(gone, "its worker ended")
+            self._lose(gone, "its worker exited")
 
     def ended(self, attempt: Attempt) -> Task:
-        """Free the attempt's worker. By itself, this is for an attempt that was cancelled."""
+        """Free the attempt's worker. Call this directly only for a canceled attempt."""
         del self.running[attempt.worker.alloc_id]
         return attempt.task
 

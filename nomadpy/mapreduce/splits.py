@@ -1,4 +1,4 @@
-"""Cut input files into splits of whole lines, and read them as Hadoop's text input does."""
+"""Split input files at line boundaries, and read them as Hadoop's text input format does."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ _NOT_LINES = {
     codecs.BOM_UTF16_LE: "it is UTF-16 or UTF-32. Convert it to UTF-8 with iconv",
     codecs.BOM_UTF16_BE: "it is UTF-16. Convert it to UTF-8 with iconv",
     codecs.BOM_UTF32_BE: "it is UTF-32. Convert it to UTF-8 with iconv",
-    b"\x1f\x8b": "it is packed with gzip. End its name with .gz",
-    b"\xfd7zXZ": "it is packed with xz. End its name with .xz",
-    b"BZh91AY&SY": "it is packed with bzip2. End its name with .bz2",
-    b"\x28\xb5\x2f\xfd": "it is packed with zstd. Unpack it",
-    b"PK\x03\x04": "it is a zip archive. Unpack it",
+    b"\x1f\x8b": "it is compressed with gzip. Add .gz to its name",
+    b"\xfd7zXZ": "it is compressed with xz. Add .xz to its name",
+    b"BZh91AY&SY": "it is compressed with bzip2. Add .bz2 to its name",
+    b"\x28\xb5\x2f\xfd": "it is compressed with zstd. Decompress it first",
+    b"PK\x03\x04": "it is a zip archive. Extract it first",
 }
 
 
 class Split(NamedTuple):
-    """Bytes of a file. modified_ns: the file's, when it was cut."""
+    """A byte range of a file. `modified_ns` is the file's modification time when it was split."""
 
     path: Path
     start: int
@@ -45,7 +45,7 @@ def input_files(names: Iterable[str]) -> list[Path]:
     for name in names:
         matches = [name] if os.path.lexists(name) else sorted(glob.glob(name))
         if not matches:
-            raise InvalidRequestError(f'The input "{name}" matches no file of this machine.')
+            raise InvalidRequestError(f'The input "{name}" does not match any local file.')
         for match in matches:
             for path in _files_below(Path(match), set()):
                 found.setdefault(path.resolve(), path)
@@ -65,7 +65,7 @@ def _files_below(path: Path, visited: set[Path]) -> Iterator[Path]:
                 yield from _files_below(entry, visited)
     else:
         raise InvalidRequestError(
-            f"The input {path} is no regular file. A retry reads it again, so save it to a file first."
+            f"The input {path} is not a regular file. Save it to a file first, because retries read it again."
         )
 
 
@@ -79,7 +79,7 @@ def cut(files: Iterable[Path], split_bytes: int) -> list[Split]:
             splits.append(split)
             if len(splits) > MAX_SPLITS:
                 raise InvalidRequestError(
-                    f"The input has more than {MAX_SPLITS:,} splits. Raise -split-size, or join small files."
+                    f"The input has more than {MAX_SPLITS:,} splits. Increase -split-size, or combine small files."
                 )
     return splits
 
@@ -110,7 +110,7 @@ def read(split: Split) -> Iterator[bytes]:
         if split.path.stat().st_mtime_ns != split.modified_ns:
             raise ValueError("it changed during the run. Use a copy")
     except (OSError, EOFError, ValueError, zlib.error, lzma.LZMAError) as cause:
-        raise InvalidRequestError(f"The input {split.path} cannot be read: {cause}.") from cause
+        raise InvalidRequestError(f"Cannot read the input {split.path}: {cause}.") from cause
 
 
 def _chunks(split: Split) -> Iterator[bytes]:
@@ -128,5 +128,5 @@ def _start_of_text(chunk: bytes) -> bytes:
         if chunk.startswith(signature):
             raise ValueError(reason)
     if chunk[:64].count(0) >= 24:
-        raise ValueError("it is binary, or UTF-16 without a mark. Convert it to UTF-8")
+        raise ValueError("it is binary, or UTF-16 without a BOM. Convert it to UTF-8")
     return chunk.removeprefix(codecs.BOM_UTF8)

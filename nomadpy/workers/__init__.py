@@ -1,1 +1,1 @@
-"""Processes with limits of time and memory, for programs that users write: templates and policies."""
+"""Worker processes with time and memory limits, for user-supplied templates and policies."""

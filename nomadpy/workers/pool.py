@@ -1,4 +1,4 @@
-"""Ask processes that are started when they are needed and end when they are idle. Their side is serving.py."""
+"""A pool of worker processes that start on demand and exit when idle. The worker side is in serving.py."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ R = TypeVar("R")
 
 
 class WorkerStartError(Exception):
-    """No process could be started; the request is not the cause."""
+    """A worker could not be started. The request is not the cause."""
 
 
 class WorkerEndedError(Exception):
-    """A new process ended while it worked on the request."""
+    """A fresh worker exited while handling the request."""
 
 
 class WorkerPool(Generic[R]):
-    """Up to `processes` that run one module."""
+    """Up to `processes` workers that run the same module."""
 
     def __init__(
         self,
@@ -112,7 +112,7 @@ class _Worker:
         await pipe.drain()
         size = int.from_bytes(await answers.readexactly(4), "big")
         if size > max_bytes:
-            raise EOFError("too long an answer")
+            raise EOFError("the response is too large")
         return await answers.readexactly(size)
 
     def stay(self) -> None:
@@ -131,7 +131,7 @@ class _Worker:
         self._leaving = asyncio.get_running_loop().call_later(idle_s, leave)
 
     def kill(self) -> None:
-        """End at once."""
+        """Kill the process immediately."""
         self.stay()
         with contextlib.suppress(ProcessLookupError):
             self._process.kill()

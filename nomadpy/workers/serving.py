@@ -1,6 +1,6 @@
-"""The loop of a worker process: read requests on standard input, and answer on standard output.
+"""A worker's main loop: read requests from stdin and write responses to stdout.
 
-Each message is its length in four bytes and then msgpack. The first answer is empty, and says that the process is ready.
+Each message is a four-byte length followed by MessagePack. An initial empty response signals that the worker is ready.
 """
 
 from __future__ import annotations

@@ -81,7 +81,7 @@ async def test_without_access_control_a_task_may_no_more_than_a_client_without_c
         await sockets.open(str(tmp_path), "api.sock")
         status, text = await ask(tmp_path)
         assert status == 403
-        assert "only with access control" in text
+        assert "only if ACLs are enabled" in text
 
 
 async def test_a_link_that_replaces_the_new_socket_does_not_open_a_file_of_the_host(

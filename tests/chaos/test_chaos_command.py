@@ -96,7 +96,7 @@ def test_a_run_tells_what_each_fault_did_and_leaves_the_service_well(
     assert (calm["Fault"], calm["Failed"]) == ("", 0)
     assert calm["Requests"] > 40
     # A start command that fails is undone as well.
-    assert broken["Trouble"] == "the start command ended with exit code 3: no such thing"
+    assert broken["Trouble"] == "the start command failed with exit code 3: no such thing"
     assert (tmp_path / "undone").exists()
     assert not service.is_paused()
     page = report.read_text(encoding="utf-8")
@@ -113,7 +113,7 @@ def test_too_many_errors_end_the_run_and_undo_the_fault(
     assert main(command) == 1
     out, err = capfd.readouterr()
     assert "Aborted: errors > 20 %: " in out
-    assert "pause is undone" in err
+    assert "pause was undone" in err
     assert not service.is_paused()
 
 
@@ -137,21 +137,21 @@ def test_the_fault_is_undone_when_a_process_is_killed(
         assert tool.wait(30) == (-signal.SIGKILL if killed == "tool" else 3)
         until(lambda: not Path(f"/proc/{keeper}/cmdline").exists(), "the keeper to end")
     text = (tmp_path / "said").read_text()
-    assert "pause is undone" in text, text
+    assert "pause was undone" in text, text
 
 
 @pytest.mark.parametrize(
     ("options", "why"),
     [
         ([], "Specify a URL to probe"),
-        (["-probe", "ftp://x/"], "is no URL such as http://"),
+        (["-probe", "ftp://x/"], "is not a valid URL; use one such as http://"),
         (["-probe", "URL", "-rate", "nan"], '-rate must be a number from 0.01 to 1000, not "nan"'),
         (["-probe", "URL", "-rate", "1000", "-timeout", "1m"], "60000 requests could be in flight"),
         (["-probe", "URL", "-rate", "1000", "-time-limit", "24h"], "the limit is 500000"),
         (["-probe", "URL", "-expect", "ok"], "must be a list of status codes"),
         (["-probe", "URL", "-fault-start", "kill it"], "has no name"),
         (["-probe", "URL", "-fault-stop", "a: true"], "a has no matching -fault-start"),
-        (["-probe", "URL", "-schedule", "a@1s"], "there is no fault 'a'; there are: none"),
+        (["-probe", "URL", "-schedule", "a@1s"], "unknown fault 'a'; choose from: none"),
         (
             ["-probe", "URL", "-fault-start", "a: true", "-schedule", "a@1s", "-time-limit", "2s"],
             "ends at 6s",
@@ -161,7 +161,7 @@ def test_the_fault_is_undone_when_a_process_is_killed(
             "-time-limit is too short",
         ),
         (["-probe", "URL", "-report", "no/such/folder/r.html"], "Cannot write -report"),
-        (["-probe", "URL", "-abort-if", "errors"], "is no condition"),
+        (["-probe", "URL", "-abort-if", "errors"], "is not a valid condition"),
         (["-probe", "URLmissing?token=secret"], "missing?...: status 503 before any fault"),
     ],
 )

@@ -193,7 +193,7 @@ def test_the_clock_is_wrong_until_the_timer_ends_the_fault(tmp_path: Path) -> No
 
 def test_a_fault_does_not_begin_after_its_caller_has_given_up(tmp_path: Path) -> None:
     with (
-        pytest.raises(InvalidRequestError, match="seconds to begin"),
+        pytest.raises(InvalidRequestError, match="did not start within"),
         fault(tmp_path, "partition", begin_s=0),
     ):
         pass
@@ -210,7 +210,7 @@ def test_no_rule_stays_when_iptables_is_too_slow(
     slow.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     with (
-        pytest.raises(InvalidRequestError, match="seconds to begin"),
+        pytest.raises(InvalidRequestError, match="did not start within"),
         fault(tmp_path, "packet-slow", 1, begin_s=9),
     ):
         pass

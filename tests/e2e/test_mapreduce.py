@@ -107,8 +107,8 @@ def test_isolated_workers_run_a_shipped_script_with_the_documented_rights(run: C
 @pytest.mark.rotating(4)
 def test_a_failing_program_ends_the_run_with_its_own_message(run: Command) -> None:
     log = run.start(*RAW, "-attempts=2", "-mapper", r"printf 'bad \033[2J' >&2; exit 3").failure()
-    assert "map 0 has no attempt left: m_000000_1 (in) on client-" in log
-    assert "the mapper ended with exit code 3\n  bad \\u001b[2J" in log
+    assert "map 0 has no attempts left: m_000000_1 (in) on client-" in log
+    assert "the mapper failed with exit code 3\n  bad \\u001b[2J" in log
 
 
 @pytest.mark.rotating(4)
@@ -133,7 +133,7 @@ def test_a_task_of_another_job_gets_no_map_output(run: Command, cluster: RealClu
     script = f"{ask}; {ask} -cert $NOMAD_TASK_CERT_FILE -key $NOMAD_TASK_KEY_FILE; echo end"
     cluster.any_api.put("/v1/jobs", {"Job": job("other", group(shell(script)), kind="batch")})
     assert cluster.wait_log(*cluster.wait_allocs("other", "complete", 1), "end") == "end\n"
-    log = cluster.wait_log(worker, "not that of a worker of this job", task="worker", kind="stderr")
+    log = cluster.wait_log(worker, "does not belong to a worker of this job", task="worker", kind="stderr")
     assert "PEER_DID_NOT_RETURN_A_CERTIFICATE" in log
     run.process.terminate()
     assert "interrupted" in run.failure()
@@ -163,7 +163,7 @@ def test_a_silent_program_is_tried_again_and_one_that_reports_may_go_on(run: Com
         for n in 1 2 3 4 5 6 7 8; do echo reporter:status:busy >&2; sleep 0.5; done
         printf $mapreduce_map_input_file"""
     run.start(*RAW, "-timeout=2s", "-reducer=NONE", "-mapper", mapper).counters()
-    assert "the mapper read, wrote and reported nothing for 2 s" in run.log
+    assert "the mapper made no progress for 2 s" in run.log
     assert run.parts() == ["in\n"]
 
 
@@ -177,7 +177,7 @@ def test_workers_end_by_themselves_when_the_command_is_killed(run: Command) -> N
     run.start("-reducer", "sleep 600").wait_for("map 1/1")
     run.process.kill()
     (worker,) = run.cluster.wait_allocs(run.job_id, "complete", 1, seconds=200)
-    assert "no coordinator" in run.cluster.logs(worker, task="worker", kind="stderr")
+    assert "no contact with the coordinator" in run.cluster.logs(worker, task="worker", kind="stderr")
 
 
 @pytest.mark.long

@@ -55,8 +55,8 @@ def test_a_list_in_the_order_of_time_is_valid() -> None:
     ("found", "reason"),
     [
         ([1, 3], "2 was acknowledged and is lost"),
-        ([1, 2, 2, 3], "2 is there twice"),
-        ([1, 3, 2], "acknowledged before it was asked for"),
+        ([1, 2, 2, 3], "2 appears twice"),
+        ([1, 3, 2], "acknowledged before it was appended"),
         ([1, 2, 3, 4], "4 was never appended"),
     ],
 )
@@ -138,7 +138,7 @@ def test_a_job_is_there_from_its_acknowledgement_to_its_removal() -> None:
 @pytest.mark.parametrize(
     ("reads", "reason"),
     [
-        ([(6, [])], "was there and is lost"),
+        ([(6, [])], "was present and is lost"),
         ([(6, [1]), (30, [1])], "came back"),
         ([(6, [1, 5])], "never added"),
     ],

@@ -126,7 +126,7 @@ def test_a_lock_that_nobody_can_hold_is_not_refused() -> None:
     assert judge(acquire(1, 0, "a", 5), refused(2, 13_500)).valid is True
     result = judge(acquire(1, 0, "a", 5), refused(2, 14_500))
     assert result.valid is False
-    assert "every lease was over" in result.summary
+    assert "every lease had expired" in result.summary
 
 
 def test_a_fault_may_prolong_a_lease_and_an_unknown_acquisition_may_be_one() -> None:
@@ -172,10 +172,10 @@ def test_a_query_that_nothing_woke_is_valid_and_tells_nothing() -> None:
     ("part", "reason"),
     [
         (wait(40, 120, 5, 4, 4, 1), "went back from 5 to 4"),
-        (wait(40, 120, 5, 5, 5, 1), "known already"),
+        (wait(40, 120, 5, 5, 5, 1), "without a newer index"),
         (wait(40, 120, 5, 7, 8, 2), "older than the body"),
         (wait(200, 220, 4, 5, 5, 1), "older than what was known"),
-        (wait(200, 220, 5, 7, 7, 9), "not what was written"),
+        (wait(200, 220, 5, 7, 7, 9), "does not match what was written"),
         (wait(40, 4_110, 5, 7, 7, 2), "slept through"),
     ],
 )

@@ -87,7 +87,7 @@ def test_a_refusal_must_show_another_version_than_demanded() -> None:
     assert check_register(history(first, refused(2, 2, 3, 5, 10, "a"))).valid
     result = check_register(history(first, refused(2, 2, 3, 10, 10, "a")))
     assert result.valid is False
-    assert "refused although" in result.summary
+    assert "rejected although" in result.summary
 
 
 def test_a_refusal_that_shows_an_old_value_is_a_stale_read() -> None:

@@ -115,7 +115,7 @@ def test_a_server_that_answers_reads_without_asking_the_leader_is_found_out(kit:
     done = kit.run("--mutation", "stale-reads", "--time-limit", "20", "--liveness", "2")
     assert done.returncode == 1, done.stdout
     assert kit.results()["register"] is False
-    assert "was the answer to a request that began after" in done.stdout
+    assert "was returned to a request that began after" in done.stdout
     assert "BROKEN ON PURPOSE" in (kit.store / "latest" / "server-1.log").read_text()
     assert "About these moments" in (kit.store / "latest" / "report.html").read_text()
 

@@ -61,7 +61,7 @@ def test_input_that_would_be_misread_is_refused_with_the_cause(tmp_path: Path) -
     for name, data, cause in [
         ("a", TEXT.encode("utf-16"), "UTF-16"),
         ("a", TEXT.encode("utf-16-le"), "UTF-16"),
-        ("a", gzip.compress(b"x"), "End its name with .gz"),
+        ("a", gzip.compress(b"x"), "Add .gz to its name"),
         ("a.gz", gzip.compress(TEXT.encode())[:-9], "ended before"),
     ]:
         with pytest.raises(InvalidRequestError, match=cause):
@@ -142,8 +142,8 @@ def test_the_workers_program_needs_only_the_standard_library() -> None:
     ("flags", "message"),
     [
         ("-output in", "already exists"),
-        ("-input absent", "matches no file"),
-        ("-input /dev/null", "no regular file"),
+        ("-input absent", "does not match any local file"),
+        ("-input /dev/null", "not a regular file"),
         ("-file dos.sh", "CRLF"),
         ("-workers 0", "use a value from 1 to 40"),
         ("-split-size lots", "such as 64MiB"),

@@ -24,7 +24,7 @@ def test_a_retry_goes_to_another_node_and_the_fourth_failure_ends_the_run() -> N
         (attempt,) = schedule.assign(0)
         assert attempt.worker.node == node
         schedule.failed(attempt, "exit code 3")
-    with pytest.raises(DefiniteError, match="map 0 has no attempt left: exit code 3"):
+    with pytest.raises(DefiniteError, match="map 0 has no attempts left: exit code 3"):
         schedule.failed(*schedule.assign(0), "exit code 3")
 
 

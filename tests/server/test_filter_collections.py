@@ -153,7 +153,7 @@ def test_a_list_pauses_after_some_short_matches() -> None:
 def test_regular_expressions_beyond_their_limits_are_refused_before_they_run() -> None:
     with pytest.raises(InvalidRequestError, match="1,000,000,000 steps"):
         parse(r"Meta.text matches `\pL{17}`")(Job(meta={"text": "a" * 100_000}))
-    with pytest.raises(InvalidRequestError, match="instructions together"):
+    with pytest.raises(InvalidRequestError, match="instructions in total"):
         parse(" or ".join(rf"ID matches `\pL{{30}}{number}`" for number in range(100)))
 
 

@@ -1,1 +1,1 @@
-"""The routes of the API, by subject. api/app.py joins their `ROUTES`."""
+"""The API's routes, by subject. api/app.py collects each module's `ROUTES`."""

@@ -1,4 +1,4 @@
-"""/v1/acl/: policies, tokens and roles. Without access control the servers answer each of them with 400."""
+"""/v1/acl/: policies, tokens and roles. These routes return 400 if ACLs are disabled."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""/v1/agent/*: this node itself, and its view of the members."""
+"""/v1/agent/*: the local agent and its view of the cluster's members."""
 
 from __future__ import annotations
 
@@ -106,12 +106,12 @@ async def force_leave(api: Api, request: Request) -> Reply:
 
 def _needs_client(api: Api) -> None:
     if not api.local.node_id:
-        raise UnsupportedError("Invalid method: this agent runs no client")
+        raise UnsupportedError("Invalid method: this agent is not a client")
 
 
 def _needs_server(api: Api) -> None:
     if not api.local.is_server:
-        raise UnsupportedError("Invalid method: this agent runs no server")
+        raise UnsupportedError("Invalid method: this agent is not a server")
 
 
 ROUTES = [

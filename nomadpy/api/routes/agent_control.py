@@ -1,4 +1,4 @@
-"""/v1/agent/schedulers, /v1/agent/keyring/* and /v1/agent/reload: what an operator changes on one agent."""
+"""/v1/agent/schedulers, /v1/agent/keyring/* and /v1/agent/reload: runtime changes to one agent."""
 
 from __future__ import annotations
 
@@ -53,8 +53,8 @@ async def gossip_keyring(api: Api, request: Request) -> Reply:
     servers = await api.caller.call(status.PEERS, calls.Read())
     count = len(msgspec.json.decode(servers.body, type=list[str]))
     raise DefiniteError(
-        f"{count}/{count} nodes reported failure: there is no gossip, and so no key for it; the tls block encrypts what "
-        "servers and agents send each other"
+        f"{count}/{count} nodes reported failure: there is no gossip keyring, because agents use mutual TLS "
+        "instead of gossip"
     )
 
 

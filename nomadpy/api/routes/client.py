@@ -1,4 +1,4 @@
-"""/v1/client/*: what one node answers about itself and its allocations; the Caller finds the node."""
+"""/v1/client/*: requests about one client and its allocations. The Caller routes them to that client."""
 
 from __future__ import annotations
 
@@ -220,9 +220,7 @@ def node_id_of(api: Api, request: Request) -> str:
     """The node that is asked about: the query's, else this node itself."""
     node_id = request.query.get("node_id") or api.local.node_id
     if not node_id:
-        raise InvalidRequestError(
-            "this agent runs no client; say which node is meant with ?node_id="
-        )
+        raise InvalidRequestError("this agent is not a client; select a node with ?node_id=")
     return node_id
 
 

@@ -1,7 +1,4 @@
-"""/v1/plugins, /v1/plugin/csi, /v1/volume/csi, /v1/volumes/external and /v1/volumes/snapshot: storage plugins.
-
-This version has none: lists are empty, and writes are refused with what to use instead.
-"""
+"""The CSI routes. CSI is not supported, so lists are empty and writes are rejected with an alternative."""
 
 from __future__ import annotations
 

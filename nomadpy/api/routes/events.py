@@ -1,4 +1,4 @@
-"""/v1/event/stream: what changes in the cluster, as lines of JSON, or as server-sent events for who asks for them."""
+"""/v1/event/stream: cluster events as JSON lines or server-sent events."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
                     chunk = await opened.receive()
         except (ConnectionLostError, UnreachableError) as error:
             # No answer, but the end of one: the client comes back, and may meet another server.
-            log.debug("event stream broke", error=error.message)
+            log.debug("event stream failed", error=error.message)
         except NomadError as error:
             text = error.message.replace("\n", " ").encode("utf-8", "replace")
             if server_sent:
@@ -84,7 +84,7 @@ async def _until_shutdown(api: Api) -> AsyncIterator[None]:
 
 
 class ServerSent:
-    """Puts lines of JSON into the form of server-sent events: the index is the id, and a heartbeat a comment."""
+    """Converts JSON lines to server-sent events. The index becomes the event ID, and heartbeats become comments."""
 
     def __init__(self) -> None:
         self._within_line = False

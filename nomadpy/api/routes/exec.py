@@ -1,8 +1,8 @@
-"""The websockets of /v1/client/allocation/:id/exec and /v1/job/:id/action, bridged to the ClientAlloc.Exec stream.
+"""Bridge the WebSockets of /v1/client/allocation/:id/exec and /v1/job/:id/action to the ClientAlloc.Exec stream.
 
-In:      text frames of the browser or CLI: {"stdin": ...}, {"tty_size": ...}, {} as a sign of life.
-Out:     the node's frames: {"stdout": ...}, {"stderr": ...}, {"exited": true, "result": {"exit_code": 0}}.
-Errors before the upgrade are HTTP answers; later ones are close frames, 1011 for a 500 and 1008 for the rest.
+The caller sends {"stdin": ...}, {"tty_size": ...} and {} as a keepalive. It receives {"stdout": ...}, {"stderr": ...} and
+finally {"exited": true, "result": {"exit_code": 0}}. Errors before the upgrade are HTTP responses. Later ones are close frames,
+with code 1011 for a 500 and 1008 otherwise.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ async def _run(api: Api, request: web.Request, start: calls.ExecStart) -> web.St
     # aiohttp's heartbeat would also end a session whose pongs wait behind input that the command has not read yet.
     socket = web.WebSocketResponse(receive_timeout=_SILENT_PINGS * PING_S, max_msg_size=MEBIBYTE)
     if not socket.can_prepare(request).ok:
-        raise InvalidRequestError("this route is a websocket; send an upgrade request")
+        raise InvalidRequestError("this route requires a WebSocket upgrade request")
     await socket.prepare(request)
     try:
         token = await _handshake_token(socket) if handshake else token_of(request)
@@ -112,7 +112,7 @@ async def _bridge(socket: web.WebSocketResponse, stream: Stream) -> None:
         try:
             await to_node()
         except TimeoutError:
-            failure.append(InvalidRequestError("the client did not answer a ping"))
+            failure.append(InvalidRequestError("the client did not respond to a ping"))
 
     async def to_node() -> None:
         try:
@@ -135,8 +135,7 @@ async def _bridge(socket: web.WebSocketResponse, stream: Stream) -> None:
             group.create_task(from_client(), name="exec-to-node"),
             group.create_task(ping(), name="exec-ping"),
         }
-        # Whichever side ends first ends the session: a node that has finished has nothing more to hear, and
-        # without a client the process must be told at once.
+        # The session ends as soon as either side does. If the caller disconnects, the process must be notified immediately.
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         for end in ends:
             end.cancel()
@@ -150,7 +149,7 @@ async def _handshake_token(socket: web.WebSocketResponse) -> str:
         async with asyncio.timeout(HANDSHAKE_S):
             hello = msgspec.json.decode(await socket.receive_str(), type=_Handshake)
     except TimeoutError as cause:
-        raise InvalidRequestError("no handshake message came") from cause
+        raise InvalidRequestError("no handshake message was received") from cause
     except (TypeError, msgspec.MsgspecError) as cause:
         raise InvalidRequestError("the first message must be the handshake") from cause
     if hello.version != 1:

@@ -1,4 +1,4 @@
-"""/v1/agent/fault: have a node break itself for a time, to see how the others and its tasks stand it."""
+"""/v1/agent/fault: inject a temporary fault into an agent."""
 
 from __future__ import annotations
 

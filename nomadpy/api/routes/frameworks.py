@@ -92,7 +92,7 @@ def _stream(method: StreamMethod[calls.Read]) -> StreamHandler:
                     chunk = await opened.receive()
             except (NomadError, ConnectionError) as error:
                 # The client subscribes again, and then gets the status of an error that lasts.
-                log.debug("framework stream broke", error=str(error))
+                log.debug("framework stream failed", error=str(error))
         # aiohttp ends the body, and expects a client that has left after an ERROR event.
         return response
 

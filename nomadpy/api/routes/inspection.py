@@ -1,4 +1,4 @@
-"""/v1/agent/host, /v1/agent/pprof/* and /debug/pprof/*: a look into the process of this node or another."""
+"""/v1/agent/host, /v1/agent/pprof/* and /debug/pprof/*: debug information about any agent."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _PROFILES = ("cmdline", "goroutine")
 
 
 async def host(api: Api, request: Request) -> Reply:
-    """GET /v1/agent/host?server_id= or ?node_id=: the machine that an agent runs on."""
+    """GET /v1/agent/host?server_id= or ?node_id=: describe an agent's host."""
     node_id, server_id = target_of(
         api, request, both="Can only forward to either client node or server"
     )

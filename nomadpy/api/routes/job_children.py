@@ -1,4 +1,4 @@
-"""Launch the jobs that a parameterized or periodic one stands for, below /v1/job/:id/."""
+"""Routes under /v1/job/:id/ that launch the children of parameterized and periodic jobs."""
 
 from __future__ import annotations
 

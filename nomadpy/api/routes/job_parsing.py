@@ -1,4 +1,4 @@
-"""/v1/jobs/parse: a job file in HCL to the API's JSON."""
+"""/v1/jobs/parse: convert an HCL job file to JSON."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _FILE = "input.hcl"
 
 
 async def parse(api: Api, request: Request) -> Reply:
-    """PUT or POST /v1/jobs/parse. The work is bounded (nomadpy/hcl/budget.py), and done beside the event loop."""
+    """PUT or POST /v1/jobs/parse. Parsing runs in a worker thread, within the limits of nomadpy/hcl/budget.py."""
     namespace = request.query.get("namespace") or DEFAULT_NAMESPACE
     await require(api, request, "namespace:parse-job", "namespace:submit-job", place=namespace)
     body = await body_of(api, request, bodies.JobsParseRequest)

@@ -27,7 +27,9 @@ async def write_policy(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/sentinel/policy/:name."""
     policy = await body_of(api, request, SentinelPolicy)
     if policy.name != request.match_info["name"]:
-        raise InvalidRequestError("the Name in the body must be the name in the path")
+        raise InvalidRequestError(
+            "the Name in the request body does not match the name in the path"
+        )
     call = calls.JobPolicyWrite(policy=policy, options=write_options(api, request))
     return await write_response(request, await api.caller.call(job_policies.UPSERT, call))
 

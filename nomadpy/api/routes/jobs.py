@@ -1,7 +1,7 @@
-"""/v1/jobs, /v1/job/:id and /v1/validate/job; the parser of job files is in job_parsing.py.
+"""/v1/jobs, /v1/job/:id and /v1/validate/job.
 
-A job id may contain `/`, raw or as %2F, so everything below /v1/job/ is one route, and the last words of the path
-say what is meant. Only slashes that were sent as such separate: `shop%2Fplan` is an id, `shop/plan` is the plan of `shop`.
+A job ID can contain `/`, so everything under /v1/job/ is one route, and the last path segments select the operation. Only
+unencoded slashes separate segments: `shop%2Fplan` is a job ID, and `shop/plan` is the plan operation on `shop`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""/v1/cluster/: the authority of the nodes' certificates, join tokens, and machines that join."""
+"""/v1/cluster/: the cluster CA, join tokens and joining hosts."""
 
 from __future__ import annotations
 

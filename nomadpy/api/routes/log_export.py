@@ -1,4 +1,4 @@
-"""/v1/agent/monitor/export: the log file of this node or another."""
+"""/v1/agent/monitor/export: download an agent's log file."""
 
 from __future__ import annotations
 
@@ -21,12 +21,15 @@ async def export(api: Api, request: web.Request) -> web.StreamResponse:
     node_id, server_id = target_of(api, request)
     if query.get("service_name"):
         raise UnsupportedError(
-            "the journal is not read by the agent: use journalctl on its machine, or log_file and on_disk=true"
+            "the agent cannot export the systemd journal; run journalctl on its host, or set log_file and use "
+            "on_disk=true"
         )
     if not go_bool(query.get("on_disk", ""), "on_disk"):
-        raise InvalidRequestError("on_disk=true or a service_name must be given")
+        raise InvalidRequestError("either on_disk=true or service_name is required")
     if go_bool(query.get("follow", ""), "follow"):
-        raise InvalidRequestError("the file is not followed: use /v1/agent/monitor")
+        raise InvalidRequestError(
+            "an exported log cannot be followed; use /v1/agent/monitor instead"
+        )
     plain = go_bool(query.get("plain", ""), "plain")
     asked = LogExport(node_id=node_id, server_id=server_id, plain=plain, token=token_of(request))
     method = inspection.NODE_LOG if node_id else inspection.LOG

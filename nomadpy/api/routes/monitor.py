@@ -1,4 +1,4 @@
-"""/v1/agent/monitor: the log of this node or another, until the client goes."""
+"""/v1/agent/monitor: stream an agent's log until the caller disconnects."""
 
 from __future__ import annotations
 

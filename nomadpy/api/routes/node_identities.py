@@ -1,4 +1,4 @@
-"""Signed identities of nodes, and tokens for nodes that are to join."""
+"""Routes for node identities and introduction tokens."""
 
 from __future__ import annotations
 

@@ -52,7 +52,7 @@ def _one_server(request: Request) -> dict[str, str]:
     if len(ids) + len(addresses) == 0:
         raise InvalidRequestError("Must specify the peer's ID or its address")
     if len(ids) + len(addresses) > 1:
-        raise InvalidRequestError("The peer's ID or its address must be given once, not both")
+        raise InvalidRequestError("Specify either the peer's ID or its address, not both")
     if not (ids or addresses)[0]:
         raise InvalidRequestError("The peer's ID or address must not be empty")
     return {"id": ids[0]} if ids else {"address": addresses[0]}

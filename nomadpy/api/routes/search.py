@@ -1,4 +1,4 @@
-"""/v1/search, ids by prefix, and /v1/search/fuzzy, names by a part."""
+"""/v1/search (ID prefixes) and /v1/search/fuzzy (name substrings)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""/v1/services and /v1/service/:name: where the services of jobs are reached."""
+"""/v1/services and /v1/service/:name: the service catalog."""
 
 from __future__ import annotations
 

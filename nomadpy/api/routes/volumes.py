@@ -1,4 +1,4 @@
-"""/v1/volumes and /v1/volume/host: dynamic host volumes, and the claims of sticky ones."""
+"""/v1/volumes and /v1/volume/host: dynamic host volumes and sticky volume claims."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Lists that only grow: nothing lost, nothing twice, nothing out of the order of time.
+"""Check append-only lists for lost, duplicated and reordered elements.
 
-The longest list that was read gives every element its place. A read of a shorter list must be its beginning. Appends and
-reads are then operations in a known order, and their times must allow it: what one read has seen, all later reads see.
+The longest list that was read defines each element's position, and every shorter read must be a prefix of it. That puts all
+appends and reads in a known order, which must be consistent with real time.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def check_append(history: History) -> Result:
     return Result(
         checker="append",
         valid=True,
-        summary=f"{appended} elements, none lost, none twice, in order; {reads} reads",
+        summary=f"{appended} elements, none lost, duplicated or reordered; {reads} reads",
         facts=facts,
     )
 
@@ -59,12 +59,12 @@ def _same_order(reads: list[Call], longest: Call, appends: dict[str, Call]) -> F
     places = {element: place for place, element in enumerate(order, 1)}
     if len(places) < len(order):
         twice = next(e for place, e in enumerate(order, 1) if places[e] != place)
-        return f"{twice} is there twice", [*_known(appends, twice), longest]
+        return f"{twice} appears twice", [*_known(appends, twice), longest]
     for element in order:
         call = appends.get(element)
         if call is None or call.done.type == "fail":
-            what = "was never appended" if call is None else "was refused"
-            return f"{element} {what} and is there", [*_known(appends, element), longest]
+            what = "was never appended" if call is None else "was rejected"
+            return f"{element} {what} but is present", [*_known(appends, element), longest]
     for read in reads:
         if read.done.value != longest.done.value[: len(read.done.value)]:
             return "two reads disagree about the order", [read, longest]
@@ -99,11 +99,11 @@ def _times(
         if later.invoke.f == "read":
             missing = earlier.done.value[len(later.done.value)]
             return f"{missing} was read before a later read that lacks it", involved
-        return f"{later.invoke.value} was read before it was asked for", involved
+        return f"{later.invoke.value} was read before it was appended", involved
     element = earlier.invoke.value
     if later.invoke.f == "append":
         return (
-            f"{later.invoke.value} stands before {element}, which was acknowledged before it was asked for",
+            f"{later.invoke.value} precedes {element}, which was acknowledged before it was appended",
             involved,
         )
     if places[str(element)] > seen:

@@ -1,12 +1,11 @@
-"""Blocking queries: the index never goes back, no change is slept through, and who is woken sees the change.
+"""Check that blocking queries never go backward and never miss a change.
 
-A query names the index that it has seen and waits for a larger one. Judged are its answers with the writes of the same key:
-- X-Nomad-Index never falls for one client at one node.
-- An answer before its time has an index above the one that was named.
-- A body has what was written under its version, and contains every write up to the index that comes with it.
-- What was acknowledged, or seen by any query, before a query began is in its body.
-- A query that waited to its end although a change was acknowledged long before slept through it. In a fault's time it
-  may: a node that is cut off hears of nothing.
+Each response is checked against the writes to the same key:
+- X-Nomad-Index never decreases for one client at one node.
+- A response that arrives before the timeout has a higher index than the one requested.
+- A body matches its version, and includes every write up to its index.
+- A body includes everything that was acknowledged or observed before the query began.
+- A query does not time out long after a change was acknowledged, except during a fault, when its node may be partitioned.
 """
 
 from __future__ import annotations
@@ -28,9 +27,9 @@ AFTERMATH_S = 6.0
 
 
 class Wait(msgspec.Struct, frozen=True, kw_only=True):
-    """What a `wait` asked for and got; the completion's value. index: named, 0 for at once. found: X-Nomad-Index.
+    """The result of a `wait`. `index` is the requested index (0 returns immediately), and `found` is X-Nomad-Index.
 
-    version, element: of the write whose body was answered; 0 and None when there was none.
+    `version` and `element` identify the write whose body was returned, and are 0 and None if there was none.
     """
 
     index: int
@@ -41,7 +40,7 @@ class Wait(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Writes:
-    """The writes of one key whose versions are known, in the order of their versions."""
+    """A key's writes with known versions, in version order."""
 
     def __init__(self, calls: list[Call]) -> None:
         done = [c for c in calls if c.done.type == "ok" and c.done.version]
@@ -83,7 +82,7 @@ def check_blocking(history: History) -> Result:
     return Result(
         checker="blocking",
         valid=True,
-        summary=f"{woken} of {waits} queries were woken, none slept through a change, none saw an old body",
+        summary=f"{woken} of {waits} queries were woken, and none missed a change or saw stale data",
         facts=facts,
     )
 
@@ -109,7 +108,7 @@ def _indexes(answered: list[Call]) -> Fault | None:
         got = _wait(call)
         early = (call.end_ns - call.start_ns) / S < got.wait_s
         if got.index and early and got.found <= got.index:
-            return "woken with an index that was known already", [call]
+            return "a query was woken without a newer index", [call]
         if got.found < got.version:
             return "the index is older than the body", [call]
     return None
@@ -125,14 +124,14 @@ def _bodies(writes: list[Call], answered: list[Call]) -> Fault | None:
     for version, element, call in found:
         known = versions.setdefault(version, (element, call))
         if known[0] != element:
-            return "the body is not what was written under its version", [known[1], call]
+            return "the body does not match what was written at its version", [known[1], call]
         other = elements.setdefault(element, (version, call))
         if other[0] != version:
             return f"{element} was written once and has two versions", [other[1], call]
         writer = writers.get(element)
         if writer is None or writer.done.type == "fail":
             refused = [writer] if writer is not None else []
-            return f"{element} was never written and is there", [*refused, call]
+            return f"{element} is present but was never written", [*refused, call]
     ordered = sorted(versions)
     for call in answered:
         got = _wait(call)
@@ -169,7 +168,7 @@ def _slept(answered: list[Call], writes: _Writes, calm: _Calm) -> Fault | None:
 
 
 class _Calm:
-    """When no fault was at work, nor the time after one, nor a change of leader."""
+    """The periods without a fault, a recovery or a leader change."""
 
     def __init__(self, history: History) -> None:
         after = int(AFTERMATH_S * S)

@@ -1,7 +1,7 @@
-"""A counter holds the sum of what was surely added, and of some of what may have been added.
+"""Check that a counter equals all acknowledged additions plus some subset of the indeterminate ones.
 
-An addition of unknown outcome happens once, later, or never. Where reads and additions have versions, their order is
-known: then the part of each sum that no acknowledged addition explains must be made of unknown ones.
+An indeterminate addition happens at most once, at any later time. If operations have versions, their order is known, and the
+part of each sum that acknowledged additions do not explain must consist of indeterminate ones.
 """
 
 from __future__ import annotations
@@ -38,7 +38,10 @@ def check_counter(history: History) -> Result:
     return Result(
         checker="counter",
         valid=True,
-        summary=f"{facts['final']} at the end: {facts['added']} added, {facts['perhaps']} perhaps; {len(reads)} reads in bounds",
+        summary=(
+            f"final value {facts['final']}: {facts['added']} acknowledged, {facts['perhaps']} indeterminate; "
+            f"{len(reads)} reads in bounds"
+        ),
         facts=facts,
     )
 
@@ -56,7 +59,7 @@ def _out_of_bounds(adds: list[Call], reads: list[Call]) -> Fault | None:
         if not low <= int(read.done.value) <= high:
             # The last addition that the read had to hold.
             last = certain[position - 1 : position] if position else []
-            reason = f"{read.done.value} was read where {low} to {high} are possible"
+            reason = f"{read.done.value} was read, but only {low} to {high} are possible"
             return reason, [*last, read]
     return None
 
@@ -97,16 +100,16 @@ def _explained(ended: list[Call], certain: list[Call], read: Call) -> Fault:
     sums = [int(c.done.value) + sum(int(a.invoke.value) for a in since(c)) for c in before]
     place = sums.index(max(sums))
     reason = (
-        f"{read.done.value} was read where an earlier read and later additions make {sums[place]}"
+        f"{read.done.value} was read, but an earlier read and later additions total {sums[place]}"
     )
     return reason, [before[place], *since(before[place]), read]
 
 
 class _Least:
-    """The least that a read may show now: for every earlier read its value and all that was surely added after it.
+    """The lower bound for a read: the maximum, over earlier reads, of their value plus all later acknowledged additions.
 
-    A tree over the reads by their ends. Each node has the sum of additions that count for the reads up to them, and the
-    highest value with the additions within the node.
+    This is a segment tree over the reads, ordered by completion time. Each node holds the sum of its additions and its highest
+    value.
     """
 
     def __init__(self, count: int) -> None:
@@ -155,7 +158,7 @@ def _times(certain: list[Call], reads: list[Call]) -> Fault | None:
     if wrong is None:
         return None
     earlier, later = (one.call for one in wrong)
-    reason = f"version {_version(later)} was the answer to a request that began after version {_version(earlier)} was known"
+    reason = f"version {_version(later)} was returned to a request that began after version {_version(earlier)} was known"
     return reason, [earlier, later]
 
 
@@ -164,7 +167,7 @@ def _sums(adds: list[Call], reads: list[Call]) -> Fault | None:
     certain = sorted((c for c in adds if c.done.type == "ok"), key=_version)
     for one, other in itertools.pairwise(certain):
         if _version(one) == _version(other):
-            return f"two additions made version {_version(one)}", [one, other]
+            return f"two additions produced version {_version(one)}", [one, other]
     versions = [_version(c) for c in certain]
     sums = [0, *accumulate(int(c.invoke.value) for c in certain)]
     unknown = [c for c in adds if c.done.type == "info"]
@@ -182,7 +185,7 @@ def _sums(adds: list[Call], reads: list[Call]) -> Fault | None:
             begun += 1
         rest = int(read.done.value) - sums[bisect.bisect_right(versions, _version(read))]
         if rest < before or not possible >> rest & 1 or not possible >> (rest - before) & 1:
-            reason = f"{read.done.value} was read at version {_version(read)}, and no additions make this sum"
+            reason = f"{read.done.value} was read at version {_version(read)}, but no combination of additions has this sum"
             return reason, [*([last] if last is not None else []), read]
         last, before = read, rest
     return None

@@ -1,13 +1,13 @@
-"""Locks are leases: one holder at a time while a lease surely runs, and the ModifyIndex fences whoever held it before.
+"""Check that a lock has one holder while its lease is certain, and that the ModifyIndex fences earlier holders.
 
-What surely holds, by the kit's own clock, which like the leader's never jumps:
-- From the answer to an acquisition until `ttl` after the last confirmed request was *sent* (the leader counts from later), or until
-  a release is sent, nobody else gets the lock, and the holder's renewals and writes are not refused.
-- After that it goes to somebody else only when `delay` is over as well, unless it was released.
-- Acquisitions, writes and releases have growing versions in the order of time. All that succeeds under a lock lies between
-  its token and the next one, so no older token is good for anything once a newer one exists. This needs no clock at all.
-- When nobody can hold it any more, it is not refused. A new leader gives every lease its full time again, so each change of
-  leader and each fault may prolong it.
+Measured on the checker's monotonic clock:
+- From an acquisition until `ttl` after the last confirmed request was sent, or until a release is sent, no one else gets the
+  lock, and the holder's renewals and writes succeed.
+- Unless it was released, it cannot be acquired again until `delay` has passed as well.
+- Versions increase over time. Everything that succeeds under a lock lies between its token and the next one. This rule needs no
+  clock.
+- Once every lease must have expired, an acquisition succeeds. A new leader restarts all leases, so leader changes and faults
+  extend them.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ CHANGES = ("acquire", "write", "release")
 
 
 class Lease(msgspec.Struct):
-    """One acquisition with what its holder did under its id. token: 0 when its outcome is unknown."""
+    """An acquisition and its holder's later operations. `token` is 0 if the outcome is unknown."""
 
     acquired: Call
     id: str
@@ -84,7 +84,7 @@ def check_lock(history: History, *, ttl_s: float, delay_s: float) -> Result:
     return Result(
         checker="lock",
         valid=True,
-        summary=f"{leases} leases, never two at one time; {writes} writes under them, none with an outdated token",
+        summary=f"{leases} leases, none overlapping; {writes} writes under them, none with a stale token",
         facts=facts,
     )
 
@@ -134,7 +134,7 @@ def _two_holders(leases: list[Lease], takes: list[Call], ttl: int, delay: int) -
                 confirmed = [acquired, *(c for c in lease.renewals if c.done.type == "ok")]
                 last = max(confirmed, key=lambda c: c.start_ns)
                 offending = [acquired] + ([last] if last is not acquired else [])
-                return "given to a second holder while a lease ran", [*offending, following]
+                return "granted to a second holder during a lease", [*offending, following]
         if following is None or acquired.end_ns < following.end_ns:
             following = acquired
     return None
@@ -146,17 +146,17 @@ def _fence(leases: list[Lease]) -> Fault | None:
         used = [c for c in (*lease.renewals, *lease.writes, *lease.releases) if c.done.type == "ok"]
         if later is not None:
             if lease.token == later.token:
-                return "two acquisitions have one token", [lease.acquired, later.acquired]
+                return "two acquisitions have the same token", [lease.acquired, later.acquired]
             if later.acquired.end_ns < lease.acquired.start_ns:
                 return "a later acquisition has a smaller token", [later.acquired, lease.acquired]
             for call in used:
                 if (call.done.version or 0) > later.token:
                     return (
-                        f"a {call.invoke.f} under token {lease.token} succeeded after token {later.token} had been given",
+                        f"a {call.invoke.f} under token {lease.token} succeeded after token {later.token} was issued",
                         [lease.acquired, later.acquired, call],
                     )
                 if call.start_ns > later.acquired.end_ns:
-                    return f"a {call.invoke.f} succeeded after somebody else had got the lock", [
+                    return f"a {call.invoke.f} succeeded after another client acquired the lock", [
                         lease.acquired,
                         later.acquired,
                         call,
@@ -182,12 +182,14 @@ def _order(calls: list[Call]) -> Fault | None:
     for call in changes:
         other = versions.setdefault(call.done.version or 0, call)
         if other is not call:
-            return f"two requests made version {call.done.version}", [other, call]
+            return f"two requests produced version {call.done.version}", [other, call]
     wrong = timeline.contradiction(timeline.change(c.done.version or 0, c) for c in changes)
     if wrong is None:
         return None
     earlier, later = (one.call for one in wrong)
-    reason = f"version {later.done.version} was made after version {earlier.done.version} was known"
+    reason = (
+        f"version {later.done.version} was created after version {earlier.done.version} was known"
+    )
     return reason, [earlier, later]
 
 
@@ -201,7 +203,7 @@ def _lost(leases: list[Lease], ttl: int) -> Fault | None:
                 and call.start_ns > lease.acquired.end_ns
                 and call.done.time < sure - TOLERANCE_NS
             ):
-                return "a holder was refused while its lease ran", [lease.acquired, call]
+                return "a holder's request was rejected during its lease", [lease.acquired, call]
     return None
 
 
@@ -213,7 +215,7 @@ def _outlived(leases: list[Lease]) -> Fault | None:
         ended = min(done, key=lambda c: c.end_ns)
         for call in (*lease.renewals, *lease.writes, *lease.releases):
             if call.done.type == "ok" and call.start_ns > ended.end_ns:
-                return "an id was good for something after its release", [
+                return "a lock ID was accepted after its release", [
                     lease.acquired,
                     ended,
                     call,
@@ -246,12 +248,15 @@ def _stuck(
         begun = bisect.bisect_left(starts, refused.done.time)
         if not begun or ends[begun - 1] <= refused.start_ns:
             before = [lease.acquired for lease in ordered[:begun][-1:]]
-            return "refused although every lease was over", [*before, refused]
+            return "an acquisition was rejected although every lease had expired", [
+                *before,
+                refused,
+            ]
     return None
 
 
 def _prolonged(lease: Lease, ttl: int, delay: int, disturbances: list[int]) -> int:
-    """The end of a lease when each disturbance before it may have begun it anew."""
+    """Return the latest end of a lease, given that each earlier disruption may have restarted it."""
     end = lease.perhaps_until_ns(ttl, delay)
     if any(c.done.type == "ok" for c in lease.releases):
         return end

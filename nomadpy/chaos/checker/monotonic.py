@@ -1,7 +1,6 @@
-"""Reads at one node never see a key go back to an older version, also when they are stale.
+"""Check that reads from one node never return an older version of a key, even if they are stale reads.
 
-A node answers from what it has applied, and that only grows, whoever asks. A node that was killed and started again may be
-behind at first, so a restart of the node begins anew.
+A node's applied state only moves forward. A restarted node may initially be behind, so a restart resets the check.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Registers with check-and-set: linearizable per key, with the ModifyIndex as part of what is checked.
+"""Check that check-and-set registers are linearizable per key, including their ModifyIndex.
 
-Every answer has the version that it saw or made, so the order of all operations is known. It remains to check that each
-version has one value and one writer, that writes follow the versions they demanded, and that the times allow this order.
-Written values are unique. A write of unknown outcome happened if somebody saw its value, at the version that was seen.
-A refused check-and-set is a read: it tells what was there instead, at another version than demanded.
+Every response includes a version, so the order of operations is known. The checker verifies that each version has one value and
+one writer, that each write directly follows the version it required, and that the order is consistent with real time. Written
+values are unique, so an indeterminate write happened if its value was read. A failed check-and-set counts as a read of the
+value that it found.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ NOTHING = "null"
 
 
 class Operation(msgspec.Struct, frozen=True):
-    """expected None: a read of (version, value); else a write of it where the version was `expected`."""
+    """A read of (version, value) if `expected` is None. Otherwise, a write that required the version `expected`."""
 
     expected: int | None
     version: int
@@ -99,9 +99,9 @@ def _refused_wrongly(calls: list[Call]) -> Fault | None:
         done = call.done
         if call.invoke.f == "cas" and done.type == "fail" and done.version is not None:
             if done.version == (call.invoke.cas or 0):
-                return "a write was refused although its version was the current one", [call]
+                return "a write was rejected although its version was current", [call]
             if text(done.value) == text(call.invoke.value):
-                return "a write was refused and its value is there", [call]
+                return "a write was rejected but its value is present", [call]
     return None
 
 
@@ -128,7 +128,7 @@ def _versions(found: list[Operation]) -> Fault | None:
         if op.expected != previous:
             between = [writers[previous].call] if previous in writers else []
             return (
-                f"a write that demanded version {op.expected} was accepted at version {previous}",
+                f"a write that required version {op.expected} was accepted at version {previous}",
                 [*between, op.call],
             )
         previous = version
@@ -149,5 +149,5 @@ def _times(found: list[Operation]) -> Fault | None:
     new, old = earlier.position // 2, later.position // 2
     if new == old:
         return "a value was read before it was written", [earlier.call, later.call]
-    reason = f"version {old} was the answer to a request that began after version {new} was known"
+    reason = f"version {old} was returned to a request that began after version {new} was known"
     return reason, [earlier.call, later.call]

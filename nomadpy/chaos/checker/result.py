@@ -15,9 +15,9 @@ Fault = tuple[str, list[Call]]
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """valid: None when it could not be decided. offending: the fewest operations that show the fault, as text.
+    """A verdict. `valid` is None if it is undecided, and `offending` lists a minimal set of violating operations.
 
-    moments: when they were, in nanoseconds, for the pictures. facts: figures.
+    `moments` are their times in nanoseconds, for the charts, and `facts` are statistics.
     """
 
     checker: str

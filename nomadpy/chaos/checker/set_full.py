@@ -1,8 +1,8 @@
-"""A set whose elements are added and taken out once: none lost, none that comes back.
+"""Check that a set never loses an element or resurrects a removed one.
 
-An element is surely there from its acknowledgement, or from the first read that has it, until its removal begins. It is
-gone for good after an acknowledged removal, and after the first read that lacks it again. Elements that nobody takes out
-also order the reads: of two reads, one has all of them that the other has.
+An element must be present from its acknowledgment or first read until its removal begins. It must stay absent after an
+acknowledged removal, or after a read has seen it gone. Elements that are never removed also order the reads: one of any two
+reads must contain all of the other's.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def check_set(history: History) -> Result:
     return Result(
         checker="set",
         valid=True,
-        summary=f"{added} added, {len(removes)} taken out, none lost, none came back; {len(reads)} reads",
+        summary=f"{added} added, {len(removes)} removed, none lost or resurrected; {len(reads)} reads",
         facts=facts,
     )
 
@@ -63,10 +63,10 @@ def _collect(
         for element in map(str, read.done.value):
             add = adds.get(element)
             if add is None or add.done.type == "fail":
-                what = "was never added" if add is None else "was refused"
-                return f"{element} {what} and is there", [*([add] if add else []), read]
+                what = "was never added" if add is None else "was rejected"
+                return f"{element} {what} but is present", [*([add] if add else []), read]
             if having[element][-1:] == [place]:
-                return f"{element} is there twice", [add, read]
+                return f"{element} appears twice", [add, read]
             having[element].append(place)
     return None
 
@@ -85,14 +85,14 @@ def _life(
         return f"{element} was read before it was added", [first, add]
     last = reads[places[-1]] if places else None
     if remove is not None and last is not None and remove.end_ns < last.start_ns:
-        return f"{element} came back after it was taken out", [remove, last]
+        return f"{element} came back after it was removed", [remove, last]
     since = min((c for c in (add, first) if c is not None), key=lambda c: c.end_ns)
     gone: Call | None = None
     for read in _missing(places, bisect.bisect_right(starts, since.end_ns), reads):
         if gone is not None and read.start_ns > gone.end_ns:
             break
         if remove is None or read.end_ns < remove.start_ns:
-            return f"{element} was there and is lost", [since, read]
+            return f"{element} was present and is lost", [since, read]
         if gone is None or read.end_ns < gone.end_ns:
             gone = read
     if gone is not None and last is not None and gone.end_ns < last.start_ns:
@@ -153,7 +153,7 @@ def _versions(
         for read in mine:
             if not added <= (read.done.version or 0) < removed:
                 what = [add] if remove is None else [add, remove]
-                return f"{element} is in a read whose index says otherwise", [*what, read]
+                return f"{element} is in a read whose index excludes it", [*what, read]
         due = bisect.bisect_left(indexes, removed) - bisect.bisect_left(indexes, added)
         if len(mine) < due:
             places = set(having[element])
@@ -162,5 +162,5 @@ def _versions(
                 for place, read in enumerate(reads)
                 if place not in places and added <= (read.done.version or 0) < removed
             )
-            return f"{element} is missing in a read whose index covers it", [add, lacking]
+            return f"{element} is missing from a read whose index covers it", [add, lacking]
     return None

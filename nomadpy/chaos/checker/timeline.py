@@ -1,9 +1,7 @@
-"""Check that operations whose order is known took effect in an order that their times allow.
+"""Check that a known order of operations is consistent with real time.
 
-Input:   operations with a position in the order of effects, and the time that each had.
-Output:  two operations that contradict the order, or None.
-An operation takes effect at one moment between its beginning and its end. Moments that follow the order exist exactly
-when no operation began after one of a higher position had ended. One pass over the sorted operations decides that.
+Each operation takes effect at some instant between its invocation and its completion. Such instants exist exactly when no
+operation began after a later-ordered one had completed, which one pass over the sorted operations can decide.
 """
 
 from __future__ import annotations
@@ -17,9 +15,9 @@ from nomadpy.chaos.history import Call
 
 
 class Placed(msgspec.Struct, frozen=True):
-    """An operation with its position. Operations of one position may take effect in any order.
+    """An operation and its position. Operations at the same position can take effect in any order.
 
-    An object's changes have even positions and the reads between them odd ones, see `change` and `state`.
+    Changes have even positions, and the reads between them have odd ones; see `change` and `state`.
     """
 
     position: int

@@ -1,1 +1,1 @@
-"""Workloads: what clients do, and which checkers judge it."""
+"""Workloads: the operations that clients perform, and the checkers that verify them."""

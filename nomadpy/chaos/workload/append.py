@@ -1,4 +1,4 @@
-"""Lists in variables that grow by one element at a time."""
+"""A workload that appends to lists stored in variables."""
 
 from __future__ import annotations
 
@@ -16,10 +16,12 @@ PER_KEY = 200
 
 
 class Append(Workload):
-    """Every PER_KEY elements begin a new list: a variable holds 64 KiB, and each write carries the whole list."""
+    """Starts a new list every PER_KEY elements, because a variable holds 64 KiB and each write sends the whole list."""
 
     name: ClassVar[str] = "append"
-    about: ClassVar[str] = "lists that grow by check-and-set: nothing lost, nothing twice, in order"
+    about: ClassVar[str] = (
+        "append to lists with check-and-set: nothing is lost, duplicated or reordered"
+    )
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix, reads)

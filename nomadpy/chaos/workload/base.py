@@ -1,4 +1,4 @@
-"""What every workload has, and variables as most of them use them."""
+"""The workload base class, and helpers for variables."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ CANARY = "canary-5e1f7a90-kept-secret"
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
-    """What a client is to do."""
+    """An operation for a client to perform."""
 
     f: str
     key: str = ""
@@ -30,7 +30,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
-    """What came of it. value, version: as in history.Op."""
+    """An operation's result. `value` and `version` are as in history.Op."""
 
     type: Literal["ok", "fail", "info"]
     value: Any = None
@@ -39,7 +39,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Workload(ABC):
-    """One kind of work. `request` and `learn` are called under one lock; `perform` from many threads at once."""
+    """A workload. `request` and `learn` are called under a lock, and `perform` is called from many threads concurrently."""
 
     name: ClassVar[str]
     about: ClassVar[str]
@@ -50,7 +50,7 @@ class Workload(ABC):
     configuration: ClassVar[Mapping[str, str]] = {}
     """Lines that the configuration of each role needs for it, "server" and "client"."""
     pace_s: ClassVar[float] = 0.0
-    """How long a client rests before a request, beside what the rate says."""
+    """An extra delay before each request, in addition to the rate limit."""
     spared: ClassVar[tuple[str, ...]] = ()
     """The nodes that the kit's kills, restarts and power cuts leave out."""
     observe_s: ClassVar[float] = 0.2
@@ -71,7 +71,7 @@ class Workload(ABC):
         return min(usual_s, HASTE_S) if self._hasty else usual_s
 
     def rest_s(self, worker: int) -> float:  # noqa: ARG002
-        """How long a client rests before a request, beside what the rate says."""
+        """Return the extra delay before a request."""
         return self.pace_s
 
     @abstractmethod
@@ -95,9 +95,9 @@ class Workload(ABC):
 
     @abstractmethod
     def clean(self, client: NodeClient) -> int:
-        """Remove what was written, from a cluster that goes on; return how many things there were.
+        """Delete the workload's data, and return how many objects were found.
 
-        What is locked or still under way may stay, and is found by the next call.
+        Locked objects and in-flight writes may remain until the next call.
         """
 
     # -- variables ------------------------------------------------------------------------------------------

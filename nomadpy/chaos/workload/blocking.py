@@ -1,4 +1,4 @@
-"""Blocking queries on variables and jobs that others change."""
+"""A workload of blocking queries on variables and jobs that other clients change."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ ANSWER_S = 8.0
 
 
 class Blocking(Workload):
-    """Of nine clients three write and six wait, each from the index that its last answer to this key had."""
+    """Three of every nine clients write. The other six block on the index of their last response for that key."""
 
     name: ClassVar[str] = "blocking"
     about: ClassVar[str] = (
-        "blocking queries: no change is slept through, no index or body goes back"
+        "blocking queries: no change is missed, and no index or body goes backward"
     )
     pace_s: ClassVar[float] = 0.1
 

@@ -1,4 +1,4 @@
-"""A counter: read, add, write back if nobody was faster."""
+"""A workload that increments a counter with check-and-set."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ KEY = "counter"
 
 
 class Counter(Workload):
-    """A refused check-and-set changed nothing, so it is tried again with what is there now."""
+    """Retries a failed check-and-set with the current value."""
 
     name: ClassVar[str] = "counter"
     about: ClassVar[str] = (
-        "check-and-set increments: what is read lies between acknowledged and tried"
+        "check-and-set increments: reads lie between the acknowledged and attempted totals"
     )
 
     def request(self, worker: int, source: Entropy) -> Request:  # noqa: ARG002

@@ -1,4 +1,4 @@
-"""Jobs as a set: registered once, perhaps taken out again, listed by everyone."""
+"""A workload that treats jobs as a set: register, sometimes purge, and list."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ MOST = 150
 
 
 class JobsSet(Workload):
-    """Jobs have a group of count 0: they are work for servers only. Registering demands that the job is new."""
+    """Uses jobs with a count of 0, which load only the servers. Each registration requires the job to be new."""
 
     name: ClassVar[str] = "jobs-set"
-    about: ClassVar[str] = "register and purge jobs with EnforceIndex: none lost, none comes back"
+    about: ClassVar[str] = "register and purge jobs with EnforceIndex: none is lost or resurrected"
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix.replace("/", "-"), reads)

@@ -1,4 +1,4 @@
-"""Locks of variables as leases, and writes that carry the lock they were made under."""
+"""A workload that acquires variable locks and writes under them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ RETRY_S = 0.25
 
 
 class _Held(msgspec.Struct):
-    """A lock that a client believes it has. left: what it does before it is done with it."""
+    """A lock that a client believes it holds. `left` is its remaining operations."""
 
     key: str
     id: str
@@ -33,11 +33,15 @@ class _Held(msgspec.Struct):
 
 
 class Lock(Workload):
-    """Holders are brief (a few writes, then a release), keep their lock longer than its TTL by renewing it, or forget
-    it: they neither renew nor release, and go on writing until they are refused. After a release some write once more."""
+    """Holders either release after a few writes, renew past the TTL, or keep writing without renewing until they are rejected.
+
+    Some also write once more after releasing.
+    """
 
     name: ClassVar[str] = "lock"
-    about: ClassVar[str] = "locks with a TTL: leases; the ModifyIndex fences off former holders"
+    about: ClassVar[str] = (
+        "locks with a TTL: leases do not overlap, and the ModifyIndex fences former holders"
+    )
     pace_s: ClassVar[float] = 0.05
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:

@@ -1,4 +1,4 @@
-"""Registers: check-and-set writes of unique values and reads, at every node, over several keys."""
+"""A workload of reads and check-and-set writes of unique values, across several keys and all nodes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ READ_SHARE = 0.5
 
 
 class Register(Workload):
-    """A writer demands the version it saw last, so that about half of the writes meet another's and are refused."""
+    """Each writer requires the version that it last saw, so about half of the writes conflict."""
 
     name: ClassVar[str] = "register"
     about: ClassVar[str] = "check-and-set and reads of 8 variables: linearizable"

@@ -1,4 +1,4 @@
-"""The workloads that need nothing but a cluster's API, by name."""
+"""The workloads that need only a cluster's API, by name."""
 
 from __future__ import annotations
 

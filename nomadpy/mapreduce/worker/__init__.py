@@ -1,5 +1,5 @@
-"""The program of a MapReduce worker.
+"""The MapReduce worker program.
 
-These modules travel in the job and run in any image with Python 3.9 or newer. So they import only the standard library
-and, by relative names, each other.
+These modules are embedded in the job and run in any image with Python 3.9 or later, so they use only the standard library and
+relative imports.
 """

@@ -1,4 +1,4 @@
-"""The three processes of a worker: `serve` is its task; `join` and `attempt` are sessions of the coordinator."""
+"""A worker's entry points. `serve` is its task, and the coordinator runs `join` and `attempt` through exec sessions."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def _serve(home: Path, *, lease_s: float) -> None:
         renewed = lease.stat().st_mtime_ns
         time.sleep(HEARTBEAT_S)
         alone_s = alone_s + HEARTBEAT_S if lease.stat().st_mtime_ns == renewed else 0.0
-    sys.stderr.write(f"no coordinator for {lease_s:g} s: ending\n")
+    sys.stderr.write(f"no contact with the coordinator for {lease_s:g} s: exiting\n")
 
 
 def _join(home: Path, order: dict[str, Any]) -> None:

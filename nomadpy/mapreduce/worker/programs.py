@@ -1,6 +1,6 @@
-"""Run a mapper, combiner or reducer from one file into another, and collect what it reports.
+"""Run a mapper, combiner or reducer, and collect its counters.
 
-Files take the place of pipes, so a program may stop reading early, or write before it reads, without harm.
+Input and output are files instead of pipes, so a program can safely stop reading early or write before it reads.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _COUNTER = re.compile(r"reporter:counter:([^,]{1,128}),([^,]{1,128}),\s*([-+]?[0
 
 
 class Programs:
-    """The programs of one attempt. counters: what they have reported, by "GROUP,NAME"."""
+    """Runs an attempt's programs. `counters` holds what they reported, keyed by "GROUP,NAME"."""
 
     def __init__(self, recipe: Recipe, folder: Path, environment: dict[str, str]) -> None:
         self._recipe = recipe
@@ -57,11 +57,11 @@ class Programs:
 
     def _fault(self, code: int | None) -> str:
         if code is None:
-            return f"read, wrote and reported nothing for {self._recipe.timeout_s:g} s (-timeout)"
+            return f"made no progress for {self._recipe.timeout_s:g} s (-timeout)"
         if code in (-9, 137):
-            return "was killed, perhaps for lack of memory (-memory)"
+            return "was killed, possibly because it ran out of memory (-memory)"
         if code not in self._recipe.exit_codes:
-            return f"ended with exit code {code}" if code >= 0 else f"ended by signal {-code}"
+            return f"failed with exit code {code}" if code >= 0 else f"was killed by signal {-code}"
         if len(self.counters) > MAX_COUNTERS:
             return f"reported more than {MAX_COUNTERS} counters"
         return ""

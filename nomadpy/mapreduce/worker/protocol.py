@@ -1,8 +1,8 @@
-"""What the coordinator and a worker send each other in a session of `alloc exec`.
+"""The protocol between the coordinator and a worker, over an `alloc exec` session.
 
-Standard input:   one line of JSON, then files as chunks with their lengths. It stays open; its end cancels the session.
-Standard output:  the lines of a part of the result.
-Standard error:   lines of JSON: `{}` as a heartbeat, and one report.
+- stdin: one JSON line, then files as length-prefixed chunks. Closing it cancels the session.
+- stdout: the lines of an output part.
+- stderr: JSON lines, with `{}` as a heartbeat and one final report.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ BUILT_IN = "MapReduce"
 
 
 class AttemptError(Exception):
-    """An attempt failed, for the reason in its message."""
+    """An attempt failed."""
 
 
 class Recipe(NamedTuple):
-    """What all attempts of a run share. Commands are for /bin/sh; "" passes the lines on.
+    """The settings that all attempts share. Commands run in /bin/sh, and "" passes lines through.
 
-    partition_fields: how many fields of the key choose the reducer, 0 for all. sort_by: such as "1,2nr".
-    timeout_s: how long a program may make no progress, 0 for ever. exit_codes: those that mean success.
+    `partition_fields` is the number of key fields that select the reducer, or 0 for all. `sort_by` looks like "1,2nr".
+    `timeout_s` limits the time without progress, and 0 disables it. `exit_codes` are those that mean success.
     """
 
     mapper: str = ""

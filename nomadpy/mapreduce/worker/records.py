@@ -1,4 +1,4 @@
-"""Lines as records: their keys, partitions and order, and a merge sort that spills to disk."""
+"""Record keys, partitioning and ordering, and a merge sort that spills to disk."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _INVERTED = str.maketrans("0123456789abcdef", "fedcba9876543210")
 
 
 class Keys:
-    """How the records of a run are partitioned and ordered. A record is a line with its newline."""
+    """Partitions and orders records. A record is a line, including its newline."""
 
     def __init__(self, recipe: Recipe) -> None:
         self._recipe = recipe
@@ -70,7 +70,7 @@ def _comparable(field: bytes, how: str) -> bytes | str | Decimal:
 
 
 class Sorter:
-    """A stable sort in about `memory_bytes`. spilled: how many records it has written to `folder`."""
+    """A stable sort that uses about `memory_bytes`. `spilled` counts the records written to `folder`."""
 
     def __init__(self, order: Callable[[bytes], Any], folder: Path, memory_bytes: int) -> None:
         self._order = order

@@ -1,7 +1,7 @@
-"""Keep the output of maps, and hand its partitions to reducers over mutual TLS.
+"""Store map output and serve its partitions to reducers over mutual TLS.
 
-Both sides show the certificate of their task and accept only the same identity, that of a worker of the same job. A request
-is the line "ATTEMPT PARTITION"; the answer is a file as protocol.py frames it.
+Both sides present their task certificate and accept only the same identity. A request is the line "ATTEMPT PARTITION", and the
+response is a file framed as in protocol.py.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _DISK_FULL = (errno.ENOSPC, errno.EDQUOT)
 
 
 class FetchError(Exception):
-    """The worker at `address` did not hand over the output of a map."""
+    """Map output could not be fetched from the worker at `address`."""
 
     def __init__(self, address: str, cause: Exception) -> None:
         super().__init__(f"cannot fetch map output from {address}: {cause}")
@@ -37,7 +37,7 @@ class FetchError(Exception):
 
 
 def store(path: Path, records: Iterable[bytes], partition: Callable[[bytes], int]) -> None:
-    """Write sorted records into one file, and beside it the offset and length of each partition."""
+    """Write sorted records to a file, with an index of each partition's offset and length next to it."""
     index = {}
     with path.open("wb") as file:
         for number, its_records in itertools.groupby(records, partition):
@@ -116,5 +116,5 @@ def _secured(plain: socket.socket, *, server_side: bool) -> ssl.SSLSocket:
     peer: Mapping[str, Any] = connection.getpeercert() or {}
     if ("URI", os.environ["NOMAD_SPIFFE_ID"]) not in peer.get("subjectAltName", ()):
         connection.close()
-        raise ConnectionError("the certificate is not that of a worker of this job")
+        raise ConnectionError("the certificate does not belong to a worker of this job")
     return connection
