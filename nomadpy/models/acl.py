@@ -1,6 +1,6 @@
-"""Access control as the state has it: policies, tokens, roles, and tokens that are exchanged once.
+"""ACL objects as stored in the state: policies, tokens, roles and one-time tokens.
 
-The wire's forms of tokens, with their times as text and the names of their roles, are made by the endpoints.
+The endpoints build the API representation of tokens, which has formatted times and role names.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ ANONYMOUS = "anonymous"
 
 
 class JobACL(Wire, frozen=True, kw_only=True):
-    """The workloads that have a policy without a token: those of a job, a group, or one task."""
+    """The job, group or task that a policy is bound to."""
 
     namespace: str = ""
     job_id: str = ""
@@ -27,7 +27,7 @@ class JobACL(Wire, frozen=True, kw_only=True):
 
 
 class Policy(Wire, frozen=True, kw_only=True):
-    """rules: HCL or JSON, as sent (acl/policy.py). hash: base64 of a digest of what an operator wrote."""
+    """An ACL policy. `rules` is the HCL or JSON as submitted, and `hash` is a base64 digest of the operator's input."""
 
     name: str = ""
     description: str = ""
@@ -39,10 +39,10 @@ class Policy(Wire, frozen=True, kw_only=True):
 
 
 class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A token. secret_id: what requests carry; accessor_id: its name, which may be shown and logged.
+    """An ACL token. Requests carry `secret_id`, while `accessor_id` is safe to show and log.
 
-    type: a management token may do everything and has neither policies nor roles. roles: their ids.
-    create_time, expires_ns: nanoseconds since 1970, expires_ns 0: never. ttl: nanoseconds, as asked for at its creation.
+    A management token has no policies or roles. `roles` holds role IDs. Times are Unix nanoseconds, and an `expires_ns` of 0
+    means never. `ttl` is the lifetime requested at creation.
     """
 
     accessor_id: str
@@ -65,13 +65,13 @@ class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RolePolicy(Wire, frozen=True, kw_only=True):
-    """A policy that a role has."""
+    """A policy attached to a role."""
 
     name: str = ""
 
 
 class Role(Wire, frozen=True, kw_only=True):
-    """Policies under one name, for tokens and binding rules."""
+    """A named set of policies, for tokens and binding rules."""
 
     id: str = ""
     name: str = ""
@@ -83,7 +83,7 @@ class Role(Wire, frozen=True, kw_only=True):
 
 
 class OneTimeToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What somebody who has its secret may exchange once for the token `accessor_id`, until expires_ns."""
+    """A secret that can be exchanged once, before `expires_ns`, for the token `accessor_id`."""
 
     one_time_secret_id: str
     accessor_id: str

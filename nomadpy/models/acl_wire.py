@@ -1,4 +1,4 @@
-"""Access control on the wire: what the API takes and shows, and the rpc requests that carry it."""
+"""ACL request and response bodies, and the RPC requests that carry them."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from nomadpy.models.envelope import Shown, WriteOptions
 
 
 class ACLTokenRoleLink(Wire, frozen=True, kw_only=True):
-    """A role of a token. A request names it by its id or its name; answers have both."""
+    """A token's role. Requests give its ID or name, and responses include both."""
 
     id: str = ""
     name: str = ""
 
 
 class ACLToken(Wire, frozen=True, kw_only=True):
-    """A token as a request describes it. expiration_time wins over expiration_ttl."""
+    """A token in a request. `expiration_time` takes precedence over `expiration_ttl`."""
 
     accessor_id: str = ""
     secret_id: str = ""
@@ -39,7 +39,7 @@ class ACLToken(Wire, frozen=True, kw_only=True):
 
 
 class BootstrapRequest(Wire, frozen=True, kw_only=True):
-    """bootstrap_secret: the secret that the first management token gets; "" makes one."""
+    """A bootstrap request. If `bootstrap_secret` is empty, a secret is generated."""
 
     bootstrap_secret: str = ""
 
@@ -69,7 +69,7 @@ class ACLPolicyListStub(Wire, frozen=True, kw_only=True):
 
 
 class ShownPolicy(Policy, frozen=True, kw_only=True):
-    """A whole policy. rules_json: its rules as they were understood."""
+    """A policy in a response. `rules_json` is the parsed form of its rules."""
 
     rules_json: Any = msgspec.field(default=None, name="RulesJSON")
 
@@ -89,7 +89,7 @@ class ACLTokenListStub(Wire, frozen=True, kw_only=True):
 
 
 class ShownToken(ACLTokenListStub, frozen=True, kw_only=True):
-    """A whole token. expiration_ttl: text such as 10m0s, "" for a token that never expires."""
+    """A token in a response. `expiration_ttl` is a duration such as 10m0s, or "" if it never expires."""
 
     secret_id: str = ""
     expiration_ttl: str = ""
@@ -115,7 +115,7 @@ class ShownOneTimeToken(Wire, frozen=True, kw_only=True):
 
 
 class _Call(Shown, frozen=True, kw_only=True, omit_defaults=True):
-    """What has the field `options` shows the caller's token in it (rpc/authorization.py)."""
+    """A request whose `options` carry the caller's token (rpc/authorization.py)."""
 
     options: WriteOptions = WriteOptions()
 
@@ -125,13 +125,13 @@ class PolicyWrite(_Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class TokenWrite(_Call, frozen=True, kw_only=True, omit_defaults=True):
-    """wanted: a new token, or with an accessor that exists what that one is to be."""
+    """Creates a token, or updates it if `wanted` has an existing accessor ID."""
 
     wanted: ACLToken
 
 
 class RoleWrite(_Call, frozen=True, kw_only=True, omit_defaults=True):
-    """role: a new one when it has no id."""
+    """Updates a role, or creates it if it has no ID."""
 
     role: Role
 

@@ -1,4 +1,4 @@
-"""What one agent process says about itself to operators: its schedulers, its machine."""
+"""An agent's reports about its schedulers and its host."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from nomadpy.models.base import Time, Wire
 
 
 class SchedulerWorker(msgspec.Struct, frozen=True, kw_only=True):
-    """One loop that schedules. status: Started or Paused; workload_status: what it does at the moment."""
+    """A scheduler worker. `status` is Started or Paused, and `workload_status` is its current activity."""
 
     id: str
     enabled_schedulers: list[str]
@@ -25,7 +25,7 @@ class SchedulerWorkers(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SchedulerWorkerConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """/v1/agent/schedulers/config, asked and answered. enabled_schedulers: types of jobs, and _core for the housekeeping."""
+    """The request and response of /v1/agent/schedulers/config. `enabled_schedulers` lists job types, plus _core for housekeeping."""
 
     server_id: str = ""
     num_schedulers: int = 0
@@ -38,7 +38,7 @@ class DiskUsage(Wire, frozen=True, kw_only=True):
 
 
 class HostData(Wire, frozen=True, kw_only=True):
-    """The machine that an agent runs on. environment: of the agent's process, without secrets."""
+    """An agent's host. `environment` is the agent's own, without secrets."""
 
     os: str = ""
     network: list[dict[str, str]] | None = None
@@ -49,7 +49,7 @@ class HostData(Wire, frozen=True, kw_only=True):
 
 
 class HostDataResponse(Wire, frozen=True, kw_only=True):
-    """agent_id: the node id of a client agent, or the id of a server."""
+    """Host data. `agent_id` is a client's node ID or a server's ID."""
 
     agent_id: str = msgspec.field(default="", name="AgentID")
     host_data: HostData | None = None

@@ -1,4 +1,4 @@
-"""The folders that the agent keeps for itself in an allocation's directory, beside those of the tasks."""
+"""The directories that the client reserves for itself in an allocation directory."""
 
 STATE_DIR = ".nomadpy"
 """What drivers keep, such as the socket of the supervisor, which starts processes as root."""

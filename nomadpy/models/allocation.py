@@ -1,4 +1,4 @@
-"""Allocations: one task group on one node, with its desired and its actual state."""
+"""Allocations: instances of a task group on a node, with their desired and actual state."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ class TaskState(Wire, frozen=True, kw_only=True):
 
 
 class AllocDeploymentStatus(Wire, frozen=True, kw_only=True):
-    """healthy: None while it is undecided."""
+    """An allocation's deployment status. `healthy` is None until it is decided."""
 
     healthy: bool | None = None
     timestamp: Time = ZERO_TIME

@@ -1,6 +1,6 @@
-"""How people and programs log in: auth methods, and the binding rules that say what a login gets.
+"""Auth methods and binding rules, as stored in the state.
 
-These are the rows of the state, with their secrets; what the API shows is made by server/login/shown.py.
+These rows include secrets. server/login/shown.py builds the API representation.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ REDACTED = "redacted"
 
 
 class AssertionKey(Wire, frozen=True, kw_only=True):
-    """OIDCClientAssertionKey: the private key that a client assertion is signed with, and how the provider finds its public key.
+    """OIDCClientAssertionKey: the private key that signs client assertions.
 
-    key_id_header: kid | x5t | x5t#S256; the last two are thumbprints of the certificate.
+    `key_id_header` tells the provider how to find the public key: kid, or the certificate thumbprint x5t or x5t#S256.
     """
 
     pem_key: str = ""
@@ -36,7 +36,7 @@ class AssertionKey(Wire, frozen=True, kw_only=True):
 
 
 class ClientAssertion(Wire, frozen=True, kw_only=True):
-    """OIDCClientAssertion: a signed JWT that proves who the client is, in the place of its secret."""
+    """OIDCClientAssertion: a signed JWT that authenticates the client instead of a client secret."""
 
     audience: list[str] | None = None
     key_source: str = ""
@@ -46,7 +46,7 @@ class ClientAssertion(Wire, frozen=True, kw_only=True):
 
 
 class AuthMethodConfig(Wire, frozen=True, kw_only=True):
-    """ACLAuthMethodConfig. Keys come from one of the first three fields; claim_mappings: from a claim to a name of `value`."""
+    """ACLAuthMethodConfig. Keys come from one of the first three fields. `claim_mappings` maps claims to names under `value`."""
 
     jwt_validation_pub_keys: list[str] | None = None
     jwks_url: str = msgspec.field(default="", name="JWKSURL")
@@ -80,7 +80,7 @@ class AuthMethodConfig(Wire, frozen=True, kw_only=True):
 
 
 class AuthMethod(Wire, frozen=True, kw_only=True):
-    """ACLAuthMethod: whom logins trust, and what tokens they give. type: JWT | OIDC; token_locality: local | global."""
+    """ACLAuthMethod: a trusted identity provider. `type` is JWT or OIDC, and `token_locality` is local or global."""
 
     name: str = ""
     type: str = ""
@@ -97,7 +97,7 @@ class AuthMethod(Wire, frozen=True, kw_only=True):
 
 
 class AuthMethodStub(Wire, frozen=True, kw_only=True):
-    """A row of /v1/acl/auth-methods, which everybody may read."""
+    """An entry in /v1/acl/auth-methods, which anyone can read."""
 
     name: str
     type: str
@@ -108,9 +108,9 @@ class AuthMethodStub(Wire, frozen=True, kw_only=True):
 
 
 class BindingRule(Wire, frozen=True, kw_only=True):
-    """ACLBindingRule: a login by `auth_method` that `selector` matches gets a role or policy, or is a manager.
+    """ACLBindingRule: grants access to the logins through `auth_method` that match `selector`.
 
-    bind_type: role | policy | management. bind_name: may hold ${value.NAME}.
+    `bind_type` is role, policy or management. `bind_name` can contain ${value.NAME}.
     """
 
     id: str = ""

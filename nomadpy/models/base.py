@@ -1,8 +1,8 @@
-"""The base of every wire struct: Go names on the wire, Python names in code, immutable values.
+"""The base class of wire structs, which are immutable and use Go names on the wire.
 
-A slice, map or pointer that Go leaves nil is `None` here and `null` on the wire; it is never dropped,
-except where Nomad's struct says omitempty. There the struct carries `omit_defaults=True`, and the
-fields that are always written use `always(...)`, whose default msgspec cannot compare and so keeps.
+A nil Go slice, map or pointer is `None` here and `null` in JSON. Fields are omitted only where Nomad uses omitempty. Such a
+struct sets `omit_defaults=True`, and marks its other fields with `always(...)`, a default that msgspec cannot compare and
+therefore keeps.
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ def always(factory: Callable[[], Any], name: str | None = None) -> Any:
 
 
 class Wire(msgspec.Struct, rename=wire_name, frozen=True, kw_only=True, gc=False):
-    """A value of the wire. Change one with `msgspec.structs.replace`.
+    """An immutable wire value. Update it with `msgspec.structs.replace`.
 
-    Frozen values form no cycles, so the garbage collector need not walk them: the state holds millions.
+    Frozen values cannot form cycles, so the garbage collector does not track them. That matters because the state holds
+    millions.
     """

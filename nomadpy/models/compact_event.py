@@ -1,9 +1,10 @@
-"""A task event in a quarter of the memory: its own time, and one shared object for all other fields.
+"""A compact task event, which stores its own timestamp and shares all other fields.
 
-A `TaskEvent` has 25 fields, and most events differ only in their time. Whole, they are the largest part of a running allocation.
+A `TaskEvent` has 25 fields, and most events differ only in their time. Uncompacted, they would be the largest part of a running
+allocation.
 
-msgspec encodes a dataclass by reading its attributes. So the class declares the wire names as its fields, and every encoder
-writes the same bytes as for the `TaskEvent`, without a hook. Decoding always yields a `TaskEvent`.
+msgspec encodes a dataclass by reading its attributes, so this class declares the wire names as fields and encodes exactly like
+a `TaskEvent`. Decoding always produces a `TaskEvent`.
 """
 
 from __future__ import annotations

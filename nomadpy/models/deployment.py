@@ -20,7 +20,7 @@ class DeploymentState(Wire, frozen=True, kw_only=True):
 
 
 class Deployment(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """waits_for: a sentence for each group, in answers only; not in Nomad."""
+    """A deployment. `waits_for` is an extension that appears only in responses, with a sentence for each group."""
 
     id: str = always(lambda: "")
     namespace: str = always(lambda: "")

@@ -1,7 +1,6 @@
-"""How long a deployment may go without progress, when some of its allocations still fetch images or artifacts.
+"""Compute a deployment's progress deadline, excluding time spent downloading images and artifacts.
 
-The clock of a group starts when its first allocation is placed, and anew whenever one becomes healthy. It stands still
-while an allocation fetches.
+A group's clock starts when its first allocation is placed, restarts whenever one becomes healthy, and pauses during downloads.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The structural difference of two jobs, as `job plan` shows it."""
+"""The structural diff between two jobs, as shown by `job plan`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How far the drain of a node is; an extension of Nomad's API."""
+"""A node drain's progress. This is an extension to Nomad's API."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ from nomadpy.models.base import ZERO_TIME, Duration, Time, Wire
 
 
 class DrainingAllocation(Wire, frozen=True, kw_only=True):
-    """An allocation that the drain waits for.
+    """An allocation that the drain is waiting for.
 
-    reason: stopping | replacing | migrate | availability | batch | system | unreachable. description: the same as a sentence.
-    stops_within: how long its tasks may take once they are told to stop (shutdown delays and kill timeouts).
-    told_by: when they are told at the latest; the zero time when they are told already, or when nothing limits it.
+    - reason: stopping, replacing, migrate, availability, batch, system or unreachable. `description` says the same in a
+      sentence.
+    - stops_within: how long its tasks can take to stop, including shutdown delays and kill timeouts.
+    - told_by: the latest time that they will be signaled, or the zero time if they already were or there is no limit.
     """
 
     id: str = ""
@@ -26,9 +27,9 @@ class DrainingAllocation(Wire, frozen=True, kw_only=True):
 
 
 class DrainProgress(Wire, frozen=True, kw_only=True):
-    """What remains on a node. deadline: when all that is left is told to stop; the zero time without one.
+    """The allocations that remain on a draining node. `deadline` is the zero time if there is none.
 
-    hidden: how many more there are of namespaces that the caller may not read.
+    `hidden` counts those in namespaces that the caller cannot read.
     """
 
     node_id: str = ""

@@ -12,7 +12,7 @@ _HIDDEN = frozenset({"introduction", "jwt", "secret_id", "token"})
 
 
 class Shown(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Base of what carries credentials of its caller."""
+    """The base class of requests that carry the caller's credentials."""
 
     def __repr__(self) -> str:
         """What may be logged: neither tokens nor secrets."""
@@ -22,10 +22,10 @@ class Shown(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class QueryOptions(Shown, frozen=True, kw_only=True, omit_defaults=True):
-    """How a read is to be answered.
+    """Options for a read.
 
-    min_index: block until the result's index is higher; 0 answers at once. wait_ns: how long to block, 0 = default.
-    allow_stale: any server may answer from its own state. prefix, filter, per_page, next_token, reverse: of lists.
+    The read blocks until its index exceeds `min_index`, for up to `wait_ns` (0 uses the default). `allow_stale` lets any server
+    answer from its own state. The remaining options apply to lists.
     """
 
     region: str = ""
@@ -42,7 +42,7 @@ class QueryOptions(Shown, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class WriteOptions(Shown, frozen=True, kw_only=True, omit_defaults=True):
-    """Where a write goes. request_id: names the write, so that a retry is not a second write."""
+    """Options for a write. `request_id` makes retries idempotent."""
 
     region: str = ""
     namespace: str = DEFAULT_NAMESPACE
@@ -51,10 +51,10 @@ class WriteOptions(Shown, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Answer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """An answer whose body is ready for the wire.
+    """A reply whose JSON body is already encoded.
 
-    body: JSON bytes; b"" is an empty body. index: 0 sets no header. last_contact_ms: -1 leaves the
-    read headers (LastContact, KnownLeader) out, as writes do. next_token: of a list's next page.
+    An `index` of 0 sets no header. A `last_contact_ms` of -1 omits the read headers, as for writes. `next_token` identifies a
+    list's next page.
     """
 
     body: bytes = b""

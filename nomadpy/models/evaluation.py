@@ -1,4 +1,4 @@
-"""Evaluations: requests to the scheduler to look at a job."""
+"""Evaluations: requests for the scheduler to reconcile a job."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Events on the wire: their topics, and one event as a reader of /v1/event/stream gets it."""
+"""Event topics, and the event format of /v1/event/stream."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ TOPICS = (
 
 
 class Event(Wire, frozen=True, kw_only=True):
-    """One change of one object. filter_keys: other names by which a reader may ask for it, such as the job's.
+    """A change to one object. `filter_keys` are other keys that match it, such as its job ID.
 
-    payload: the object after the change, or as it was last when it is gone, under the name of its kind.
+    `payload` maps the object's type to its new state, or to its last state if it was deleted.
     """
 
     topic: str

@@ -7,7 +7,7 @@ from nomadpy.models.wait import Wait
 
 
 class Obstacle(Wire, frozen=True, kw_only=True):
-    """One thing that keeps a group off a node. kind: one word, for programs; asked and has: as text; text: a sentence."""
+    """A reason that a group cannot run on a node. `kind` is machine-readable, and `text` is a sentence."""
 
     kind: str = ""
     asked: str = ""
@@ -16,7 +16,7 @@ class Obstacle(Wire, frozen=True, kw_only=True):
 
 
 class NodeVerdict(Wire, frozen=True, kw_only=True):
-    """One node for one group. obstacles: all of them, [] when the group fits. scores: when it fits."""
+    """One node's fit for one group. `obstacles` is empty if the group fits, and `scores` is then set."""
 
     node_id: str = ""
     node_name: str = ""
@@ -29,7 +29,7 @@ class NodeVerdict(Wire, frozen=True, kw_only=True):
 
 
 class PlacedAlloc(Wire, frozen=True, kw_only=True):
-    """An allocation that runs, and how its node scored when it was chosen, beside the next best."""
+    """A running allocation, with its node's score at placement and that of the runner-up."""
 
     alloc_id: str = ""
     name: str = ""
@@ -43,10 +43,10 @@ class PlacedAlloc(Wire, frozen=True, kw_only=True):
 
 
 class GroupExplanation(Wire, frozen=True, kw_only=True):
-    """One group. summary: one sentence. suggestions: what to do, the most promising first. nearest: what comes closest.
+    """The explanation for one group. `suggestions` lists the most promising fixes first, and `nearest` is the closest match.
 
-    tally: how many nodes each kind of obstacle keeps out. nodes: the verdicts, the nearest first; `left_out` more are not
-    listed.
+    `tally` counts the nodes excluded by each kind of obstacle. `nodes` is sorted by closeness, and `left_out` counts those
+    omitted.
     """
 
     name: str = ""
@@ -65,9 +65,9 @@ class GroupExplanation(Wire, frozen=True, kw_only=True):
 
 
 class JobExplanation(Wire, frozen=True, kw_only=True):
-    """A job's groups. eval_*: the evaluation that was asked about, "" for the job itself; waiting: the blocked one.
+    """The explanation for a job. `eval_*` describe the requested evaluation, if any, and `waiting` is the blocked one.
 
-    waits_for: what must come true before anything more is placed; failure: why some of it never will be.
+    `waits_for` lists unmet dependencies, and `failure` says why some can never be met.
     """
 
     job_id: str = ""

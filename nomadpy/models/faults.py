@@ -1,4 +1,4 @@
-"""The faults that nodes carry out on themselves, and how running ones are shown."""
+"""The faults that agents can inject into themselves, and the status of active ones."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Family = Literal["process", "task", "network", "disk", "clock", "memory", "cpu"]
 
 
 class Kind(NamedTuple):
-    """family: a node carries out one fault of each at a time. example: of an amount; "" when the fault takes none."""
+    """A type of fault. Only one per `family` can be active on a node. `example` is a sample amount, or "" if it takes none."""
 
     family: Family
     example: str = ""
@@ -35,7 +35,7 @@ KINDS = {
 
 
 class NodeFault(Wire, frozen=True, kw_only=True):
-    """A fault of a node. amount: as it was asked for. duration, remaining: nanoseconds."""
+    """An active fault. `amount` is as requested, and `duration` and `remaining` are in nanoseconds."""
 
     id: str = ""
     node: str = ""
@@ -46,7 +46,7 @@ class NodeFault(Wire, frozen=True, kw_only=True):
 
 
 class FaultList(Wire, frozen=True, kw_only=True):
-    """The running faults. servers: the HTTP address of each server by name, for when a fault strikes the one that is asked."""
+    """The active faults. `servers` maps names to HTTP addresses, so that callers can fail over if theirs is affected."""
 
     faults: list[NodeFault]
     servers: dict[str, str]

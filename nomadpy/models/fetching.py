@@ -1,7 +1,6 @@
-"""Find out from its events whether an allocation waits for an image or an artifact.
+"""Determine from its events whether an allocation is downloading an image or an artifact.
 
-That is a phase of its own, with limits of its own (`image_pull_timeout`, the timeouts of artifacts), which the agent
-enforces. It uses up no deadline of health or of a deployment.
+Downloads have their own timeouts, which the client enforces, so they do not count against health or progress deadlines.
 """
 
 from __future__ import annotations

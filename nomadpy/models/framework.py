@@ -1,4 +1,4 @@
-"""Frameworks: schedulers outside the cluster that launch tasks on offered resources. Their roles and their tasks."""
+"""Frameworks, which are external schedulers that launch tasks on offered resources, and their roles and tasks."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _WEEK_NS = 7 * 86_400 * 1_000_000_000
 
 
 class Size(Wire, frozen=True):
-    """An amount of what is offered: cpu in MHz, memory and disk in MiB."""
+    """An amount of resources: CPU in MHz, and memory and disk in MiB."""
 
     cpu: int = 0
     memory_mb: int = 0
@@ -62,9 +62,9 @@ class Reservation(Wire, frozen=True, kw_only=True):
 
 
 class FrameworkRole(Wire, frozen=True, kw_only=True):
-    """A party in fair sharing. The jobs of a namespace belong to the role of the same name, stored or not.
+    """A fair-sharing role. A namespace's jobs belong to the role with the same name, even if it is not stored.
 
-    namespaces: whose frameworks may take the role, besides those of the namespace of that name; `*` is all.
+    `namespaces` lists the other namespaces whose frameworks can use the role, and `*` allows all.
     """
 
     name: str = ""
@@ -78,8 +78,8 @@ class FrameworkRole(Wire, frozen=True, kw_only=True):
 class Framework(Wire, frozen=True, kw_only=True):
     """A registered framework.
 
-    weight: within its role. task_size: offers are multiples of it; with None an offer is all that a node has free.
-    failover_timeout: how long it may be without a stream before it is removed. priority: of its tasks, as of jobs.
+    `weight` applies within its role. Offers are multiples of `task_size`, or all of a node's free capacity if it is None. The
+    framework is removed after `failover_timeout` without a stream. `priority` applies to its tasks.
     """
 
     id: str = ""
@@ -95,7 +95,7 @@ class Framework(Wire, frozen=True, kw_only=True):
 
 
 class TaskStatus(Wire, frozen=True, kw_only=True):
-    """The state of a task at one moment. sequence: the log index of the change. executor_id: the task that it runs in."""
+    """A task status update. `sequence` is the log index of the change, and `executor_id` is the task that hosts it."""
 
     task_id: str = ""
     state: str = ""
@@ -107,10 +107,10 @@ class TaskStatus(Wire, frozen=True, kw_only=True):
 
 
 class FrameworkTask(Wire, frozen=True, kw_only=True):
-    """A task, from its launch until its framework has acknowledged its end.
+    """A task, from its launch until the framework acknowledges its final status.
 
-    unacknowledged: oldest first. offer_id: what it was launched on. executor: other tasks may run in it. data: for the
-    executor that it runs in.
+    `unacknowledged` lists updates oldest first. `executor` means that it can host other tasks, and `data` is passed to its own
+    executor.
     """
 
     namespace: str

@@ -1,4 +1,4 @@
-"""What frameworks and executors send and receive: offers, events, the bodies of their calls, and replies."""
+"""The framework and executor API: offers, events, request bodies and replies."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ DEFAULT_REFUSE_S = 5.0
 
 
 class Offer(Wire, frozen=True, kw_only=True):
-    """Free resources of one node. slots: how many tasks of the framework's TaskSize they hold, 0 without one."""
+    """A node's free resources. `slots` is how many tasks of the framework's TaskSize fit, or 0 if it has none."""
 
     id: str
     node_id: str
@@ -26,7 +26,7 @@ class Offer(Wire, frozen=True, kw_only=True):
 
 
 class FrameworkEvent(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """One event of the stream of a framework or an executor; the type says which fields it has."""
+    """An event on a framework or executor stream. Its type determines which fields are set."""
 
     type: str
     offer: Offer | None = None
@@ -40,7 +40,7 @@ class FrameworkEvent(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class OfferedTask(Wire, frozen=True, kw_only=True):
-    """What to launch on an offer: one task or one group, as in a job. executor: it may be given further tasks."""
+    """A task or group to launch on an offer. With `executor`, it can host more tasks."""
 
     id: str = ""
     task: Task | None = None
@@ -56,13 +56,13 @@ class OfferAccept(Wire, frozen=True, kw_only=True):
 
 
 class OfferFilters(Wire, frozen=True, kw_only=True):
-    """For how long the nodes of declined offers are not offered again."""
+    """How long to withhold the nodes of declined offers."""
 
     refuse_seconds: float = DEFAULT_REFUSE_S
 
 
 class OfferDecline(Wire, frozen=True, kw_only=True):
-    """Give offers back."""
+    """Decline offers."""
 
     offer_ids: list[str] = always(list)
     filters: OfferFilters = always(OfferFilters)
@@ -75,26 +75,26 @@ class TaskKill(Wire, frozen=True, kw_only=True):
 
 
 class TaskAcknowledge(Wire, frozen=True, kw_only=True):
-    """Confirm updates; of each only TaskID and Sequence are read."""
+    """Acknowledge updates. Only their TaskID and Sequence are read."""
 
     updates: list[TaskStatus] = always(list)
 
 
 class TaskReconcile(Wire, frozen=True, kw_only=True):
-    """Ask for the states of some tasks, or with none for all."""
+    """Request the status of the listed tasks, or of all tasks."""
 
     task_ids: list[str] = always(list)
 
 
 class ExecutorTask(Wire, frozen=True, kw_only=True):
-    """Work for an executor, which alone interprets the data."""
+    """Work for an executor. `data` is opaque to the cluster."""
 
     id: str = ""
     data: str = ""
 
 
 class ExecutorTasks(Wire, frozen=True, kw_only=True):
-    """Give tasks to an executor."""
+    """Send tasks to an executor."""
 
     executor_id: str = ""
     tasks: list[ExecutorTask] = always(list)
@@ -108,7 +108,7 @@ class ExecutorMessage(Wire, frozen=True, kw_only=True):
 
 
 class FrameworkStatus(Framework, frozen=True, kw_only=True):
-    """A framework as the leader sees it. share: its dominant share of the cluster, 0 to 1. tasks: how many it has."""
+    """A framework's status. `share` is its dominant share of the cluster, from 0 to 1, and `tasks` is its task count."""
 
     connected: bool = False
     suppressed: bool = False
@@ -119,7 +119,7 @@ class FrameworkStatus(Framework, frozen=True, kw_only=True):
 
 
 class FrameworkRoleStatus(FrameworkRole, frozen=True, kw_only=True):
-    """A role with what its frameworks and jobs use. share: its dominant share of the cluster, 0 to 1."""
+    """A role and its usage. `share` is its dominant share of the cluster, from 0 to 1."""
 
     used: Size = ZERO
     share: float = 0.0

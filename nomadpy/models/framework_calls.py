@@ -1,4 +1,4 @@
-"""Requests of the rpc methods of frameworks and executors. `id` names the framework; `body` is what was sent over HTTP."""
+"""RPC requests for frameworks and executors. `id` is the framework, and `body` is the HTTP request body."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from nomadpy.models.framework_api import (
 
 
 class AcceptCall(Write, frozen=True, kw_only=True):
-    """Framework.Accept. tasks: each an OfferedTask as jobspec.decode leaves it, since defaults depend on what is absent."""
+    """Framework.Accept. `tasks` are still undecoded, because their defaults depend on which fields are absent."""
 
     offer_ids: list[str]
     tasks: list[dict[str, Any]]

@@ -30,10 +30,10 @@ class HostVolumeCapability(Wire, frozen=True, kw_only=True):
 
 
 class HostVolume(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """A volume that was made (`create`) or made known (`register`) at run time.
+    """A dynamic host volume. A registered volume has no `plugin_id`.
 
-    Capacities in bytes, 0: no bound. Times: nanoseconds since 1970. plugin_id "": registered. allocations: only in answers. deleting
-    (not Nomad's): its node has been asked to remove it, so that it is not ready any more, whatever the node says of it.
+    Capacities are in bytes, with 0 for unlimited, and times are Unix nanoseconds. `allocations` appears only in responses.
+    `deleting` is an extension: once deletion has been requested, the volume is not ready, whatever its node reports.
     """
 
     namespace: str = always(str)
@@ -76,7 +76,7 @@ class HostVolumeStub(Wire, frozen=True, kw_only=True):
 
 
 class HostVolumeWritten(Wire, frozen=True, kw_only=True):
-    """The answer to create and register."""
+    """The response to a create or register request."""
 
     volume: HostVolume | None = None
     warnings: str = ""
@@ -84,7 +84,7 @@ class HostVolumeWritten(Wire, frozen=True, kw_only=True):
 
 
 class TaskGroupHostVolumeClaim(Wire, frozen=True, kw_only=True):
-    """A group's hold on one volume: its allocation, or the one that comes after it, goes where that volume is."""
+    """A group's claim on a sticky volume. The allocation and its replacements are placed with that volume."""
 
     id: str = ""
     namespace: str = ""

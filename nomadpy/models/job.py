@@ -72,11 +72,12 @@ class MigrateStrategy(Wire, frozen=True, kw_only=True):
 
 
 class Dependency(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """What must hold before a job or a group is placed; an extension of Nomad's job.
+    """A condition that must hold before a job or group is placed. This is an extension to Nomad.
 
-    job: "" in a group is the job itself. namespace: "" is the job's own. group: of that job, "" all of it.
-    service: the one that must be healthy, "" all of them. condition: complete | healthy | running; "" is complete for a
-    batch job and healthy for any other. on_failure: fail | run | wait, "" is fail.
+    - job, namespace: default to the job's own.
+    - group, service: narrow the dependency, and default to all.
+    - condition: complete, healthy or running. The default is complete for batch jobs and healthy otherwise.
+    - on_failure: fail (the default), run or wait.
     """
 
     job: str = ""
@@ -88,9 +89,9 @@ class Dependency(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Availability(Wire, frozen=True, kw_only=True):
-    """How much of a group must stay up when operators move work; an extension of Nomad's job.
+    """How much of a group must stay up during drains and rebalancing. This is an extension to Nomad.
 
-    min_up: a number, or a percentage of the count such as "80%". window: how long an allocation must have been up to count.
+    `min_up` is a number or a percentage such as "80%". An allocation counts as up after `window`.
     """
 
     min_up: str = ""
@@ -98,7 +99,7 @@ class Availability(Wire, frozen=True, kw_only=True):
 
 
 class TaskGroup(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """inputs_version: the version of the job with which the leader last deployed changed inputs of templates; not in Nomad."""
+    """A task group. `inputs_version` is an extension: the job version that last deployed changed template inputs."""
 
     name: str = always(lambda: "")
     count: int = always(lambda: 0)
@@ -142,13 +143,13 @@ class MultiregionRegion(Wire, frozen=True, kw_only=True):
 
 
 class MultiregionFailover(Wire, frozen=True, kw_only=True):
-    """after: how long a region may be silent before the others run its count."""
+    """Failover settings. Other regions take over a region's count once it has been unreachable for `after`."""
 
     after: Duration = 60_000_000_000
 
 
 class RegionRollout(Wire, frozen=True, kw_only=True):
-    """One registration in all regions. version: the one that it made here. counts: as submitted, by group."""
+    """One registration across all regions. `version` is the local job version, and `counts` are as submitted, by group."""
 
     id: str = ""
     version: int = 0
@@ -156,7 +157,7 @@ class RegionRollout(Wire, frozen=True, kw_only=True):
 
 
 class TakenOver(Wire, frozen=True, kw_only=True):
-    """A failover. regions: the lost ones. takers: those that divide their counts. own, added: counts here, by group."""
+    """An active failover. `takers` divide the counts of the lost `regions`. `own` and `added` are local counts, by group."""
 
     regions: list[str] = msgspec.field(default_factory=list)
     takers: list[str] = msgspec.field(default_factory=list)
@@ -165,7 +166,7 @@ class TakenOver(Wire, frozen=True, kw_only=True):
 
 
 class Multiregion(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """failover, rollout and taken_over are not in Nomad; servers write the last two."""
+    """Multi-region settings. `failover`, `rollout` and `taken_over` are extensions, and servers set the last two."""
 
     strategy: MultiregionStrategy | None = always(lambda: None)
     regions: list[MultiregionRegion] | None = always(lambda: None)

@@ -1,4 +1,4 @@
-"""The graph of jobs that depend on each other, and the queues of dispatched jobs; an extension of Nomad's API."""
+"""The job dependency graph and dispatch queues. This is an extension to Nomad's API."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from nomadpy.models.base import Wire
 
 
 class GraphNode(Wire, frozen=True, kw_only=True):
-    """A job. state: absent | stopped | waiting | pending | running | complete | failed; "" where the caller may not see it."""
+    """A job. `state` is absent, stopped, waiting, pending, running, complete or failed, or "" if the caller cannot read it."""
 
     namespace: str = ""
     job_id: str = ""
@@ -15,9 +15,10 @@ class GraphNode(Wire, frozen=True, kw_only=True):
 
 
 class GraphEdge(Wire, frozen=True, kw_only=True):
-    """A dependency: `job_id` (or only its group) waits for `depends_on` (or only `on_group` of it).
+    """A dependency of `job_id`, or one of its groups, on `depends_on`, or its group `on_group`.
 
-    condition, on_failure: as they hold. state: holds | waits | failed. text: of the latter two, what or why.
+    `condition` and `on_failure` have their defaults applied. `state` is holds, waits or failed, and `text` explains the last
+    two.
     """
 
     namespace: str = ""
@@ -33,7 +34,7 @@ class GraphEdge(Wire, frozen=True, kw_only=True):
 
 
 class QueuePlace(Wire, frozen=True, kw_only=True):
-    """A launched or dispatched job in the queue of its parent. place: 1 is next; 0 when it may run. key: of its queue."""
+    """A child job's position in the queue `key`. `place` is 1 for the next job, and 0 once it can run."""
 
     namespace: str = ""
     job_id: str = ""
@@ -43,7 +44,7 @@ class QueuePlace(Wire, frozen=True, kw_only=True):
 
 
 class JobGraph(Wire, frozen=True, kw_only=True):
-    """left_out: how many jobs more there are. queue: of the job that was asked for, those who run first."""
+    """A job graph. `left_out` counts omitted jobs, and `queue` lists the requested job's children in order."""
 
     nodes: tuple[GraphNode, ...] = ()
     edges: tuple[GraphEdge, ...] = ()

@@ -1,4 +1,4 @@
-"""Policies for jobs. On the wire they are Nomad's Sentinel policies; their language is CEL."""
+"""Admission policies. They use the API of Nomad's Sentinel policies, but are written in CEL."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ ADVISORY, SOFT, HARD = LEVELS = ("advisory", "soft-mandatory", "hard-mandatory")
 
 
 class SentinelPolicyListStub(Wire, frozen=True, kw_only=True):
-    """enforcement_level: advisory warns, soft-mandatory refuses unless it is overridden, hard-mandatory refuses."""
+    """A policy summary. `enforcement_level` is advisory, soft-mandatory or hard-mandatory."""
 
     name: str = ""
     description: str = ""
@@ -20,6 +20,6 @@ class SentinelPolicyListStub(Wire, frozen=True, kw_only=True):
 
 
 class SentinelPolicy(SentinelPolicyListStub, frozen=True, kw_only=True):
-    """policy: one expression."""
+    """An admission policy. `policy` is a single CEL expression."""
 
     policy: str = ""

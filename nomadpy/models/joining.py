@@ -1,6 +1,6 @@
-"""Machines that join a cluster: the tokens that let them in, and what they and the servers say to each other.
+"""Join tokens, and the messages that a joining host exchanges with the servers.
 
-A token's secret is shown once, to whoever made it. The state holds only its digest.
+A token's secret is shown only once. The state stores its digest.
 """
 
 from __future__ import annotations
@@ -22,11 +22,10 @@ REJECTED = "rejected: "
 
 
 class JoinToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Lets machines join until expires_ns.
+    """A token that lets hosts join until `expires_ns`.
 
-    secret_hash: SHA-256 of the secret, in hexadecimal digits. uses: how many machines it lets in, 0 for any number.
-    machines: those that it let in, by digests of their keys, while `uses` limits them: one that asks again is not another.
-    joined: how many times it let a machine in.
+    `secret_hash` is the secret's SHA-256 in hexadecimal. `uses` limits the number of hosts, with 0 for unlimited. If it is
+    limited, `machines` holds their key digests, so that a retry does not count twice. `joined` counts successful joins.
     """
 
     id: str
@@ -48,7 +47,7 @@ class JoinToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class JoinTokenRequest(Wire, frozen=True, kw_only=True):
-    """Asks for a token. ttl: nanoseconds, 0 for an hour."""
+    """Requests a join token. `ttl` is in nanoseconds, and 0 means an hour."""
 
     role: str = "client"
     ttl: Duration = 0
@@ -68,7 +67,7 @@ class JoinTokenStub(Wire, frozen=True, kw_only=True):
 
 
 class MadeJoinToken(JoinTokenStub, frozen=True, kw_only=True):
-    """A new token. token: what `nomadpy cluster join` is given (pki/join_token.py)."""
+    """A new join token. `token` is the argument for `nomadpy cluster join` (pki/join_token.py)."""
 
     token: str
 
@@ -78,7 +77,7 @@ class MadeJoinToken(JoinTokenStub, frozen=True, kw_only=True):
 
 
 class Authority(Wire, frozen=True, kw_only=True):
-    """The certificate (PEM) of the authority that signs for the cluster's nodes."""
+    """The cluster CA's certificate, as PEM."""
 
     certificate: str = ""
 
@@ -95,7 +94,7 @@ class TrustedAuthorities(Authority, frozen=True, kw_only=True):
 
 
 class AuthorityRequest(Authority, frozen=True, kw_only=True):
-    """The same with its key (PEM), which never comes back."""
+    """A CA certificate and its key, as PEM. The key is never returned."""
 
     key: str = ""
 
@@ -105,9 +104,9 @@ class AuthorityRequest(Authority, frozen=True, kw_only=True):
 
 
 class JoinRequest(Wire, frozen=True, kw_only=True):
-    """A machine asks to be let in. signing_request: PEM, with the names and addresses that it answers to.
+    """A request to join. `signing_request` is a PEM CSR with the host's names and addresses.
 
-    node_name, node_pool: of a client, for its introduction token.
+    A client also sends `node_name` and `node_pool` for its introduction token.
     """
 
     id: str = ""
@@ -168,12 +167,12 @@ class Join(Shown, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Renewal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Cluster.RenewCertificate: a node asks for its next certificate. signing_request: PEM."""
+    """Cluster.RenewCertificate. `signing_request` is a PEM CSR."""
 
     signing_request: bytes
 
 
 class Renewed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """certificate: PEM."""
+    """A renewed certificate, as PEM."""
 
     certificate: bytes

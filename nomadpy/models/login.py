@@ -1,4 +1,4 @@
-"""What a login sends and gets, and the rpc requests of auth methods and binding rules."""
+"""Login requests and responses, and the RPC requests for auth methods and binding rules."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from nomadpy.models.envelope import WriteOptions
 
 
 class LoginRequest(Wire, frozen=True, kw_only=True):
-    """ACLLoginRequest. login_token: the JWT that somebody else vouches by."""
+    """ACLLoginRequest. `login_token` is a JWT from the identity provider."""
 
     auth_method_name: str = ""
     login_token: str = ""
@@ -21,7 +21,7 @@ class LoginRequest(Wire, frozen=True, kw_only=True):
 
 
 class AuthURLRequest(Wire, frozen=True, kw_only=True):
-    """ACLOIDCAuthURLRequest. client_nonce: made by whoever logs in, and sent again at the end."""
+    """ACLOIDCAuthURLRequest. The caller generates `client_nonce`, and sends it again to complete the login."""
 
     auth_method_name: str = ""
     redirect_uri: str = ""
@@ -56,7 +56,7 @@ class AuthMethodWrite(_Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class BindingRuleWrite(_Call, frozen=True, kw_only=True, omit_defaults=True):
-    """rule: a new one when it has no id."""
+    """Updates a binding rule, or creates it if it has no ID."""
 
     rule: BindingRule
 

@@ -1,4 +1,4 @@
-"""Namespaces: the spaces that job names live in, and the rules for what runs there."""
+"""Namespaces and their rules."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from nomadpy.models.base import Wire, always
 
 
 class NamespaceCapabilities(Wire, frozen=True, kw_only=True):
-    """Task drivers and network modes that jobs may use; without enabled ones all that are not disabled."""
+    """The task drivers and network modes that jobs can use. An empty enabled list allows everything that is not disabled."""
 
     enabled_task_drivers: list[str] | None = None
     disabled_task_drivers: list[str] | None = None
@@ -15,9 +15,9 @@ class NamespaceCapabilities(Wire, frozen=True, kw_only=True):
 
 
 class Places(Wire, frozen=True, kw_only=True):
-    """Which of several may be used: default for jobs that name none; allowed and denied are patterns with `*`.
+    """A default for jobs that do not specify one, and either `allowed` or `denied` glob patterns.
 
-    allowed: None allows all, [] only the default. Of the two only one may be given.
+    An `allowed` of None allows everything, and [] allows only the default.
     """
 
     default: str = ""
@@ -36,10 +36,10 @@ class ClaimRules(Wire, frozen=True, kw_only=True):
 
 
 class Namespace(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """hash: base64 of a digest of what an operator wrote. quota: the name of one, "" none.
+    """A namespace. `hash` is a base64 digest of the operator's input, and `quota` is a quota name or "".
 
-    vault_configuration and consul_configuration are stored only. port_configuration and host_name_configuration are extensions,
-    and are omitted when unset.
+    The Vault and Consul configurations are stored but unused. The port and host name configurations are extensions, and are
+    omitted when unset.
     """
 
     name: str = always(str)

@@ -1,4 +1,4 @@
-"""Nodes: resources, drivers, drain and node pool of a client agent."""
+"""Nodes: a client's resources, drivers, drain state and node pool."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class NodeCore(Wire, frozen=True, kw_only=True):
 
 
 class NodeTopology(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """`bus_associativity`: PCI bus id to NUMA node, as the kernel tells it; 0000:3b:00.0 is on 1."""
+    """A node's NUMA topology. `bus_associativity` maps PCI bus IDs to NUMA nodes."""
 
     nodes: list[int] | None = always(lambda: None)
     distances: list[list[int]] | None = always(lambda: None)
@@ -151,7 +151,9 @@ class DrainSpec(Wire, frozen=True, kw_only=True):
 
 
 class DrainStrategy(Wire, frozen=True, kw_only=True):
-    """A drain under way. deadline below 0 forces at once, 0 waits without end; force_deadline is the moment."""
+    """An active drain. A negative `deadline` forces it immediately, and 0 waits indefinitely. `force_deadline` is the resulting
+    time.
+    """
 
     deadline: Duration = 0
     ignore_system_jobs: bool = False

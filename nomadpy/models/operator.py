@@ -48,7 +48,7 @@ class SchedulerSetConfigurationResponse(Wire, frozen=True, kw_only=True):
 
 
 class LeaderLoop(Wire, frozen=True, kw_only=True):
-    """One duty of the leader. Counts are since the start of the leader's process; working: a round is under way."""
+    """A leader loop's status. Counts are since the leader's process started, and `working` means that it is running now."""
 
     name: str = ""
     running: bool = False
@@ -159,9 +159,9 @@ class AgentHealthResponse(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ClusterCapacity(Wire, frozen=True, kw_only=True):
-    """What the nodes that are ready have for allocations, and what allocations take of it. cpu: MHz.
+    """The capacity of all ready nodes and how much of it is allocated. CPU is in MHz.
 
-    ready, eligible, draining: how many of the nodes; a ready one may be draining, or get nothing new.
+    `ready`, `eligible` and `draining` count nodes. A ready node can also be draining or ineligible.
     """
 
     nodes: int = 0

@@ -11,7 +11,7 @@ from nomadpy.models.framework import FrameworkTask
 
 
 class JobRef(msgspec.Struct, frozen=True, kw_only=True):
-    """One version of a job, which state keeps; resolved when the plan is applied."""
+    """A reference to a stored job version, which is resolved when the plan is applied."""
 
     namespace: str
     job_id: str
@@ -19,10 +19,10 @@ class JobRef(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AllocStop(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a plan does to an allocation that exists: stop or evict it, or mark it lost or unknown.
+    """Stops or evicts an existing allocation, or marks it lost or unknown.
 
-    desired_status: stop | evict | run (run with client_status unknown: a disconnected node).
-    client_status: "" leaves it. followup_eval_id: "" leaves it.
+    `desired_status` is stop, evict or run; run with the client status unknown is for disconnected nodes. An empty
+    `client_status` or `followup_eval_id` leaves that field unchanged.
     """
 
     alloc_id: str
@@ -42,15 +42,14 @@ class DeploymentStatusUpdate(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What one evaluation wants changed, decided on a snapshot; nothing of it is true yet.
+    """The changes that one evaluation proposes, based on a snapshot.
 
-    job: the version that placements belong to; None when nothing is placed.
-    placements: new allocations, and existing ones (same id) updated in place; `job` is None in each, unless it
-    belongs to another version than `job`. indexes and times are filled in when applied.
-    stops: allocations to stop. deployment: created or updated with the plan.
-    evaluations: written in the same transaction, and only when the whole plan holds: the evaluation itself
-    (complete), blocked and follow-up evaluations.
-    tasks: what a framework launches, one for each placement. Each placement then brings a new job, and `job` is None.
+    - job: the version that the placements belong to, or None if there are none.
+    - placements: new allocations and in-place updates. Their own `job` is None unless it is a different version. Indexes and
+      times are set when the plan is applied.
+    - stops, deployment: allocations to stop, and the deployment to create or update.
+    - evaluations: the completed evaluation and any blocked or follow-up ones. They are written only if the whole plan commits.
+    - tasks: a framework's tasks, one per placement. Each placement then has its own job, and `job` is None.
     """
 
     eval_id: str
@@ -68,10 +67,9 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class PlanOutcome(msgspec.Struct, frozen=True, kw_only=True):
-    """What the applier answers. complete: all of the plan was committed, with its evaluations.
+    """The plan applier's result. `complete` means that the whole plan committed, including its evaluations.
 
-    Otherwise what held was committed, rejected_nodes were not, and the worker schedules again on a snapshot of at
-    least refresh_index.
+    Otherwise, everything except `rejected_nodes` committed, and the worker retries on a snapshot of at least `refresh_index`.
     """
 
     complete: bool

@@ -1,4 +1,4 @@
-"""Requests and replies with which the leader lets a follower schedule."""
+"""The messages with which the leader delegates scheduling to a follower."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from nomadpy.models.evaluation import Evaluation
 
 
 class PlannerCheck(msgspec.Struct, frozen=True, kw_only=True):
-    """What a follower needs to plan: the leader's release, and the log applied up to `index`."""
+    """The preconditions for planning: the same version as the leader, and the log applied up to `index`."""
 
     build: str
     log_format: int
@@ -16,13 +16,13 @@ class PlannerCheck(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PlannerTypes(msgspec.Struct, frozen=True, kw_only=True):
-    """The types of jobs that a follower schedules."""
+    """The job types that a follower schedules."""
 
     types: list[str]
 
 
 class PlanBatch(msgspec.Struct, frozen=True, kw_only=True):
-    """now_ns: the leader's clock, by which its broker delays evaluations. lane: number and count."""
+    """A batch of evaluations. `now_ns` is the leader's clock, and `lane` is the planner's number and the planner count."""
 
     check: PlannerCheck
     evaluations: list[Evaluation]
@@ -31,6 +31,6 @@ class PlanBatch(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PlannedBatch(msgspec.Struct, frozen=True, kw_only=True):
-    """A decision for each evaluation; encoded, so that the leader can read them beside its event loop."""
+    """A decision for each evaluation, encoded so that the leader can decode it in a worker thread."""
 
     decisions: list[bytes]

@@ -12,9 +12,9 @@ from nomadpy.models.node import Node
 
 
 class NodeAddition(Wire, frozen=True, kw_only=True):
-    """A request for nodes. index, ready: the state's index and the pool's ready nodes when it was made.
+    """A request for nodes. `index` and `ready` record the state index and the pool's ready nodes at the time.
 
-    phase: the script has yet to succeed; the nodes have until `until` to join; it failed.
+    `phase` says whether the script has yet to succeed, the nodes have until `until` to join, or the request failed.
     """
 
     id: str
@@ -27,7 +27,7 @@ class NodeAddition(Wire, frozen=True, kw_only=True):
 
 
 class NodeRemoval(Wire, frozen=True, kw_only=True):
-    """A request to remove a node. until: when the phase runs out; while asking, when the script is next called."""
+    """A request to remove a node. `until` is the phase's deadline, or the time of the next script call."""
 
     id: str
     node_id: str
@@ -44,9 +44,9 @@ class PoolScalingEvent(Wire, frozen=True, kw_only=True):
 
 
 class PoolScaling(Wire, frozen=True, kw_only=True):
-    """add_after, remove_after: no new request before then. events: the newest first.
+    """A pool's scaling state. `add_after` and `remove_after` are cooldown deadlines, and `events` is newest first.
 
-    last_node: the node that was removed last, without its secret; it is the model for new nodes of an empty pool.
+    `last_node` is the most recently removed node, without its secret. It serves as the template for an empty pool.
     """
 
     pool: str
@@ -60,7 +60,7 @@ class PoolScaling(Wire, frozen=True, kw_only=True):
 
 
 class PoolScalingStatus(Wire, frozen=True, kw_only=True):
-    """What the API shows. nodes: those that are not down."""
+    """A pool's scaling status in the API. `nodes` excludes those that are down."""
 
     pool: str
     min: int

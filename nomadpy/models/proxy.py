@@ -1,7 +1,7 @@
-"""What the proxies of all nodes need to know of the services that they answer for.
+"""The service table that every node's proxy uses.
 
-Servers make it of jobs and registrations, agents hand it to the proxy process of their node. This module imports little, because
-that process loads it.
+Servers build it from jobs and registrations, and clients pass it to their proxy process. That process imports this module, so
+keep its imports small.
 """
 
 from __future__ import annotations
@@ -20,15 +20,14 @@ PEER_ATTRIBUTE = "unique.proxy.address"
 
 
 class _Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """Base; older agents and servers leave out the fields that they do not know."""
+    """The base class. Older agents ignore fields that they do not know."""
 
 
 class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
-    """A healthy instance. id: of its registration. job: the id of its job.
+    """A service instance. `id` is its registration ID, and `job` is its job ID.
 
-    via: address and port of the proxy on its node, for services that are reached through it alone.
-
-    For name servers only: index in the allocation's name, -1 without one; tags; failing: a check fails or has not run yet.
+    `via` is the address of its node's proxy, for services that are reachable only through it. DNS also uses `index` (-1 if
+    there is none), `tags` and `failing`, which means that a check is failing or pending.
     """
 
     id: str
@@ -44,9 +43,9 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):
-    """A service and its instances, by id. The settings are those of ServiceProxy in models/service.py.
+    """A service and its instances, sorted by ID, with the settings of ServiceProxy in models/service.py.
 
-    meshed: whether instances on other nodes are reached through the proxies there, with certificates on both sides.
+    If `meshed`, remote instances are reached through their node's proxy over mutual TLS.
     """
 
     namespace: str

@@ -27,7 +27,7 @@ for _power, _prefix in enumerate(_PREFIXES, 1):
 
 
 class Quantity(NamedTuple):
-    """An amount in the base unit of what it measures."""
+    """An amount in its base unit."""
 
     measure: str
     amount: float

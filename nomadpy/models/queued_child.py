@@ -1,4 +1,4 @@
-"""The place of a dispatched or periodically launched job in the queue of its parent, which limits how many run at once."""
+"""The queue entry of a dispatched or periodic child job whose parent limits concurrency."""
 
 from __future__ import annotations
 
@@ -6,10 +6,9 @@ import msgspec
 
 
 class QueuedChild(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """One job that is not over. key: of several queues of the parent, the one that it is in; "" for the only one.
+    """An unfinished child job. `key` selects one of the parent's queues, and `number` gives the order.
 
-    number: rises with each that joins. running: it has a place, and keeps it until it is over and its tasks have ended.
-    most: how many of the queue may run at once, as the parent said last.
+    A `running` child holds a slot until its tasks have exited. `most` is the parent's latest concurrency limit.
     """
 
     namespace: str

@@ -1,6 +1,6 @@
-"""Quotas: what the jobs, variables and volumes of some namespaces may take together, and what they take.
+"""Quotas and their usage.
 
-Of every limit 0 (or none) is no limit, and a number below 0 allows nothing.
+A limit of 0 or None is unlimited, and a negative limit allows nothing.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from nomadpy.models.resources import NUMAResource, RequestedDevice
 
 
 class QuotaStorage(Wire, frozen=True, kw_only=True):
-    """In MiB."""
+    """Storage limits, in MiB."""
 
     variables_mb: int = 0
     host_volumes_mb: int = 0
 
 
 class QuotaResources(Wire, frozen=True, kw_only=True):
-    """cpu: MHz. devices: of a name, only the count is read. allocations (not Nomad's): how many there may be."""
+    """Resource limits. CPU is in MHz, and only the count of each device is used. `allocations` is an extension."""
 
     cpu: int | None = None
     cores: int | None = None
@@ -34,7 +34,7 @@ class QuotaResources(Wire, frozen=True, kw_only=True):
 
 
 class QuotaLimit(Wire, frozen=True, kw_only=True):
-    """The limits in one region. variables_limit: the older place of storage.variables_mb. hash: base64."""
+    """The limits in one region. `variables_limit` is the legacy form of `storage.variables_mb`."""
 
     region: str = ""
     region_limit: QuotaResources | None = None
@@ -43,7 +43,7 @@ class QuotaLimit(Wire, frozen=True, kw_only=True):
 
 
 class QuotaSpec(Wire, frozen=True, kw_only=True):
-    """hash: base64 of a digest of what an operator wrote."""
+    """A quota. `hash` is a base64 digest of the operator's input."""
 
     name: str = ""
     description: str = ""
@@ -54,7 +54,7 @@ class QuotaSpec(Wire, frozen=True, kw_only=True):
 
 
 class QuotaUsage(Wire, frozen=True, kw_only=True):
-    """What is taken. used: by the hash of the limit that it counts against."""
+    """A quota's usage, keyed by the hash of each limit."""
 
     name: str = ""
     used: dict[str, QuotaLimit] | None = None

@@ -1,4 +1,4 @@
-"""Compare what a quota allows with what is taken and what is to come."""
+"""Compare a quota's limits with current and requested usage."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from nomadpy.models.resources import RequestedDevice
 
 
 class Limit(NamedTuple):
-    """One limit of a quota. most: never below 0. unit: what one of `most` is in the sums of quota_use.py.
+    """One limit. `most` is never negative, and `unit` converts it to the units of quota_use.py.
 
-    device: the type, vendor/type or vendor/type/model that is limited, "" none.
+    `device` is the device type, vendor/type or vendor/type/model that it limits, if any.
     """
 
     name: str
@@ -27,7 +27,7 @@ class Limit(NamedTuple):
 
 
 class Excess(NamedTuple):
-    """A limit that does not suffice. used, needed: without and with what is to come, in words."""
+    """An exceeded limit. `used` and `needed` are the formatted usage before and after the request."""
 
     limit: Limit
     used: str

@@ -1,7 +1,7 @@
-"""What allocations, variables and volumes take of a quota, and what a task group would take: amounts by name.
+"""Compute how much of a quota an allocation, variable, volume or task group uses.
 
-An allocation counts with the most that its tasks use at one time, as it does on its node. A task with whole cores counts
-under `cores` only, whatever the clock of the node's cores. Devices and cores count for all tasks together.
+An allocation counts its peak concurrent usage, as it does on its node. A task with reserved cores counts only under `cores`.
+Devices and cores are summed over all tasks.
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ def _add(total: dict[str, int], name: str, amount: int) -> None:
 
 
 def _peak(tasks: list[_Task]) -> dict[str, int]:
-    """The most at one time: tasks before, beside and after the main ones never run together, sidecars run with all."""
+    """Return the peak usage. Prestart, main and poststop tasks never overlap, but sidecars run with all of them."""
     phases: dict[str, dict[str, int]] = {"before": {}, "main": {}, "after": {}}
     sidecars: dict[str, int] = {}
     for lifecycle, amounts in tasks:

@@ -1,4 +1,4 @@
-"""Recommended resources of tasks, and the measured usage that the servers base their own on."""
+"""Resource recommendations, and the usage history that the servers base them on."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Target = tuple[str, str, str, str, str]
 
 
 class Recommendation(Wire, frozen=True, kw_only=True):
-    """value, current: MHz or MiB. enforce_version: the job's next version dismisses it."""
+    """A recommendation in MHz or MiB. With `enforce_version`, the job's next version dismisses it."""
 
     id: str = ""
     region: str = ""
@@ -96,10 +96,10 @@ class RecommendationsApply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Usage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a task used of one resource, over all its allocations; see scheduler/scaling/usage.py.
+    """A task's usage of one resource across its allocations; see scheduler/scaling/usage.py.
 
-    weights: a histogram, from the bucket `lowest` up. peaks: the highest sample of each observed day, today's last.
-    oom_ns, oom_mb: when it last ran out of memory, and at which limit. offered_ns: when it last had a recommendation.
+    `weights` is a histogram that starts at the bucket `lowest`. `peaks` holds each day's maximum, oldest first. `oom_ns` and
+    `oom_mb` are the time and limit of the last OOM kill, and `offered_ns` is the time of the last recommendation.
     """
 
     target: Target

@@ -1,4 +1,4 @@
-"""What the servers of federated regions send each other, and what they store of it."""
+"""Messages between federated regions, and the state that servers keep about them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ RowKey = tuple[str, str]
 
 
 class RegionServer(msgspec.Struct, frozen=True, kw_only=True):
-    """A server as other regions know it. rpc: its advertised host:port."""
+    """A server as other regions see it. `rpc` is its advertised host:port."""
 
     id: str
     name: str
@@ -31,10 +31,10 @@ class RegionServer(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RegionHello(msgspec.Struct, frozen=True, kw_only=True):
-    """Request and reply of Region.Hello. The sender's region is the one in its certificate.
+    """The request and reply of Region.Hello. The sender's region comes from its certificate.
 
-    servers: of that region. complete: the sender leads, so a server that it leaves out is gone.
-    others: the address of one answering server of each further region.
+    `servers` lists that region's servers. If `complete`, the sender is the leader, so unlisted servers are gone. `others` has
+    one reachable server for each other region.
     """
 
     servers: list[RegionServer]
@@ -43,7 +43,9 @@ class RegionHello(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Forwarded(msgspec.Struct, frozen=True, kw_only=True):
-    """A call for another region. body: its request as msgpack. authoritative: that region must be the authoritative one."""
+    """A call for another region, with its request encoded as MessagePack. With `authoritative`, the target must be the
+    authoritative region.
+    """
 
     region: str
     method: str
@@ -56,13 +58,13 @@ class Forwarded(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ForwardedReply(msgspec.Struct, frozen=True, kw_only=True):
-    """body: the reply as msgpack."""
+    """The reply to a forwarded call, encoded as MessagePack."""
 
     body: bytes
 
 
 class SharedRows(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Rows of the tables that the authoritative region shares. Each field has the name of its table."""
+    """The rows that the authoritative region replicates. Each field is named after its table."""
 
     quotas: list[QuotaSpec] = []
     node_pools: list[NodePool] = []
@@ -76,7 +78,7 @@ class SharedRows(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Shared(msgspec.Struct, frozen=True, kw_only=True):
-    """All that the authoritative region shares, at one index of its log."""
+    """All replicated objects at one index of the authoritative region's log."""
 
     cluster_id: str
     index: int
@@ -85,9 +87,9 @@ class Shared(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CheckedCopy(msgspec.Struct, frozen=True, kw_only=True):
-    """A region would register its copy of a job.
+    """A region's confirmation that it would accept its copy of a job.
 
-    index, regions: JobModifyIndex and regions of the present version. unchanged: its rollout, when the copy equals it.
+    `index` and `regions` describe its current version. `unchanged` is that version's rollout, if the copy is identical.
     """
 
     index: int = 0
@@ -101,7 +103,7 @@ CopyKey = tuple[str, str, str]
 
 
 class CopyState(msgspec.Struct, frozen=True, kw_only=True):
-    """A region's copy of a job. rollout: its status. active: it is not stopped. complete: all runs that is to run."""
+    """The state of a region's copy of a job. `active` means that it is not stopped, and `complete` that all of it is running."""
 
     rollout: str
     active: bool = False
@@ -115,7 +117,7 @@ class CopiesRead(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CopiesReply(msgspec.Struct, frozen=True, kw_only=True):
-    """states: one for each key. heard_ago_s: the age of the last answer of each further region that answers."""
+    """The state for each requested key. `heard_ago_s` is the time since each other reachable region last responded."""
 
     states: list[CopyState]
     heard_ago_s: dict[str, float]

@@ -1,4 +1,4 @@
-"""Bodies that answer writes and compound reads."""
+"""Response bodies for writes and compound reads."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class JobDeregisterResponse(Wire, frozen=True, kw_only=True):
 
 
 class JobPlanResponse(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """waits_for, will_fail: what the job depends on keeps it from being placed now, or for good; extensions of Nomad's."""
+    """A plan response. `waits_for` and `will_fail` are extensions that report unmet and failed dependencies."""
 
     job_modify_index: int = always(lambda: 0)
     created_evals: list[Evaluation] | None = always(lambda: None)
@@ -171,7 +171,7 @@ class CSIVolumeListExternalResponse(Wire, frozen=True, kw_only=True):
 
 
 class CSISnapshot(Wire, frozen=True, kw_only=True):
-    """Without the secrets, which are never shown."""
+    """A CSI snapshot, without its secrets."""
 
     id: str = ""
     external_source_volume_id: str = ""

@@ -41,7 +41,7 @@ class NetworkResource(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RequestedDevice(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """`share` is this product's own: thousandths of one device instead of a whole one."""
+    """A device request. `share` is an extension that requests thousandths of one device."""
 
     name: str = always(lambda: "")
     count: int | None = always(lambda: None)
@@ -94,7 +94,7 @@ class AllocatedMemoryResources(Wire, frozen=True, kw_only=True):
 
 
 class AllocatedDeviceResource(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """`share` is this product's own: thousandths of each device, 0 for whole ones."""
+    """Allocated devices. `share` is an extension: thousandths of each device, or 0 for whole devices."""
 
     vendor: str = always(lambda: "")
     type: str = always(lambda: "")

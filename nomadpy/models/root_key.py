@@ -1,10 +1,9 @@
-"""The root key: what signs workload identities and task certificates and encrypts variables, replicated inside the state.
+"""The root key, which signs workload identities and task certificates and encrypts variables.
 
-Tasks have a certificate authority of their own, whose key is part of this one. The operators' authority can issue
-server certificates; were it to sign for tasks, its key would have to be on every server. So a task's certificate is
-never accepted on the rpc port: another authority signed it, and it names no role.
+Tasks have their own CA, whose key is part of the root key. Using the cluster CA instead would require its key on every server.
+As a result, the RPC port never accepts a task certificate.
 
-It never leaves the servers: no HTTP answer and no log line carries it, and its repr hides the secrets.
+The root key never appears in an HTTP response or a log, and its repr hides the secrets.
 """
 
 from __future__ import annotations
@@ -14,15 +13,15 @@ from typing import Literal
 import msgspec
 
 KeyState = Literal["active", "inactive", "rekeying", "prepublished", "deprecated"]
-"""rekeying: inactive, and every variable it encrypted is about to be encrypted anew. prepublished: known to all who
-check signatures, and active from its publish_time on."""
+"""A rekeying key is inactive, and its variables are being re-encrypted. A prepublished key is already known to verifiers, and
+becomes active at its publish_time.
+"""
 
 
 class WrappedSecrets(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The secrets of a root key, encrypted with a key-encryption key (pki/keyring.py).
+    """A root key's secrets, encrypted with a key-encryption key (pki/keyring.py).
 
-    provider: who has that key. kek: the key itself, when the provider keeps it in the state; b"" when it does not.
-    kek_id: a digest that tells which key it was. nonce, data: of the encryption.
+    `kek` is that key if the `provider` stores it in the state, and is otherwise empty. `kek_id` is a digest that identifies it.
     """
 
     provider: str
@@ -37,14 +36,14 @@ class WrappedSecrets(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
 
 
 class RootKey(msgspec.Struct, frozen=True, kw_only=True):
-    """One generation of the cluster's keys; exactly one is active.
+    """One generation of the cluster's keys. Exactly one is active. Create it with `pki.keys.create_root_key`.
 
-    algorithm: what Nomad's API calls the key's algorithm (it names the cipher of variables).
-    create_time, publish_time: nanoseconds since 1970 UTC; publish_time 0 means published at once.
-    retired_time: when it stopped being active, 0 before.
-    signing_key_pem: PKCS#8 of the RSA key of identities. ca_certificate_pem, ca_key_pem: the authority of
-    task certificates. data_key: 32 bytes that encrypt variables. `pki.keys.create_root_key` makes one.
-    wrapped: as the state has it, the three secrets are in here and their own fields are empty (pki/keyring.py).
+    - algorithm: the variable cipher, as named in Nomad's API.
+    - create_time, publish_time, retired_time: Unix nanoseconds. 0 means published immediately, or not yet retired.
+    - signing_key_pem: the PKCS#8 RSA key for identities.
+    - ca_certificate_pem, ca_key_pem: the CA for task certificates.
+    - data_key: the 32-byte key for variables.
+    - wrapped: in the state, this holds the three secrets, and their own fields are empty.
     """
 
     key_id: str

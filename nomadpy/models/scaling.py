@@ -8,7 +8,7 @@ from nomadpy.models.base import Wire, always
 
 
 class ScalingPolicy(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """file_count: the count that the job file gives the group, while it was scaled to another one."""
+    """A scaling policy. `file_count` is the job file's count while the group is scaled to a different one."""
 
     min: int = always(lambda: 0)
     max: int = always(lambda: 0)
@@ -24,7 +24,7 @@ class ScalingPolicy(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ScalingCheck(Wire, frozen=True, kw_only=True):
-    """One check in an evaluation of a policy. value: the newest that was measured. target: what its strategy aims at."""
+    """One check's result: its latest measured `value` and its strategy's `target`."""
 
     name: str
     source: str
@@ -35,9 +35,9 @@ class ScalingCheck(Wire, frozen=True, kw_only=True):
 
 
 class ScalingEvaluation(Wire, frozen=True, kw_only=True):
-    """The last evaluation of a policy by the autoscaler of the servers. time, until: nanoseconds since 1970.
+    """The autoscaler's last evaluation of a policy. Times are Unix nanoseconds.
 
-    wanted: the count that the checks ask for. held: why the group keeps another one, and until when at least; 0 unknown.
+    `wanted` is the recommended count. `held` says why it was not applied, at least until `until` (0 if unknown).
     """
 
     time: int

@@ -212,13 +212,15 @@ class ServiceWeights(Wire, frozen=True, kw_only=True):
 
 
 class ServiceProxy(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """One address for all instances of a service, on each node. An extension of Nomad's service block.
+    """Load balancing for a service on every node. This is an extension to Nomad's service block.
 
-    port: of each node; 0 for a service that only has host names. protocol: tcp | udp. balance: round_robin | least_connections.
-    publish: at all addresses of the node, instead of those that only the node and its tasks reach.
-    wait: how long a connection waits for an instance; None is DEFAULT_WAIT_S, 0 refuses it at once.
-    allow: jobs whose tasks may connect, `job` or `namespace/job`; None lets everyone in.
-    host_names: under which the service is reached at the node's port for web services.
+    - port: 0 for a service that has only host names.
+    - protocol: tcp or udp.
+    - balance: round_robin or least_connections.
+    - publish: listen on all addresses, not just those that the node and its tasks can reach.
+    - wait: how long a connection waits for an instance. None uses DEFAULT_WAIT_S, and 0 fails immediately.
+    - allow: the jobs that can connect, as `job` or `namespace/job`. None allows everyone.
+    - host_names: the names to route on the ingress port.
     """
 
     port: int = 0
@@ -256,7 +258,7 @@ class Service(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def sidecar(self) -> ConsulSidecarService | None:
-        """What the service wants of the nodes' proxies beside its tasks."""
+        """Return the service's sidecar configuration, which the node's proxy implements."""
         return self.connect.sidecar_service if self.connect is not None else None
 
     @property
@@ -272,9 +274,9 @@ class Service(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ServiceRegistration(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """Where one instance of a service is reached. status: failure | pending, of its checks; "" when all pass.
+    """A registered service instance. `status` is failure, pending, or "" if all checks pass.
 
-    Nomad does not have `status`, so it is on the wire only when it says something.
+    `status` is an extension, so it is omitted when empty.
     """
 
     id: str = always(lambda: "")

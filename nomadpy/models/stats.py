@@ -74,14 +74,14 @@ class HostStats(Wire, frozen=True, kw_only=True):
 
 
 class AllocUse(Wire, frozen=True, kw_only=True):
-    """What the tasks of an allocation use together: MHz and bytes."""
+    """The combined usage of an allocation's tasks, in MHz and bytes."""
 
     cpu_mhz: float = msgspec.field(default=0.0, name="CPUMHz")
     memory_bytes: int = 0
 
 
 class HostAndAllocStats(HostStats, frozen=True, kw_only=True):
-    """With `allocations`, which only those get who ask for it; Nomad has no such field."""
+    """Host statistics with `allocations`, an extension that is included only on request."""
 
     allocations: dict[str, AllocUse] | None = None
 
@@ -99,7 +99,7 @@ class MemoryStats(Wire, frozen=True, kw_only=True):
 
     @property
     def held(self) -> int:
-        """Bytes without the page cache, which grows to any limit. Drivers without control groups measure no `usage`."""
+        """Return bytes excluding the page cache, which grows to fill any limit. Drivers without cgroups report no `usage`."""
         return max(self.rss, self.usage - self.cache) + self.swap
 
 

@@ -1,4 +1,4 @@
-"""How agents say that the inputs of a template with `change_mode = "deploy"` have changed: an event of the task."""
+"""The task event with which a client reports changed inputs of a template that has `change_mode = "deploy"`."""
 
 from __future__ import annotations
 

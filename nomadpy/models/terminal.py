@@ -1,6 +1,6 @@
-"""Whether an allocation has ended or is to end, as its client and the servers say.
+"""Whether an allocation is terminal, according to its client and the servers.
 
-The sets of statuses are in statuses.py.
+The status sets are in statuses.py.
 """
 
 from __future__ import annotations

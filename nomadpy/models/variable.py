@@ -1,7 +1,7 @@
-"""Variables: small maps of text below a path, their encrypted form, and the lock that one may carry.
+"""Variables, their encrypted form and their locks.
 
-What is stored and logged is `StoredVariable`: its items are ciphertext. `Variable` is what a reader with the keys gets,
-and its repr hides the items.
+The log and the state hold `StoredVariable`, whose items are ciphertext. `Variable` is the decrypted form, and its repr hides
+the items.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ class Sealed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HeldLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A lock as the state has it. id: what the holder shows. ttl, delay: nanoseconds.
+    """A stored lock. `id` identifies the holder, and `ttl` and `delay` are in nanoseconds.
 
-    expired: its time has passed unrenewed; until the delay is over nobody holds it and nobody can take it.
+    An `expired` lock has no holder, and cannot be acquired until the delay has passed.
     """
 
     id: str
@@ -45,7 +45,7 @@ class HeldLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class StoredVariable(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A variable as the state has it. Times: nanoseconds since 1970."""
+    """A variable as stored in the state. Times are Unix nanoseconds."""
 
     namespace: str
     path: str
@@ -67,9 +67,9 @@ class StoredVariable(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
 
 
 class Written(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a write gave: the variable's indexes, times and lock as they are now, all 0 for none.
+    """The result of a write: the variable's current indexes, times and lock, or zeros if it does not exist.
 
-    conflict: "" when it was done, "cas" when another index is current, "lock" when a lock is in the way.
+    `conflict` is "" on success, "cas" for an index mismatch, and "lock" if the variable is locked.
     """
 
     conflict: str = ""
@@ -93,7 +93,7 @@ class VariableLock(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class VariableMetadata(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """All of a variable but its items: a row of a list, and what renewing a lock answers."""
+    """A variable without its items, as returned by lists and lock renewals."""
 
     namespace: str = always(str)
     path: str = always(str)
@@ -105,7 +105,7 @@ class VariableMetadata(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Variable(VariableMetadata, frozen=True, kw_only=True, omit_defaults=True):
-    """A variable in the clear. items None leaves them out."""
+    """A decrypted variable. If `items` is None, they are omitted."""
 
     items: Items | None = None
 

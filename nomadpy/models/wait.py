@@ -10,10 +10,12 @@ SHOWN = 5
 
 
 class Wait(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """One thing that a job waits for.
+    """Something that a job is waiting for.
 
-    group: the group that waits, "" all of the job. job, namespace: what it waits for; on_group: only this group of that.
-    condition: complete | healthy | running | place (in the queue of its parent). text: goes on after "waits for".
+    - group: the waiting group, or "" for the whole job.
+    - job, namespace, on_group: the dependency.
+    - condition: complete, healthy, running, or place for a slot in the parent's queue.
+    - text: completes the phrase "waits for".
     """
 
     group: str = ""

@@ -9,7 +9,7 @@ from nomadpy.models.base import Wire
 
 
 class AddedNodes(Wire, frozen=True, kw_only=True):
-    """Nodes to imagine: `count` copies of the node `like` (name or id), with these sizes where they are above zero."""
+    """Hypothetical nodes: `count` copies of the node `like`, with any nonzero sizes overridden."""
 
     count: int = 1
     like: str = ""
@@ -21,7 +21,7 @@ class AddedNodes(Wire, frozen=True, kw_only=True):
 
 
 class WhatIfRequest(Wire, frozen=True, kw_only=True):
-    """The changes to imagine, all at once. Nodes by name or id; jobs as they would be registered; jobs_stopped by id."""
+    """Hypothetical changes, applied together. Nodes are given by name or ID, and `jobs_stopped` by ID."""
 
     nodes_down: list[str] | None = None
     nodes_drained: list[str] | None = None
@@ -31,7 +31,7 @@ class WhatIfRequest(Wire, frozen=True, kw_only=True):
 
 
 class Move(Wire, frozen=True, kw_only=True):
-    """One allocation from node to node. alloc_id: the one that runs now; gain: what it betters, for rebalancing."""
+    """An allocation's move between nodes. For rebalancing, `gain` is the improvement in score."""
 
     alloc_id: str = ""
     namespace: str = ""
@@ -54,7 +54,7 @@ class Unplaced(Wire, frozen=True, kw_only=True):
 
 
 class NodeLoad(Wire, frozen=True, kw_only=True):
-    """A node's use, in MHz and MiB, before and after."""
+    """A node's usage before and after, in MHz and MiB."""
 
     node: str = ""
     cpu_total: int = 0
@@ -68,9 +68,9 @@ class NodeLoad(Wire, frozen=True, kw_only=True):
 
 
 class WhatIfResponse(Wire, frozen=True, kw_only=True):
-    """What would come of it, once everything that is placed has become healthy. settled: False when it did not come to rest.
+    """The simulated outcome once everything is healthy. `settled` is False if it did not converge.
 
-    moved: replaced elsewhere; placed: new; stopped: gone without one in their place; evicted: for more important jobs.
+    Allocations are `moved` to another node, newly `placed`, `stopped` without a replacement, or `evicted` by preemption.
     """
 
     moved: list[Move] | None = None
@@ -84,9 +84,9 @@ class WhatIfResponse(Wire, frozen=True, kw_only=True):
 
 
 class RebalanceRequest(Wire, frozen=True, kw_only=True):
-    """goal: pack or spread, "" by the cluster's algorithm. max_moves, max_per_job: the budget. job_id: only this job's.
+    """A rebalancing request. `goal` is pack or spread, and defaults to the cluster's algorithm.
 
-    dry_run: say it, and do nothing.
+    `max_moves` and `max_per_job` limit the moves, `job_id` restricts them to one job, and `dry_run` only reports them.
     """
 
     goal: str = ""
@@ -98,9 +98,9 @@ class RebalanceRequest(Wire, frozen=True, kw_only=True):
 
 
 class RebalanceResponse(Wire, frozen=True, kw_only=True):
-    """The moves, in order. score: how far the goal is reached, 0 to 1, before and after them; nodes_used likewise.
+    """The moves in order, with the goal's score (0 to 1) and the nodes in use before and after.
 
-    eval_ids: the evaluations that carry them out, [] for a dry run.
+    `eval_ids` are the evaluations that perform them, and are empty for a dry run.
     """
 
     goal: str = ""

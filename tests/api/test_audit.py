@@ -117,7 +117,7 @@ async def test_a_request_that_cannot_be_logged_fails_only_where_the_log_is_enfor
     async with serving(caller, audit=log_to(sink, enforced=enforced).around) as api:
         status, _, body = await api.ask("DELETE", "/v1/job/web")
     assert (status == 500) is enforced
-    assert (b"was not carried out" in body) is enforced
+    assert (b"was not processed" in body) is enforced
     assert bool(caller.calls) is not enforced
 
 

@@ -15,7 +15,7 @@ def test_a_client_may_ask_again_as_time_passes() -> None:
     limit = made()
     for _ in range(3):
         limit.take("10.0.0.1", 0)
-    with pytest.raises(TooManyRequestsError, match="3 at once and then") as caught:
+    with pytest.raises(TooManyRequestsError, match="a burst of 3, then") as caught:
         limit.take("10.0.0.1", 1)
     assert caught.value.status == 429
     limit.take("10.0.0.1", 2)

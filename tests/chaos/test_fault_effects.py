@@ -125,7 +125,7 @@ def test_a_partition_cuts_both_ways_and_ends_with_its_killed_process(tmp_path: P
 def test_a_share_of_packets_is_lost_and_a_second_fault_does_not_cancel_it(tmp_path: Path) -> None:
     with fault(tmp_path, "packet-loss", 0.3):
         with (
-            pytest.raises(InvalidRequestError, match="another fault of its network"),
+            pytest.raises(InvalidRequestError, match="another network fault is already active"),
             fault(tmp_path, "partition"),
         ):
             pass

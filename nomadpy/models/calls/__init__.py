@@ -1,4 +1,4 @@
-"""Requests of the rpc, and the replies that are not an `Answer`. The methods are in rpc/methods/."""
+"""RPC requests, and the replies that are not an `Answer`. The methods are in rpc/methods/."""
 
 from nomadpy.models.calls.base import Call, Empty, IndexReply, IndexRequest, Read, Write
 from nomadpy.models.calls.cluster import (

@@ -1,4 +1,4 @@
-"""The base of all requests and replies, and those that many methods share."""
+"""Base classes and shared types for RPC requests and replies."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ class Call(Shown, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Read(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Read one object by `id`, or a list when the method lists. `flags` are the method's own query parameters."""
+    """Reads one object by `id`, or a list. `flags` holds method-specific query parameters."""
 
     id: str = ""
     options: QueryOptions = QueryOptions()
@@ -18,7 +18,7 @@ class Read(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Write(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """A write that needs nothing but an `id` and the method's own query parameters in `flags`."""
+    """A write that needs only an `id` and the query parameters in `flags`."""
 
     id: str = ""
     options: WriteOptions = WriteOptions()
@@ -30,7 +30,7 @@ class IndexReply(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Empty(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Nothing."""
+    """An empty request or reply."""
 
 
 class IndexRequest(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -1,4 +1,4 @@
-"""Requests of operators about nodes, pools, volumes, namespaces, quotas and settings."""
+"""Operator requests about nodes, pools, volumes, namespaces, quotas and settings."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from nomadpy.models.what_if import RebalanceRequest, WhatIfRequest
 
 
 class NodeDrainWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """spec None ends the drain."""
+    """A drain update. A `spec` of None cancels the drain."""
 
     node_id: str
     options: WriteOptions = WriteOptions()
@@ -71,7 +71,7 @@ class Rebalance(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class SchedulerConfigWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """cas None sets without a check; else the ModifyIndex that must be current."""
+    """Sets the scheduler configuration. If `cas` is not None, it must match the current ModifyIndex."""
 
     config: SchedulerConfiguration
     options: WriteOptions = WriteOptions()

@@ -8,7 +8,7 @@ from nomadpy.models.faults import NodeFault
 
 
 class LogExport(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """The log file of one process, named as in Inspect. plain: raw instead of framed."""
+    """Requests an agent's log file. The agent is selected as in Inspect, and `plain` disables framing."""
 
     node_id: str = ""
     server_id: str = ""
@@ -17,7 +17,7 @@ class LogExport(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Inspect(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Look into one process: that of a client agent by node_id, of a server by server_id. profile: its name in pprof."""
+    """Requests debug information from a client (`node_id`) or a server (`server_id`). `profile` is the pprof name."""
 
     node_id: str = ""
     server_id: str = ""
@@ -26,9 +26,10 @@ class Inspect(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class FaultStart(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Have a node break itself for a time: a client agent by node_id, a server by server_id.
+    """Injects a temporary fault into a client (`node_id`) or a server (`server_id`).
 
-    fault: one of faults.KINDS. amount: how strong, such as 200ms. job, namespace: whose task. duration: nanoseconds.
+    `fault` is one of faults.KINDS, and `amount` is its size, such as 200ms. `job` and `namespace` select a task. `duration` is
+    in nanoseconds.
     """
 
     node_id: str = ""
@@ -42,27 +43,27 @@ class FaultStart(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class FaultStop(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """End a running fault before its time is up."""
+    """Stops an active fault early."""
 
     id: str = ""
     token: str = ""
 
 
 class FaultReport(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """The process of a fault says that it runs, or that it is undone."""
+    """A fault process's report that its fault is active or has been undone."""
 
     fault: NodeFault = NodeFault()
     ended: bool = False
 
 
 class FaultReportReply(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """stop: somebody has asked to end the fault."""
+    """The reply to a fault report. `stop` means that an operator asked to stop the fault."""
 
     stop: bool = False
 
 
 class MonitorRead(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Follow the log of one node: that of a client agent by node_id, of a server by server_id (its id, name, or leader)."""
+    """Follows the log of a client (`node_id`) or a server (`server_id`: an ID, a name or "leader")."""
 
     node_id: str = ""
     server_id: str = ""
@@ -74,9 +75,10 @@ class MonitorRead(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class EventsRead(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """topics: from a topic, or * for all, to keys, * for all. index: the first that is wanted; 0 begins with the oldest event.
+    """Subscribes to events. `topics` maps topics to keys, and `*` matches all of either.
 
-    whole: refuse unless nothing is missing from that index on.
+    `index` is the first index wanted, or 0 for the oldest event. With `whole`, the request fails if any event since then is
+    missing.
     """
 
     topics: dict[str, list[str]]

@@ -1,4 +1,4 @@
-"""Calls of agents to servers: registration, heartbeats and allocations."""
+"""Calls from clients to servers: registration, heartbeats and allocations."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from nomadpy.models.node import Node
 
 
 class NodeRegister(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """`node.secret_id` is the node's secret: the first registration binds it to the id.
+    """Registers a node. The first registration binds `node.secret_id` to the node ID.
 
-    introduction: a signed token that a new node may need (server/identity/introductions.py).
-    cluster_id: the cluster whose tasks run on the node; "" when none run, or the agent does not know it.
-    local_addresses: every IP address of the host, including those that the node does not offer to tasks.
+    - introduction: a signed token that a new node may need (server/identity/introductions.py).
+    - cluster_id: the cluster whose tasks run on the node, or "" if there are none or it is unknown.
+    - local_addresses: every IP address of the host, including those that are not offered to tasks.
     """
 
     node: Node
@@ -24,7 +24,7 @@ class NodeRegister(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class NodeHeartbeat(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """status: initializing | ready | down (a leaving agent)."""
+    """A heartbeat. `status` is initializing, ready, or down if the client is leaving."""
 
     node_id: str
     secret_id: str
@@ -32,7 +32,7 @@ class NodeHeartbeat(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ServerAddress(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """name: node name of the server (without region); rpc: host:port; id: its raft id."""
+    """A server's name (without the region), RPC host:port and Raft ID."""
 
     name: str
     rpc: str
@@ -40,17 +40,20 @@ class ServerAddress(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class NodeAttach(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Binds the connection it comes over to the node, so that the server can call the agent back."""
+    """Associates the calling connection with a node, so that the server can call the client back."""
 
     node_id: str
     secret_id: str
 
 
 class NodeReply(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """ttl_ns: the next heartbeat must arrive before. servers: all known, the leader first.
+    """The reply to a registration or heartbeat.
 
-    access_control: whether calls to this cluster need tokens. cluster_id: "" from servers before it had one.
-    services: the mark of the node's service registrations (state/services.py), "" for none to compare.
+    - ttl_ns: the deadline for the next heartbeat.
+    - servers: all known servers, leader first.
+    - access_control: whether ACLs are enabled.
+    - cluster_id: "" from older servers.
+    - services: a checksum of the node's service registrations (state/services.py), or "" if there is nothing to compare.
     """
 
     index: int = 0
@@ -63,9 +66,10 @@ class NodeReply(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ClientAllocsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Blocks like any read (options.min_index, wait_ns).
+    """A blocking query for a node's allocations.
 
-    held: how many allocations the last reply had, -1 for unknown. A removed one raises no index of those that are left.
+    `held` is the number of allocations in the last reply, or -1 if unknown. It detects removals, which do not change the index
+    of the remaining allocations.
     """
 
     node_id: str
@@ -75,10 +79,9 @@ class ClientAllocsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ClientAllocsReply(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """allocs: allocation id to AllocModifyIndex (moves when a server changed it, not on client updates).
+    """A node's allocation IDs, each with its AllocModifyIndex, which only server-side changes advance.
 
-    restored: index at which an operator last put an earlier state in the place of the servers'; what nodes had reported
-    until then may be forgotten.
+    `restored` is the index of the last snapshot restore. Anything that nodes reported before then may have been lost.
     """
 
     index: int
@@ -87,7 +90,7 @@ class ClientAllocsReply(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class AllocsGetRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Whole allocations (job included) of this node; unknown ids are left out of the reply."""
+    """Requests full allocations, including their jobs. Unknown IDs are omitted from the reply."""
 
     node_id: str
     secret_id: str
@@ -100,8 +103,9 @@ class AllocsGetReply(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class UpdateAllocsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Only what the client owns is read of each: id, client_status, client_description, task_states,
-    deployment_status, network_status."""
+    """Reports allocation updates. Only the client-owned fields are read: id, client_status, client_description, task_states,
+    deployment_status and network_status.
+    """
 
     node_id: str
     secret_id: str

@@ -9,7 +9,7 @@ from nomadpy.models.envelope import WriteOptions
 
 
 class NodeIntroduction(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """ACL.CreateClientIntroductionToken. node_name "": any. ttl: nanoseconds, 0 the server's default."""
+    """ACL.CreateClientIntroductionToken. An empty `node_name` allows any name. `ttl` is in nanoseconds, and 0 uses the default."""
 
     node_name: str = ""
     node_pool: str = ""
@@ -25,14 +25,14 @@ class NodeIdentityRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class NodeIdentityReply(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """jwt: the signed identity. expires_ns: when it ends."""
+    """A node's signed identity and its expiration time."""
 
     jwt: str
     expires_ns: int
 
 
 class AccessRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """ACL.Identify: whose a token is; "" asks for callers without one."""
+    """ACL.Identify: resolves a token. "" resolves the anonymous caller."""
 
     token: str = ""
 
@@ -42,9 +42,9 @@ class AccessRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class AccessReply(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """found: False for a token that is unknown or has expired; expired says which. open: the cluster has no access control.
+    """A resolved token. `found` is False if it is unknown or `expired`, and `open` means that ACLs are disabled.
 
-    rules: the texts of the policies that its rights follow from. expires_ns: 0 never.
+    `rules` holds the text of its policies. An `expires_ns` of 0 means never.
     """
 
     found: bool = False
@@ -59,7 +59,7 @@ class AccessReply(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class TaskCertificateRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """csr_pem: a signing request whose subject and extensions are ignored; only its key is used."""
+    """Requests a task certificate. Only the CSR's key is used; its subject and extensions are ignored."""
 
     node_id: str
     secret_id: str
@@ -69,7 +69,7 @@ class TaskCertificateRequest(Call, frozen=True, kw_only=True, omit_defaults=True
 
 
 class TaskCertificateReply(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """certificate_pem: leaf first, then intermediates. bundle_pem: the roots tasks trust."""
+    """A task certificate, leaf first, and the root CAs that tasks trust."""
 
     certificate_pem: bytes
     bundle_pem: bytes
@@ -77,7 +77,7 @@ class TaskCertificateReply(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class SignIdentitiesRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """All workload identities of one task of an allocation that this node holds."""
+    """Requests all workload identities of one task on the calling node."""
 
     node_id: str
     secret_id: str
@@ -86,7 +86,7 @@ class SignIdentitiesRequest(Call, frozen=True, kw_only=True, omit_defaults=True)
 
 
 class SignedIdentity(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """name: "default" or the identity block's. expires_ns: 0 never."""
+    """A signed identity. `name` is "default" or the identity block's name. An `expires_ns` of 0 means never."""
 
     name: str
     jwt: str

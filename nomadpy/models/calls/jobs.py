@@ -10,11 +10,10 @@ from nomadpy.models.job import JobSubmission
 
 
 class JobWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Job.Register, Job.Plan, Job.Validate.
+    """Job.Register, Job.Plan and Job.Validate.
 
-    job: the job as sent, keys already in wire case, unknown keys dropped, durations in ns, nulls removed
-    (jobspec.decode); the server canonicalizes and validates it. enforce_index: None does not check.
-    preserve_counts: None leaves it to the groups' scaling policies.
+    `job` has been normalized by jobspec.decode, and the server canonicalizes and validates it. An `enforce_index` of None skips
+    the check. If `preserve_counts` is None, the groups' scaling policies decide.
     """
 
     job: dict[str, Any]
@@ -44,7 +43,7 @@ class JobEvaluate(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class JobScale(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """count None records an event only."""
+    """Scales a group. If `count` is None, only an event is recorded."""
 
     job_id: str
     group: str
@@ -58,7 +57,7 @@ class JobScale(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class JobDispatch(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """idempotency_token: a second dispatch with it answers with the job of the first. priority 0: the job's own."""
+    """Dispatches a job. A repeated `idempotency_token` returns the first dispatch. A `priority` of 0 uses the job's."""
 
     job_id: str
     options: WriteOptions = WriteOptions()
@@ -85,7 +84,7 @@ class JobStability(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class JobTag(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """version None tags the latest; unset removes the tag called `name`."""
+    """Tags a job version, or the latest if `version` is None. `unset` removes the tag."""
 
     job_id: str
     name: str
@@ -96,7 +95,7 @@ class JobTag(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class DeploymentPromoteWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Promote canaries of these groups; None is all."""
+    """Promotes the canaries of these groups, or of all groups if None."""
 
     deployment_id: str
     groups: list[str] | None = None
@@ -104,7 +103,7 @@ class DeploymentPromoteWrite(Call, frozen=True, kw_only=True, omit_defaults=True
 
 
 class DeploymentHealthWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Ids of allocations of the deployment whose health an operator knows."""
+    """Sets the health of a deployment's allocations manually."""
 
     deployment_id: str
     healthy: list[str] = []
@@ -113,7 +112,7 @@ class DeploymentHealthWrite(Call, frozen=True, kw_only=True, omit_defaults=True)
 
 
 class EvalDeleteWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Either ids or a filter expression."""
+    """Selects evaluations to delete, by ID or by filter expression."""
 
     eval_ids: list[str] = []
     filter: str = ""

@@ -11,7 +11,7 @@ from nomadpy.models.envelope import WriteOptions
 
 
 class StateSums(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """What the tables of a server's state added up to at the entry `index`. shape: of rows; others cannot be compared."""
+    """Checksums of a server's tables at `index`. Checksums with different row schemas (`shape`) are not comparable."""
 
     index: int
     shape: str
@@ -19,14 +19,19 @@ class StateSums(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ServerHello(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """What servers tell each other about themselves: at forming, and then every second as a sign of life.
+    """A server's announcement, sent during bootstrap and then every second as a heartbeat.
 
-    id: the server's raft id (stable over restarts). http, rpc: advertised host:port. expect: bootstrap_expect.
-    initialized: it has raft state already. known: ids of the servers it has heard of, itself included.
-    configuration: the raft servers it started from, empty while not initialized. leaving: it is about to go.
-    formats: lowest and highest format of the log that it reads, and build the version of this software; a server of the
-    first version says neither. checked: the newest sums of its state, see server/peers/state_check.py. access_control: whether it
-    needs tokens. upgraded_since_ns: see server/peers/upgrade_timer.py. expiry, backups: for `cluster status`.
+    - id: its Raft ID, which is stable across restarts.
+    - http, rpc: its advertised host:port addresses.
+    - expect: its bootstrap_expect.
+    - initialized, configuration: whether it has Raft state, and the peers that it started with.
+    - known: the IDs of all servers that it knows, including itself.
+    - leaving: it is shutting down.
+    - formats, build: the log formats that it reads, and its version. The first release sends neither.
+    - checked: its latest state checksums (server/peers/state_check.py).
+    - access_control: whether ACLs are enabled.
+    - upgraded_since_ns: see server/peers/upgrade_timer.py.
+    - expiry, backups: for `cluster status`.
     """
 
     id: str
@@ -54,10 +59,10 @@ class ServerHello(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RestoreStep(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Server.RestoreStep: what a server that was given a snapshot asks of the leader.
+    """Server.RestoreStep: one step of a snapshot restore, sent to the leader by the server that received the snapshot.
 
-    reach > 0: only lengthen the log towards this index; the reply's index says how far it is. Else number < parts: set
-    `data` aside as that piece; number == parts: replace the state by the pieces, whose digest together is sha256.
+    If `reach` > 0, it only extends the log toward that index, and the reply reports the progress. Otherwise, `number` < `parts`
+    stages `data` as that chunk, and `number` == `parts` replaces the state with the chunks, whose digest must be `sha256`.
     """
 
     restore_id: str = ""
@@ -70,8 +75,9 @@ class RestoreStep(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ServerHelloReply(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """The answering server's own hello, and all it has heard of. removed: the one that asked is a server no more.
-    too_old: why it cannot take part until it is upgraded, "" when it can.
+    """The responder's own announcement and those that it knows.
+
+    `removed` means that the caller is no longer a member. `too_old` says why the caller must be upgraded first, or is "".
     """
 
     me: ServerHello

@@ -1,4 +1,4 @@
-"""Calls of agents about services: registrations, traffic, and the tables of the proxy."""
+"""Calls from clients about services: registrations, traffic and proxy tables."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from nomadpy.models.service import ServiceRegistration
 
 
 class ServiceReport(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """All registrations of some of a node's allocations, by allocation id. whole: the others have none."""
+    """The service registrations of a node's allocations, by allocation ID. With `whole`, unlisted allocations have none."""
 
     node_id: str
     secret_id: str
@@ -18,15 +18,15 @@ class ServiceReport(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ServiceReported(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """mark: of the node's registrations, as in NodeReply."""
+    """The checksum of the node's registrations, as in NodeReply."""
 
     mark: str = ""
 
 
 class ServiceTraffic(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """What one node's proxy measured of a service since its last report.
+    """A service's traffic at one node's proxy since the last report.
 
-    connections: open now, those that wait included. waiting: those that wait now because the service has no instance.
+    `connections` counts open connections, including those that are `waiting` for an instance.
     """
 
     namespace: str
@@ -37,7 +37,7 @@ class ServiceTraffic(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class TrafficReport(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """All services that the node's proxy has traffic of; the report replaces the node's last one."""
+    """The traffic of all active services at a node's proxy. It replaces the node's previous report."""
 
     node_id: str
     secret_id: str
@@ -45,7 +45,7 @@ class TrafficReport(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ProxyTableRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Blocks like any read with options.min_index above 0, until the table has another mark than the one given."""
+    """A blocking query that returns when the proxy table's checksum differs from the given one."""
 
     node_id: str
     secret_id: str
@@ -54,7 +54,7 @@ class ProxyTableRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ProxyTable(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """All services with a `proxy` block. mark: of the contents. lookups: None unless service lookups are restricted."""
+    """All services with a `proxy` block. `mark` is their checksum, and `lookups` is None unless lookups are restricted."""
 
     mark: str = ""
     services: list[ProxiedService] = []
@@ -62,7 +62,7 @@ class ProxyTable(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class NameTable(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """All registered services. packed: see models/proxy.py; empty when nothing has changed since the mark that was given."""
+    """All registered services, packed as in models/proxy.py. `packed` is empty if nothing changed since the given checksum."""
 
     mark: str = ""
     packed: bytes = b""

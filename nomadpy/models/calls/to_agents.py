@@ -1,4 +1,4 @@
-"""Calls to the agent that has an allocation or a host volume."""
+"""Calls to the client that has an allocation or a host volume."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from nomadpy.models.calls.base import Call
 
 
 class NodeRead(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """A call served by one node. node_id "" with alloc_id "" is the node that was asked.
+    """A call to one node. If `node_id` and `alloc_id` are both empty, the local node serves it.
 
-    namespace: here and in the requests below, where the caller looks for the allocation. It counts for the answer to those
-    who may not see it.
+    Here and in the requests below, `namespace` is where the caller expects the allocation. It determines the error for callers
+    that cannot see it.
     """
 
     node_id: str = ""
@@ -20,7 +20,7 @@ class NodeRead(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ClientMetaApply(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """A value of None removes the key."""
+    """Updates node metadata. A value of None removes the key."""
 
     node_id: str = ""
     token: str = ""
@@ -28,7 +28,7 @@ class ClientMetaApply(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class AllocSignal(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """task "" signals all tasks."""
+    """Signals a task, or all tasks if `task` is ""."""
 
     alloc_id: str
     signal: str
@@ -46,9 +46,10 @@ class AllocRestart(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class FileRead(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """FS.List, FS.Stat (answers) and FS.Cat, FS.ReadAt, FS.Stream (streams).
+    """FS.List, FS.Stat, FS.Cat, FS.ReadAt and FS.Stream.
 
-    path is relative to the allocation directory. origin: start | end. plain: raw bytes, else framed JSON.
+    `path` is relative to the allocation directory, and `origin` is start or end. `plain` streams raw bytes instead of JSON
+    frames.
     """
 
     alloc_id: str
@@ -63,7 +64,7 @@ class FileRead(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class LogsRead(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """type: stdout | stderr."""
+    """Reads a task's log. `type` is stdout or stderr."""
 
     alloc_id: str
     task: str
@@ -77,9 +78,9 @@ class LogsRead(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ExecStart(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Alloc.Exec. The stream then carries the JSON messages of the wire's websocket, one a chunk.
+    """Alloc.Exec. The stream then carries the WebSocket's JSON messages, one per chunk.
 
-    action: run this action of the task instead of a command.
+    If `action` is set, that action runs instead of a command.
     """
 
     alloc_id: str
@@ -92,9 +93,9 @@ class ExecStart(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ClientHostVolumeCreateRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """ClientHostVolume.Create: make a volume on the node, by one of its plugins; made before under this id, it is answered again.
+    """ClientHostVolume.Create: create a volume with one of the node's plugins. Idempotent for a given ID.
 
-    Capacities in bytes, 0: not asked for. host_path "": the node chooses.
+    Capacities are in bytes, and 0 means unspecified. If `host_path` is "", the node chooses it.
     """
 
     id: str
@@ -109,7 +110,7 @@ class ClientHostVolumeCreateRequest(Call, frozen=True, kw_only=True, omit_defaul
 
 
 class ClientHostVolumeCreateReply(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """host_path: where it is on the node. capacity_bytes: 0 when the plugin sets no bound."""
+    """A created volume's path and capacity. The capacity is 0 if the plugin does not limit it."""
 
     volume_name: str
     volume_id: str
@@ -118,7 +119,7 @@ class ClientHostVolumeCreateReply(Call, frozen=True, kw_only=True, omit_defaults
 
 
 class ClientHostVolumeRegisterRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """ClientHostVolume.Register: a directory that is on the node already becomes a volume there."""
+    """ClientHostVolume.Register: adopt an existing directory as a volume."""
 
     id: str
     name: str
@@ -130,9 +131,9 @@ class ClientHostVolumeRegisterRequest(Call, frozen=True, kw_only=True, omit_defa
 
 
 class ClientHostVolumeDeleteRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """ClientHostVolume.Delete: the volume and what its plugin made of it. One that is not there is no error.
+    """ClientHostVolume.Delete: delete a volume and its data. Deleting a missing volume succeeds.
 
-    plugin_id "": it was registered, so its directory stays.
+    A registered volume has no `plugin_id`, and its directory is kept.
     """
 
     id: str

@@ -7,9 +7,10 @@ from nomadpy.models.envelope import WriteOptions
 
 
 class VariableApply(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """op: set, delete, lock-acquire, lock-renew, lock-release. cas: the ModifyIndex that must be current, 0 none.
+    """A variable write. `op` is set, delete, lock-acquire, lock-renew or lock-release.
 
-    items None were not given. lock_id: what a holder shows. ttl, delay: nanoseconds, None for the defaults.
+    `cas` is the required ModifyIndex, with 0 for a variable that must not exist. `items` is None if omitted. `lock_id`
+    identifies the holder. `ttl` and `delay` are in nanoseconds, or None for the defaults.
     """
 
     path: str
@@ -27,7 +28,7 @@ class VariableApply(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class VariableReply(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """body: the variable as JSON; of a conflict, what is in the way. index: of the answer's header, -1 for none."""
+    """The written variable as JSON, or the current one after a conflict. `index` is for the response header, or -1."""
 
     body: bytes = b""
     index: int = -1
