@@ -35,7 +35,7 @@ def test_a_condition_is_read(
     ],
 )
 def test_a_wrong_condition_says_how_one_is_written(text: str) -> None:
-    with pytest.raises(ValueError, match=r"errors > 5 %|cannot exceed 100|from 1s to 1h"):
+    with pytest.raises(ValueError, match=r"errors > 5 %|cannot exceed 100|between 1s and 1h"):
         parse_condition(text)
 
 

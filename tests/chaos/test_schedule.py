@@ -37,9 +37,9 @@ def test_entries_have_a_beginning_and_a_length_and_come_in_order() -> None:
         ("db@24h", "more than 24 hours"),
         (
             "db@10s+5s, db@14s",
-            "db begins at 14 s, and has not ended then: it lasts from 10 s to 15 s",
+            "db starts at 14 s, while it is still active from 10 s to 15 s",
         ),
-        ("db@1s," * (MOST_FAULTS + 1), "may have 1000"),
+        ("db@1s," * (MOST_FAULTS + 1), "the limit is 1000"),
     ],
 )
 def test_a_wrong_schedule_says_what_is_wrong(text: str, why: str) -> None:

@@ -133,7 +133,9 @@ def test_a_task_of_another_job_gets_no_map_output(run: Command, cluster: RealClu
     script = f"{ask}; {ask} -cert $NOMAD_TASK_CERT_FILE -key $NOMAD_TASK_KEY_FILE; echo end"
     cluster.any_api.put("/v1/jobs", {"Job": job("other", group(shell(script)), kind="batch")})
     assert cluster.wait_log(*cluster.wait_allocs("other", "complete", 1), "end") == "end\n"
-    log = cluster.wait_log(worker, "does not belong to a worker of this job", task="worker", kind="stderr")
+    log = cluster.wait_log(
+        worker, "does not belong to a worker of this job", task="worker", kind="stderr"
+    )
     assert "PEER_DID_NOT_RETURN_A_CERTIFICATE" in log
     run.process.terminate()
     assert "interrupted" in run.failure()
@@ -177,7 +179,9 @@ def test_workers_end_by_themselves_when_the_command_is_killed(run: Command) -> N
     run.start("-reducer", "sleep 600").wait_for("map 1/1")
     run.process.kill()
     (worker,) = run.cluster.wait_allocs(run.job_id, "complete", 1, seconds=200)
-    assert "no contact with the coordinator" in run.cluster.logs(worker, task="worker", kind="stderr")
+    assert "no contact with the coordinator" in run.cluster.logs(
+        worker, task="worker", kind="stderr"
+    )
 
 
 @pytest.mark.long

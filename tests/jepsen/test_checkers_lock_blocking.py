@@ -106,7 +106,7 @@ def test_a_write_with_an_older_token_after_a_newer_one_is_invalid() -> None:
 
 def test_tokens_must_grow_and_differ() -> None:
     assert "smaller token" in judge(acquire(1, 0, "a", 9), acquire(2, 30_000, "b", 5)).summary
-    assert "one token" in judge(acquire(1, 0, "a", 9), acquire(2, 30_000, "b", 9)).summary
+    assert "the same token" in judge(acquire(1, 0, "a", 9), acquire(2, 30_000, "b", 9)).summary
 
 
 @pytest.mark.parametrize("f", ["renew", "write"])

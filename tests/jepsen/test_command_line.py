@@ -82,7 +82,7 @@ def test_a_missing_certificate_is_named_by_its_variable(
 ) -> None:
     monkeypatch.setenv("NOMAD_CACERT", "/no/such.pem")
     assert main(["--address", "127.0.0.1:1"]) == FAILED
-    assert "NOMAD_CACERT: there is no file /no/such.pem" in capsys.readouterr().err
+    assert "NOMAD_CACERT: the file /no/such.pem does not exist" in capsys.readouterr().err
 
 
 def test_an_interrupted_run_says_how_to_judge_its_history(

@@ -57,7 +57,7 @@ def test_a_lost_update_is_found() -> None:
         )
     )
     assert result.valid is False
-    assert "demanded version 10 was accepted at version 20" in result.summary
+    assert "required version 10 was accepted at version 20" in result.summary
 
 
 def test_an_unknown_write_that_nobody_saw_need_not_have_happened() -> None:
@@ -139,7 +139,7 @@ def test_reads_at_one_node_may_not_go_back_unless_it_was_restarted() -> None:
 
 VERSIONS = 4
 Small = tuple[str, int, int, int, int, str]
-"""f and outcome, start, end, demanded version, version, value."""
+"""f and outcome, start, end, required version, version, value."""
 
 
 @st.composite

@@ -36,21 +36,21 @@ _CONTENT = {
 """Replies that are no JSON document."""
 
 READ = {
-    "region": ("string", "The region that is asked; there is only the server's own."),
+    "region": ("string", "The region to send the request to."),
     "namespace": ("string", "`default` unless given; `*` is all that the caller may see."),
-    "stale": ("bool", "Let any server answer, perhaps from an older state."),
-    "index": ("int", "Wait until something is newer than this X-Nomad-Index."),
-    "wait": ("string", "How long to wait at most, such as `30s`; 5 minutes unless given."),
-    "prefix": ("string", "Only what begins so: ids, or names."),
-    "filter": ("string", "Only what this expression is true of."),
-    "per_page": ("int", "So many rows at most."),
-    "next_token": ("string", "X-Nomad-Nexttoken of the page before."),
-    "reverse": ("bool", "The last rows first."),
+    "stale": ("bool", "Let any server answer, possibly with stale data."),
+    "index": ("int", "Block until the result is newer than this X-Nomad-Index."),
+    "wait": ("string", "The maximum time to block, such as `30s`. Defaults to 5 minutes."),
+    "prefix": ("string", "Return only objects whose ID or name starts with this."),
+    "filter": ("string", "Return only objects that match this expression."),
+    "per_page": ("int", "The maximum number of results."),
+    "next_token": ("string", "The previous page's X-Nomad-Nexttoken."),
+    "reverse": ("bool", "Reverse the order."),
 }
 WRITE = {
     "region": READ["region"],
     "namespace": ("string", "`default` unless given."),
-    "idempotency_token": ("string", "A write with the same text is done once."),
+    "idempotency_token": ("string", "Makes retries of the same write safe."),
 }
 _GROUPS = {
     "Q": [f"read_{name}" for name in ("region", "namespace", "stale", "index", "wait")],
@@ -60,16 +60,16 @@ _GROUPS = {
 }
 """The shared parameters that a word in the table stands for."""
 _HEADERS = {
-    "X-Nomad-Index": "What to send as `index` to wait for something newer.",
-    "X-Nomad-Lastcontact": "Milliseconds since the server heard of the leader.",
+    "X-Nomad-Index": "The `index` for the next blocking query.",
+    "X-Nomad-Lastcontact": "Milliseconds since the server heard from the leader.",
     "X-Nomad-Knownleader": "Whether there is a leader.",
-    "X-Nomad-Nexttoken": "What to send as `next_token`, unless this page is the last.",
+    "X-Nomad-Nexttoken": "The `next_token` for the next page. Absent on the last page.",
 }
 _MORE: dict[tuple[str, str], dict[str, tuple[str, str]]] = {
-    ("GET", "/v1/volumes"): {"404": ("-", "There is no such type.")},
-    ("GET", "/v1/plugins"): {"404": ("-", "There is no such type.")},
-    ("PUT", "/v1/var/{path}"): {"409": ("-", "The variable that is there instead, in JSON.")},
-    ("DELETE", "/v1/var/{path}"): {"409": ("-", "The variable that is there instead, in JSON.")},
+    ("GET", "/v1/volumes"): {"404": ("-", "Unknown type.")},
+    ("GET", "/v1/plugins"): {"404": ("-", "Unknown type.")},
+    ("PUT", "/v1/var/{path}"): {"409": ("-", "The current variable, as JSON.")},
+    ("DELETE", "/v1/var/{path}"): {"409": ("-", "The current variable, as JSON.")},
     ("GET", "/v1/operator/autopilot/health"): {"429": ("OperatorHealthReply", "Not healthy.")},
 }
 """Answers with a status of their own."""
@@ -149,12 +149,12 @@ def _short(schema: Any) -> Any:
 
 
 _NEEDS = {
-    "/v1/event/stream": "the right to read what it tells",
+    "/v1/event/stream": "read access to the requested topics",
     "/v1/executor/stream": "the workload identity of an executor",
     "/v1/executor/update": "the workload identity of an executor",
     "/v1/executor/message": "the workload identity of an executor",
-    "/v1/search": "the right to read what it finds",
-    "/v1/search/fuzzy": "the right to read what it finds",
+    "/v1/search": "read access to the results",
+    "/v1/search/fuzzy": "read access to the results",
     "/v1/client/allocation/{alloc}/exec": "`alloc-exec`",
     "/v1/job/{job}/action": "`alloc-exec`",
     "/v1/scaling/policies": "`list-scaling-policies`, or `list-jobs` and `read-job`",
@@ -225,7 +225,7 @@ def openapi() -> dict[str, Any]:
         "info": {
             "title": "nomadpy",
             "version": "1",
-            "description": "The HTTP API of nomadpy, which is Nomad's. docs/reference/api.md says what all routes have in common.",
+            "description": "nomadpy's Nomad-compatible HTTP API. See docs/reference/api.md for the conventions that all routes share.",
         },
         "servers": [{"url": "http://127.0.0.1:4646"}],
         "security": [{}, {"token": []}, {"bearer": []}],
@@ -242,7 +242,7 @@ def openapi() -> dict[str, Any]:
             },
             "responses": {
                 "Error": {
-                    "description": "What is wrong, as text",
+                    "description": "A plain-text error message",
                     "content": {TEXT: {"schema": {"type": "string"}}},
                 }
             },
