@@ -159,6 +159,13 @@ def test_tasks_keep_their_pids_through_upgrade_downgrade_and_finalization(docker
                 < agent["Expiry"]["Certificate"]
                 < agent["Expiry"]["CA"]
             )
+        cluster.api.put(
+            "/v1/acl/policy/ops", {"Name": "ops", "Rules": 'operator { policy = "read" }'}
+        )
+        token = cluster.api.put("/v1/acl/token", {"Type": "client", "Policies": ["ops"]})[
+            "SecretID"
+        ]
+        assert "requires a token with node:read" in first.cli("cluster", "status", "-token", token)
         with pytest.raises(ApiError, match="nomadpy cluster finalize"):
             cluster.api.put("/v1/namespace/team", NEEDS_FINALIZATION)
         snapshot = tmp_path / "held.snap"

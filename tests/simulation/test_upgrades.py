@@ -120,6 +120,20 @@ def test_finalization_names_the_servers_that_are_old_or_down() -> None:
     play(story, old=True)
 
 
+def test_a_removed_server_does_not_block_finalization() -> None:
+    async def story(cluster: SimCluster) -> None:
+        for server in cluster.servers[:2]:
+            await server.upgrade()
+            await asyncio.sleep(5)
+        old = cluster.servers[2]
+        await old.crash(power=True)
+        await asyncio.sleep(10)
+        await cluster.ask(cluster.entropy, operator.REMOVE_PEER, Write(id=old.id), within_s=30)
+        assert (await finalize(cluster))["LogFormat"] == HIGHEST
+
+    play(story, old=True)
+
+
 def test_the_waiting_period_survives_leader_changes_and_restarts_of_all_servers() -> None:
     async def story(cluster: SimCluster) -> None:
         cluster.settings["auto_finalize_after_s"] = 90.0

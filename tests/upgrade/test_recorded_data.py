@@ -16,6 +16,8 @@ from one_node import TOKEN, running, told
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.leftovers import remove_folder
 from nomadpy.fsm.formats import HIGHEST
+from nomadpy.pki.keyring import Keyring
+from nomadpy.simulator.scratch_restore import verify
 
 RECORDED = sorted((Path(__file__).parent / "recorded").glob("*.tar.xz"))
 # What a node says of itself anew at each start, and what follows from it.
@@ -93,13 +95,18 @@ def test_a_nodes_data_folder_opens_whole(stored: Path) -> None:
     assert len(recorded) > 40
     node = recorded["/v1/nodes"][0]["ID"]
     with running(stored / "data", token=token_of(recorded)) as api:
-        check_soon(recorded, api)
-        assert api.put("/v1/cluster/finalize", {})["LogFormat"] == HIGHEST
         assert [n["ID"] for n in api.get("/v1/nodes")] == [node]
         check_soon(recorded, api)
+        assert api.put("/v1/cluster/finalize", {})["LogFormat"] == HIGHEST
     # And once more, from what this version has written.
     with running(stored / "data", token=token_of(recorded)) as api:
         check_soon(recorded, api)
+
+
+def test_a_saved_snapshot_passes_verification(stored: Path) -> None:
+    recorded = json.loads((stored / "told.json").read_text())
+    with (stored / "saved.snap").open("rb") as file:
+        assert verify(file, Keyring())["Variables"] >= len(recorded["/v1/vars"]) > 0
 
 
 def test_a_saved_snapshot_is_restored_whole(stored: Path) -> None:
