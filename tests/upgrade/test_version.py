@@ -97,10 +97,17 @@ def test_an_archive_and_a_wheel_built_from_it_name_the_commit(repository: Path) 
     assert version_in(archive) == version_in(install(archive)) == expected
 
 
-def test_a_wheel_built_from_a_source_distribution_names_the_commit(repository: Path) -> None:
+def test_a_wheel_built_from_a_source_distribution_is_complete_and_names_the_commit(
+    repository: Path,
+) -> None:
+    (repository / "agent").mkdir()
+    (repository / "agent/agent.py").touch()
+    (repository / "nomadpy/agent").symlink_to("../agent")
     expected = commit(repository)
     run("tar", "-xf", build(repository, "sdist"), cwd=repository.parent)
-    assert version_in(install(repository.with_name(f"nomadpy-{expected}"))) == expected
+    installed = install(repository.with_name(f"nomadpy-{expected}"))
+    assert version_in(installed) == expected
+    assert (installed / "nomadpy/agent/agent.py").is_file()
 
 
 def test_a_wheel_with_uncommitted_changes_is_marked_dirty(repository: Path) -> None:
