@@ -128,12 +128,13 @@ def cluster():
         )
         autopilot = {"ServerStabilizationTime": "1s", "CleanupDeadServers": False}
         made.api().put("/v1/operator/autopilot/configuration", autopilot)
+        (made.root / "c2/config").mkdir(parents=True)
+        (made.root / "c2/config/users.hcl").write_text("tls {\n  verify_https_client = true\n}\n")
         with ThreadPoolExecutor(2) as pool:
             list(pool.map(made.join, ["s2", "s3", "c1", "c2"]))
         users, _ = write_ca(made.root, name="Users", domain="users", now_ns=SystemClock().now_ns())
         made.stop("c2")
         made.ca("c2").write_bytes(made.ca("c2").read_bytes() + users.read_bytes())
-        (made.root / "c2/config/users.hcl").write_text("tls {\n  verify_https_client = true\n}\n")
         made.start("c2")
         made.alice = made.user("alice")
         made.wait(lambda: made.status("c2", user=made.alice) == 200, "c2 to restart")
