@@ -49,6 +49,7 @@ SHIFTS = (
         "e2e/test_host_volumes.py",
         "e2e/test_networks.py",
         "e2e/test_proxy_rules.py",
+        "e2e/test_rotate_and_revoke.py",
         "e2e/test_storage.py",
         "e2e/test_task_certificates.py",
         "e2e/test_variables.py",

@@ -1,4 +1,4 @@
-"""`tls ca ...` and `tls cert ...`: the cluster's certificates, made and shown on this machine."""
+"""`tls ca ...` and `tls cert ...`: create and inspect certificates on this host."""
 
 from __future__ import annotations
 
@@ -12,26 +12,26 @@ from nomadpy.cli.output import now_ns, pairs, say
 from nomadpy.errors import NomadError
 
 _SUBJECT = {
-    "country": "The country, as two letters,",
+    "country": "The two-letter country code",
     "province": "The province",
-    "locality": "The town",
-    "street-address": "The street",
+    "locality": "The city",
+    "street-address": "The street address",
     "postal-code": "The postal code",
     "organization": "The organization",
-    "organizational-unit": "The unit of the organization",
+    "organizational-unit": "The organizational unit",
 }
 
 
 @command(
     "tls ca create [options]",
-    "Make the certificate authority of a cluster, in the current folder.\n"
-    "Keep its key off the machines of the cluster: who has it can be any server.",
+    "Create a CA in the current directory.\n"
+    "Keep its key off the cluster's hosts, because anyone who has it can act as a server.",
     flags=(
-        text("common-name", "The name in the certificate.", "name"),
-        number("days", "For how long it is valid; 1825 without the flag.", "days"),
-        text("domain", "The first word of the files' names; nomad without the flag.", "domain"),
-        Flag("name-constraint", "Let the CA sign only for nomad, localhost and the domains given."),
-        many("additional-domain", "With -name-constraint: a further domain.", "domain"),
+        text("common-name", "The certificate's common name.", "name"),
+        number("days", "The validity period in days. Defaults to 1825.", "days"),
+        text("domain", "The prefix of the file names. Defaults to nomad.", "domain"),
+        Flag("name-constraint", "Restrict the CA to nomad, localhost and any additional domains."),
+        many("additional-domain", "With -name-constraint, another domain to permit.", "domain"),
         *(
             text(part, f"{meaning} in the certificate.", "text")
             for part, meaning in _SUBJECT.items()
@@ -56,7 +56,7 @@ def ca_create(call: Call) -> int:
         others = [*([domain] if domain else []), *options.many("additional-domain")]
         chosen["domains"] = tuple(dict.fromkeys(("nomad", "localhost", *others)))
     elif options.many("additional-domain"):
-        raise UsageError("-additional-domain needs -name-constraint")
+        raise UsageError("-additional-domain requires -name-constraint")
     try:
         certificate, key = ca.write_ca(Path(), **chosen, now_ns=now_ns())
     except (NomadError, OSError) as error:
@@ -67,17 +67,17 @@ def ca_create(call: Call) -> int:
 
 @command(
     "tls cert create [options]",
-    "Issue a certificate for a server, a client or the command line, in the current folder.",
+    "Issue a server, client or CLI certificate in the current directory.",
     flags=(
-        Flag("server", "For a server (server.REGION.nomad)."),
-        Flag("client", "For a client (client.REGION.nomad)."),
-        Flag("cli", "For the command line (cli.REGION.nomad)."),
-        many("additional-dnsname", "A further DNS name it answers to.", "name"),
-        many("additional-ipaddress", "A further IP address it answers to.", "address"),
-        text("ca", "The CA's certificate; nomad-agent-ca.pem without the flag.", "path"),
-        number("days", "For how long it is valid; 365 without the flag.", "days"),
-        text("key", "The CA's key; nomad-agent-ca-key.pem without the flag.", "path"),
-        text("region", "The region; global without the flag.", "region"),
+        Flag("server", "Issue a server certificate (server.REGION.nomad)."),
+        Flag("client", "Issue a client certificate (client.REGION.nomad)."),
+        Flag("cli", "Issue a CLI certificate (cli.REGION.nomad)."),
+        many("additional-dnsname", "An additional DNS name.", "name"),
+        many("additional-ipaddress", "An additional IP address.", "address"),
+        text("ca", "The CA certificate. Defaults to nomad-agent-ca.pem.", "path"),
+        number("days", "The validity period in days. Defaults to 365.", "days"),
+        text("key", "The CA key. Defaults to nomad-agent-ca-key.pem.", "path"),
+        text("region", "The region. Defaults to global.", "region"),
     ),
     general=False,
 )
@@ -86,7 +86,7 @@ def cert_create(call: Call) -> int:
     options = call.options
     chosen = [role for role in ("server", "client", "cli") if options.on(role)]
     if len(chosen) != 1:
-        raise UsageError("Exactly one of -server, -client and -cli is needed")
+        raise UsageError("Exactly one of -server, -client and -cli is required")
     from nomadpy.pki import ca
 
     days = options.number("days")
@@ -105,11 +105,11 @@ def cert_create(call: Call) -> int:
         )
     except (NomadError, OSError) as error:
         raise CliError(
-            f"Error creating the certificate: {error}\nThe CA is made with: nomadpy tls ca create"
+            f"Error creating the certificate: {error}\nTo create a CA, run: nomadpy tls ca create"
         ) from error
     say(
         f"==> {chosen[0].capitalize() if chosen[0] != 'cli' else 'CLI'} certificate saved to {certificate}\n"
-        f"==> Its key saved to {key}"
+        f"==> Certificate key saved to {key}"
     )
     return 0
 

@@ -195,7 +195,7 @@ def _alternative_names(
 def _refuse_existing(*paths: Path) -> None:
     for path in paths:
         if path.exists():
-            raise ConflictError(f"{path} exists already and is not overwritten")
+            raise ConflictError(f"{path} already exists and will not be overwritten")
 
 
 def _write_pair(certificate_file: Path, certificate: bytes, key_file: Path, key: bytes) -> None:
@@ -208,7 +208,7 @@ def _write_new(path: Path, content: bytes, mode: int) -> None:
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     except FileExistsError as cause:
-        raise ConflictError(f"{path} exists already and is not overwritten") from cause
+        raise ConflictError(f"{path} already exists and will not be overwritten") from cause
     except OSError as cause:
         raise ConfigError(f"{path}: cannot be written: {cause.strerror}") from cause
     with os.fdopen(descriptor, "wb") as file:

@@ -266,7 +266,7 @@ def test_tls_certificates_are_made_shown_and_never_overwritten(
     assert "nomad-agent-ca.pem" in out
     status, _, err = run(capsys, "tls", "ca", "create")
     assert status == 1
-    assert "is not overwritten" in err
+    assert "will not be overwritten" in err
     line = ["tls", "cert", "create", "-server", "-additional-ipaddress", "10.0.0.7"]
     status, out, _ = run(capsys, *line)
     assert status == 0
@@ -322,7 +322,7 @@ def test_an_authority_has_the_name_and_the_domains_it_is_given(
     tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    assert "needs -name-constraint" in run(capsys, "tls", "ca", "create", "-additional-domain=a")[2]
+    assert "requires -name-constraint" in run(capsys, "tls", "ca", "create", "-additional-domain=a")[2]
     assert "cannot have this name" in run(capsys, "tls", "ca", "create", "-country=Germany")[2]
     flags = ("-country=DE", "-organization=Example", "-name-constraint", "-additional-domain=a.org")
     assert run(capsys, "tls", "ca", "create", *flags)[0] == 0

@@ -31,7 +31,7 @@ async def watch_connectivity(world, problems):
     names = list(world.hosts)
     while True:
         problems += world.rejections(names)
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(0.1)
 
 
 @pytest.mark.parametrize("seed", [1, 2])
