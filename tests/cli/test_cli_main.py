@@ -322,7 +322,9 @@ def test_an_authority_has_the_name_and_the_domains_it_is_given(
     tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    assert "requires -name-constraint" in run(capsys, "tls", "ca", "create", "-additional-domain=a")[2]
+    assert (
+        "requires -name-constraint" in run(capsys, "tls", "ca", "create", "-additional-domain=a")[2]
+    )
     assert "cannot have this name" in run(capsys, "tls", "ca", "create", "-country=Germany")[2]
     flags = ("-country=DE", "-organization=Example", "-name-constraint", "-additional-domain=a.org")
     assert run(capsys, "tls", "ca", "create", *flags)[0] == 0
