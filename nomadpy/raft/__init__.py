@@ -1,4 +1,4 @@
-"""Replicates the log: PySyncObj's consensus core with our own journal, snapshots, transport and safety rules."""
+"""Raft log replication: PySyncObj's consensus core with our own journal, snapshots, transport and safety rules."""
 
 import _socket
 import socket

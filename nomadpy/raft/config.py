@@ -1,4 +1,4 @@
-"""Settings of a raft server, its peers, and the interface of the state machine."""
+"""Raft settings, peers, and the state machine interface."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from nomadpy.raft.messages import MAX_FRAME_BYTES
 
 
 class PeerSpec(msgspec.Struct, frozen=True):
-    """One server of the configuration. id: never reused, also not after the data was wiped; address: host:port of rpc."""
+    """A member of the Raft configuration. `id` is never reused, even after a data wipe, and `address` is its RPC host:port."""
 
     id: str
     name: str
@@ -19,14 +19,15 @@ class PeerSpec(msgspec.Struct, frozen=True):
 
 
 class RaftConfig(msgspec.Struct, kw_only=True, frozen=True):
-    """Settings of one server; times in seconds, sizes in bytes.
+    """One server's Raft settings. Times are in seconds, and sizes are in bytes.
 
-    snapshot_entries, snapshot_bytes: how much is applied between two snapshots. snapshot_step_bytes: each so many bytes of
-    the last snapshot add snapshot_entries, so that snapshots cost an entry the same in a state of any size.
-    trailing_entries, trailing_bytes: how
-    much of the log is kept behind a snapshot, so that a follower that is a little late needs none. fsync=False is for tests and throw-away
-    development servers: a power cut then loses what was acknowledged. formats: the lowest and the highest format of the
-    log that the state machine reads.
+    - snapshot_entries, snapshot_bytes: how much is applied between snapshots.
+    - snapshot_step_bytes: each multiple of this in the last snapshot's size adds another `snapshot_entries`, which keeps the
+      snapshot cost per entry constant.
+    - trailing_entries, trailing_bytes: how much log is kept after a snapshot, so that a slightly lagging follower does not need
+      one.
+    - fsync: turn it off only for tests and dev servers, because a power loss then drops acknowledged writes.
+    - formats: the lowest and highest log formats that the state machine reads.
     """
 
     server_id: str
@@ -75,7 +76,7 @@ class RaftConfig(msgspec.Struct, kw_only=True, frozen=True):
 
 
 class StateMachine(Protocol):
-    """What the log is applied to; called on the event loop only."""
+    """The state machine that the log is applied to. It is called only on the event loop."""
 
     def apply(self, index: int, data: bytes) -> object:
         """Apply one command. Total and deterministic: an error is a returned value.

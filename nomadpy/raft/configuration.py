@@ -1,6 +1,6 @@
-"""The servers of the cluster over time: the snapshot's configuration, and the changes in the log after it.
+"""The history of cluster membership: the snapshot's configuration, plus the changes in the log.
 
-A change takes effect as soon as it is in the log, committed or not, and is undone when its entry is truncated.
+A change takes effect as soon as it is appended, even if uncommitted, and is undone if its entry is truncated.
 """
 
 from __future__ import annotations
@@ -16,8 +16,10 @@ REMEMBERED = 1024
 
 
 class Configuration(msgspec.Struct, frozen=True):
-    """The voting servers. cluster: names the cluster, "" before the first configuration. learners: servers that get
-    the log but count nowhere. removed: ids that were taken out for good, the newest last."""
+    """The voting servers. `cluster` identifies the cluster, and is "" before bootstrap.
+
+    `learners` receive the log but do not vote. `removed` lists permanently removed IDs, oldest first.
+    """
 
     cluster: str = ""
     peers: tuple[PeerSpec, ...] = ()
@@ -58,20 +60,20 @@ class Add(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Remove(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """A server leaves. final: for good, so that its id is remembered; else it may come back as the same."""
+    """Removes a server. If `final`, its ID is remembered and cannot rejoin."""
 
     id: str
     final: bool = True
 
 
 class AddLearner(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """A server gets the log from now on, without a vote."""
+    """Adds a non-voting server."""
 
     peer: PeerSpec
 
 
 class Replace(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """The whole configuration anew: what a recovery from a lost majority put in force becomes part of the log."""
+    """Replaces the whole configuration, to record the result of a quorum recovery in the log."""
 
     configuration: Configuration
 
@@ -126,9 +128,7 @@ def _ordered(peers: list[PeerSpec]) -> tuple[PeerSpec, ...]:
 
 
 class Override(msgspec.Struct, frozen=True):
-    """What an operator put in the place of every configuration that the log and its snapshots have up to `term`.
-
-    source: digest of the file it was read from."""
+    """An operator's replacement for every configuration up to `term`. `source` is the digest of the file that it came from."""
 
     term: int
     configuration: Configuration

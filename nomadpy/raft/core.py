@@ -149,7 +149,7 @@ class RaftCore(Replica):
     # ---- snapshots
 
     def install(self, header: SnapshotHeader, leader: PeerSpec | None) -> bool:
-        """Take a verified, staged snapshot over (M7); False when the log meanwhile holds what it covers."""
+        """Install a verified, staged snapshot (M7). Return False if the log has caught up with it in the meantime."""
         self.enter()
         if self.is_leader() or self._holds(header.index, header.term):
             return False

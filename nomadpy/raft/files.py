@@ -1,6 +1,6 @@
-"""The disk operations of raft, each with a stated durability; the simulator replaces them and cuts the power.
+"""Raft's disk operations, each with an explicit durability guarantee. The simulator replaces them to inject power loss.
 
-Contents are durable after `AppendFile.sync`, names after `sync_directory`. Every method may raise OSError.
+Contents are durable after `AppendFile.sync`, and names after `sync_directory`. Every method can raise OSError.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ def write_atomically(files: Files, path: str, data: bytes, *, fsync: bool) -> No
 
 
 class RealFiles:
-    """The operating system's files; new ones are readable by their owner only."""
+    """The real file system. New files are readable only by their owner."""
 
     def make_directory(self, path: str) -> None:
         """Create the directory and its parents, durably; fine when it exists."""

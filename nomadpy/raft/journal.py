@@ -61,11 +61,11 @@ _crc = google_crc32c.value
 
 
 class SafetyError(Exception):
-    """A rule of raft would be broken; the process must stop before it sends anything."""
+    """A Raft safety rule would be violated, so the process must stop before it sends anything."""
 
 
 class Journal:
-    """Entries from `first_index` to `last_index` in memory, all of them on disk after `sync`."""
+    """The entries from `first_index` to `last_index`, held in memory and durable after `sync`."""
 
     def __init__(
         self, files: Files, directory: str, *, segment_bytes: int = 64 << 20, fsync: bool = True
@@ -153,7 +153,9 @@ class Journal:
         """Drop the entries at and after `index`: a leader of a newer term has others there."""
         offset = index - self.first_index
         if offset <= 0:
-            raise SafetyError(f"the log begins at {self.first_index}, it cannot be cut at {index}")
+            raise SafetyError(
+                f"cannot truncate the log at {index}, because it begins at {self.first_index}"
+            )
         if offset < len(self.entries):
             self.command_bytes -= sum(len(entry[0]) for entry in self.entries[offset:])
             del self.entries[offset:]
@@ -326,8 +328,8 @@ class Journal:
             magic, version, first_index = _SEGMENT.unpack_from(data)
             if magic == _SEGMENT_MAGIC and version > _VERSION:
                 raise CorruptionError(
-                    f"{path}: written in format {version}, this program knows {_VERSION}; use the newer program. "
-                    f"If there is no such program, byte 4 and those behind it are damaged. {_ADVICE}"
+                    f"{path}: written in format {version}, but this version reads {_VERSION}; use a newer "
+                    f"version. If none exists, the file is damaged from byte 4. {_ADVICE}"
                 )
             if magic == _SEGMENT_MAGIC and version == _VERSION:
                 good = _SEGMENT.size
@@ -356,7 +358,7 @@ class Journal:
             return
         what = "damaged" if good < len(data) else "cut off"
         raise CorruptionError(
-            f"{path}: {what} at byte {good}, though all of it up to byte {size} was on the disk once. {_ADVICE}"
+            f"{path}: {what} at byte {good}, although it had been synced up to byte {size}. {_ADVICE}"
         )
 
     def _cut_torn_end(self, path: str, data: bytes, good: int, *, keep: int, is_last: bool) -> None:
@@ -368,8 +370,8 @@ class Journal:
         while later >= 0:
             if _batch_end(data, later) is not None:
                 raise CorruptionError(
-                    f"{path}: damaged at byte {good}, but a valid record follows at byte {later}, so this is "
-                    f"not the end that a crash cut short. {_ADVICE}"
+                    f"{path}: damaged at byte {good}, but a valid record follows at byte {later}, so this is not "
+                    f"an interrupted write. {_ADVICE}"
                 )
             later = data.find(_MAGIC, later + 1)
         self.torn_bytes += len(data) - good
@@ -401,8 +403,8 @@ class Journal:
                 self.entries = [(SENTINEL, index, term)]
             else:
                 raise CorruptionError(
-                    f"{path}: the batch at byte {batch_at} has a record of unknown type {kind}; it was written "
-                    "by a newer program, use that one"
+                    f"{path}: the batch at byte {batch_at} has a record of unknown type {kind}; it was written by "
+                    "a newer version, so use that one"
                 )
         return lowest
 

@@ -1,7 +1,7 @@
-"""The messages between raft servers, and their encoding: frames of a length and a msgpack message.
+"""Raft messages and their encoding as length-prefixed MessagePack frames.
 
-A request is sent on the stream that its sender dialed; its answer returns on the same stream. All messages are arrays
-with a tag; tags are never reused.
+A request goes on the stream that its sender dialed, and the response returns on the same stream. Every message is a tagged
+array, and tags are never reused.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ _LENGTH_BYTES = 4
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """First frame of a dialed stream: who calls, and whom it means to reach. cluster: "" before a configuration.
+    """The first frame on a dialed stream, which identifies the caller and its intended peer. `cluster` is "" before bootstrap.
 
-    reads_format: the highest format of the log that the caller reads; a server that does not say so reads the first.
+    `reads_format` is the highest log format that the caller reads, and defaults to the first.
     """
 
     version: int
@@ -31,7 +31,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The answer to Hello. refusal: "" when the stream may be used, else why not. needs_format: the format of the log here."""
+    """The response to Hello. `refusal` is the reason for a rejection, or "". `needs_format` is the responder's log format."""
 
     version: int
     id: str
@@ -42,11 +42,11 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Asks for a Pong, to notice a dead connection."""
+    """A keepalive that detects dead connections."""
 
 
 class Pong(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """The answer to Ping."""
+    """The response to Ping."""
 
 
 class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=10):
@@ -61,7 +61,7 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=10):
 
 
 class AppendReply(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """ok: the follower holds, on disk, the leader's log up to `index`. Else `index` is the one to send next."""
+    """If `ok`, the follower has the leader's log on disk up to `index`. Otherwise, `index` is the entry to send next."""
 
     term: int
     round: int
@@ -70,7 +70,7 @@ class AppendReply(msgspec.Struct, frozen=True, array_like=True, tag=11):
 
 
 class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """A candidate asks; transfer: the leader itself wants this election."""
+    """A candidate's vote request. `transfer` means that the leader asked for this election."""
 
     term: int
     last_index: int
@@ -79,13 +79,13 @@ class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=12):
 
 
 class VoteReply(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """A granted vote; a refusal is silence."""
+    """A granted vote. Denials are not sent."""
 
     term: int
 
 
 class PreVoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=14):
-    """Would you vote for me in `term`? Changes nothing at the receiver."""
+    """Asks whether the receiver would vote for the sender in `term`. It changes no state."""
 
     term: int
     last_index: int
@@ -94,7 +94,7 @@ class PreVoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=14):
 
 
 class PreVoteReply(msgspec.Struct, frozen=True, array_like=True, tag=15):
-    """term: the answering server's own."""
+    """A pre-vote response. `term` is the responder's own."""
 
     term: int
     granted: bool
@@ -102,19 +102,19 @@ class PreVoteReply(msgspec.Struct, frozen=True, array_like=True, tag=15):
 
 
 class TermHint(msgspec.Struct, frozen=True, array_like=True, tag=16):
-    """A leader of a lower term was heard; it must learn of this one."""
+    """Tells a leader with an outdated term about the current one."""
 
     term: int
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag=17):
-    """The leader hands leadership over: start an election at once."""
+    """Tells a follower to start an election immediately, for a leadership transfer."""
 
     term: int
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, tag=18):
-    """A piece of the snapshot file that ends at (index, snapshot_term)."""
+    """A chunk of the snapshot that covers the log up to (index, snapshot_term)."""
 
     term: int
     commit: int
@@ -128,7 +128,7 @@ class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, tag=18):
 
 
 class SnapshotReply(msgspec.Struct, frozen=True, array_like=True, tag=19):
-    """Bytes of the snapshot up to `offset` are staged; not ok: the piece was not the one that follows them."""
+    """Reports that the snapshot is staged up to `offset`. If not `ok`, the chunk was out of order."""
 
     term: int
     round: int
@@ -169,7 +169,7 @@ def encode_frame(message: Message) -> bytes:
 
 
 class FrameDecoder:
-    """Cuts a byte stream into messages."""
+    """Splits a byte stream into messages."""
 
     def __init__(self, limit: int = MAX_FRAME_BYTES) -> None:
         self._buffer = bytearray()

@@ -1,6 +1,6 @@
-"""One raft server, as the rest of the server uses it: its status, proposals, reads and membership changes.
+"""The public interface of a Raft server: status, proposals, reads and membership changes.
 
-The work is done by the round loop (rounds.py).
+The round loop in rounds.py does the work.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class RaftNode(RoundLoop):
 
     @property
     def removed(self) -> tuple[str, ...]:
-        """Ids of servers that were taken out for good, as far as remembered."""
+        """Return the IDs of the permanently removed servers that are still remembered."""
         return self.core.history.current.removed
 
     @property
@@ -138,18 +138,20 @@ class RaftNode(RoundLoop):
         Raises ConflictError when there is one already, InvalidRequestError when this server is not among the peers.
         """
         if self.initialized:
-            raise ConflictError("raft: this server has a configuration already")
+            raise ConflictError("raft: this server already has a configuration")
         if self.config.server_id not in {peer.id for peer in peers}:
-            raise InvalidRequestError("raft: the first configuration must hold this server")
+            raise InvalidRequestError("raft: the first configuration must include this server")
         if len({peer.id for peer in peers}) != len(peers):
-            raise InvalidRequestError("raft: two servers of the first configuration have one id")
+            raise InvalidRequestError(
+                "raft: two servers in the first configuration have the same ID"
+            )
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def begin() -> None:
             if done.cancelled():
                 return
             if self.initialized or self.journal.last_index != 1:
-                done.set_exception(ConflictError("raft: this server has a configuration already"))
+                done.set_exception(ConflictError("raft: this server already has a configuration"))
                 return
             self.core.bootstrap(conf.begin(peers))
             self._after_sync.append(lambda: _finish(done))
@@ -158,7 +160,7 @@ class RaftNode(RoundLoop):
             self._post(begin)
             await done
             return
-        # Before the first round, and without an await: nothing else may use the journal meanwhile.
+        # Do this before the first round and without awaiting, so that nothing else uses the journal.
         begin()
         self._persist()
         self.core.note_durable()
@@ -176,7 +178,7 @@ class RaftNode(RoundLoop):
                 f"raft: a command of {len(data)} bytes is over the limit of {self.config.max_command_bytes}"
             )
         if self._in_flight >= self.config.max_pending:
-            raise DefiniteError("raft: too many proposals wait, try again later", status=503)
+            raise DefiniteError("raft: too many proposals are queued, try again later", status=503)
         return await self._propose(
             lambda completion: self.core.propose(data, completion), timeout_s
         )
@@ -237,7 +239,7 @@ class RaftNode(RoundLoop):
         if self.core.history.current.learner(peer.id) == peer:
             return
         if self.core.history.current.peer(peer.id) is not None:
-            raise InvalidRequestError(f"raft: {peer.id} votes already")
+            raise InvalidRequestError(f"raft: {peer.id} is already a voter")
         await self._probe(peer)
         await self._change(conf.AddLearner(peer), timeout_s)
 
@@ -248,7 +250,7 @@ class RaftNode(RoundLoop):
             await self.transport.probe(peer)
         except (OSError, TimeoutError, ValueError, NomadError) as cause:
             raise UnreachableError(
-                f"raft: {peer.name} does not answer at {peer.address}, so it cannot join: {cause}"
+                f"raft: {peer.name} is not responding at {peer.address}, so it cannot join: {cause}"
             ) from cause
 
     async def raise_log(self, index: int, *, timeout_s: float = 600) -> None:
@@ -288,16 +290,14 @@ class RaftNode(RoundLoop):
         await self._change(conf.Remove(server_id, final), timeout_s)
 
     async def transfer_leadership(self, to: str | None, *, timeout_s: float = 10) -> None:
-        """Hand leadership to server `to`, or to the one whose log is longest; proposals wait meanwhile.
+        """Transfer leadership to the server `to`, or to the one with the longest log. Proposals wait until it finishes.
 
-        Raises NotLeaderError, InvalidRequestError for an unknown server, DeadlineError when it did not happen in time.
+        Raises NotLeaderError, InvalidRequestError for an unknown server, or DeadlineError on a timeout.
         """
         self._require_leader()
         voters = {peer.id for peer in self.core.members()}
         if to is not None and to not in voters:
-            raise InvalidRequestError(
-                f"raft: {to} is not another voting server of the configuration"
-            )
+            raise InvalidRequestError(f"raft: {to} is not another voter in the configuration")
         if not voters:
             raise InvalidRequestError("raft: there is no other server")
         term = self.term
@@ -308,7 +308,7 @@ class RaftNode(RoundLoop):
                     self._post(lambda: self._hand_over(to))
                     await asyncio.sleep(self.config.heartbeat_s)
         except TimeoutError as cause:
-            raise DeadlineError("raft: the leadership was not taken over in time") from cause
+            raise DeadlineError("raft: the leadership transfer timed out") from cause
         finally:
             self.core.holding_proposals = False
             self._wake.set()
@@ -329,7 +329,7 @@ class RaftNode(RoundLoop):
         if leader is not None and leader.id == self.config.server_id:
             leader = None
         return NotLeaderError(
-            "raft: this server does not lead",
+            "raft: this server is not the leader",
             leader_id=leader.id if leader else "",
             leader_address=leader.address if leader else "",
         )
@@ -359,7 +359,9 @@ class RaftNode(RoundLoop):
                     ConflictError("raft: another membership change is not committed yet")
                 )
             elif outcome == "unknown":
-                future.set_exception(ProposalTimeoutError("raft: leadership was lost meanwhile"))
+                future.set_exception(
+                    ProposalTimeoutError("raft: leadership was lost during the operation")
+                )
             else:
                 future.set_exception(self._not_leader())
 

@@ -1,8 +1,8 @@
-"""PySyncObj's consensus core behind plain methods; the only module that uses its private names.
+"""A plain interface to PySyncObj's consensus core. This is the only module that uses its private names.
 
-PySyncObj decides when to campaign, whether a vote is granted, states and terms, the commit rule and check-quorum. Its
-journal, serializer, transport, pickle, poller and clock are replaced here by objects that do nothing or refuse. Its
-apply loop, replication, compaction and membership are replaced by methods that `core.py` and `replica.py` implement.
+PySyncObj handles elections, terms, the commit rule and check-quorum. Its journal, serializer, transport, pickle, poller and
+clock are replaced with stubs that do nothing or raise. `core.py` and `replica.py` replace its apply loop, replication,
+compaction and membership.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ check_pysyncobj(_core.VERSION, inspect.getsource(_core))
 
 
 class _NoPickle:
-    """Stands where PySyncObj keeps its pickle module: nothing of ours may pass through it."""
+    """Replaces PySyncObj's pickle module, to guarantee that none of our data is pickled."""
 
     @staticmethod
     def dumps(value: object, protocol: int | None = None) -> bytes:
@@ -64,8 +64,7 @@ class _NoPickle:
 
 
 class _Time:
-    """The clock PySyncObj reads. Its functions run on one thread and never wait, so the server that enters the core
-    names its own clock first."""
+    """The clock that PySyncObj reads. Its code is synchronous and single-threaded, so each server installs its own clock on entry."""
 
     clock: Clock | None = None
 
@@ -76,7 +75,7 @@ class _Time:
 
 
 class _NoPoller:
-    """Sockets are not PySyncObj's business."""
+    """A stub poller, because PySyncObj does not manage our sockets."""
 
     def poll(self, timeout: float) -> None:
         """Nothing to wait for."""
@@ -89,8 +88,9 @@ _core.createPoller = lambda _kind=None: _NoPoller()
 
 
 class NodeRef(pysyncobj.node.Node):  # type: ignore[misc]
-    """A server as PySyncObj holds it. PySyncObj iterates over sets of these: their order must not depend on the
-    process, so the hash is a checksum of the id."""
+    """PySyncObj's handle for a server. It iterates over sets of these, so the hash is a checksum of the ID to keep the order
+    deterministic.
+    """
 
     def __init__(self, peer: PeerSpec) -> None:
         super().__init__(peer.id)
@@ -105,7 +105,7 @@ class NodeRef(pysyncobj.node.Node):  # type: ignore[misc]
 
 
 class _JournalSeam(pysyncobj.journal.Journal):  # type: ignore[misc]
-    """Our journal in PySyncObj's clothes."""
+    """Adapts our journal to PySyncObj's interface."""
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
@@ -139,7 +139,7 @@ class _JournalSeam(pysyncobj.journal.Journal):  # type: ignore[misc]
 
 
 class _TransportSeam(pysyncobj.transport.Transport):  # type: ignore[misc]
-    """Passes PySyncObj's own two messages on."""
+    """Forwards the two messages that PySyncObj sends itself."""
 
     ready = True
 
@@ -173,7 +173,7 @@ class _TransportSeam(pysyncobj.transport.Transport):  # type: ignore[misc]
 
 
 class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
-    """PySyncObj with its privates behind plain names. Everything is synchronous and on one thread."""
+    """Wraps PySyncObj's private API. Everything is synchronous and single-threaded."""
 
     def __init__(
         self, config: RaftConfig, journal: Journal, clock: Clock, entropy: Entropy
@@ -242,7 +242,7 @@ class Consensus(pysyncobj.SyncObj):  # type: ignore[misc]
         self.doTick(0.0)
 
     def hear_append(self, leader: PeerSpec, term: int) -> None:
-        """PySyncObj's part of any message of a leader: its term, its authority, the election deadline."""
+        """Handle the part of a leader's message that PySyncObj owns: the term, the current leader and the election deadline."""
         message = {"type": "append_entries", "term": term, "commit_index": self.commit_index()}
         self._SyncObj__onMessageReceived(NodeRef(leader), message)
 

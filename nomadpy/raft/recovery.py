@@ -1,12 +1,11 @@
-"""Recover from a lost majority: an operator lists the remaining servers in `peers.json` in the raft directory.
+"""Recover from a lost quorum, using the surviving servers listed in `peers.json` in the Raft directory.
 
-The file has Nomad's format: a list of {"id", "address", "non_voter"}; "name" may be added. It is read once at start,
-takes effect, and is renamed to `peers.json.applied`, so that it is not used twice. Every server in it must be started
-with the same file.
+The file has Nomad's format: a list of {"id", "address", "non_voter"}, with an optional "name". It is applied once at startup
+and renamed to `peers.json.applied`. Every listed server must start with the same file.
 
-The list overrides each configuration in the log and its snapshots up to the newest term that this server knows. The
-log is not changed: an election among the remaining servers decides about entries that may be committed, and the server
-with the longest log wins. The cluster gets another name, so a lost server that returns cannot mix its log in.
+The list overrides every configuration up to the newest term that this server knows. The log is unchanged, so an election among
+the survivors decides the fate of possibly committed entries, and the longest log wins. The cluster gets a new identity, so that
+a lost server cannot return and mix in its log.
 """
 
 from __future__ import annotations
@@ -65,7 +64,7 @@ def recovered(
         )
     if config.server_id not in {peer.id for peer in peers}:
         raise ConfigError(
-            f"{path}: does not name this server, {config.server_id}; a server that is not named must not be started with it"
+            f"{path}: does not list this server, {config.server_id}; start only the listed servers with this file"
         )
     names = {peer.id: peer.name for peer in (*before.peers, *before.learners)}
     specs = {
@@ -118,14 +117,14 @@ def _parse(path: str, data: bytes) -> list[_Peer]:
             f'{path}: is not a list of {{"id": "...", "address": "host:port", "non_voter": false}}: {error}'
         ) from error
     if not any(not peer.non_voter for peer in peers):
-        raise ConfigError(f"{path}: names no server that votes")
+        raise ConfigError(f"{path}: lists no voters")
     if len({peer.id for peer in peers}) != len(peers):
-        raise ConfigError(f"{path}: names a server twice")
+        raise ConfigError(f"{path}: lists a server twice")
     for peer in peers:
         host, colon, port = peer.address.rpartition(":")
         if not peer.id or not colon or not host or not port.isdecimal():
             raise ConfigError(
-                f"{path}: {peer.id!r} at {peer.address!r} is not an id and a host:port"
+                f"{path}: {peer.id!r} at {peer.address!r} is not a valid ID and host:port"
             )
     return peers
 

@@ -1,6 +1,6 @@
-"""One server's copy of the replicated data: the log, the configuration in it, snapshots and the applied state.
+"""One server's replica: the log, its configuration, snapshots and the applied state.
 
-Not here: elections and messages (core.py, whose docstring numbers the rules M1 to M8).
+Elections and messages are in core.py, whose docstring defines the rules M1 to M8.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ log = logs.get(__name__)
 
 
 class LocalFailureError(RuntimeError):
-    """A command met a failure of this server alone."""
+    """Applying a command failed for a reason that is specific to this server."""
 
 
 Completion = Callable[[int, object, str], None]
@@ -30,7 +30,7 @@ Completion = Callable[[int, object, str], None]
 
 
 class Replica(Consensus):
-    """One server's copy of the log and of what follows from it. Synchronous, as its subclass RaftCore."""
+    """One server's log and the state derived from it. Synchronous, like its subclass RaftCore."""
 
     def __init__(
         self,
@@ -236,13 +236,13 @@ class Replica(Consensus):
             raise
         except LOCAL_FAILURES as cause:
             raise LocalFailureError(
-                f"entry {index} of {len(data)} bytes could not be applied on this server ({cause!r}), "
-                "and the others may have applied it: it stops before its state differs from theirs. Give it more memory, or "
-                "repair what the error names, and start it again"
+                f"entry {index} of {len(data)} bytes could not be applied on this server ({cause!r}). Other "
+                "servers may have applied it, so this one is stopping before its state diverges. Add memory or "
+                "fix the error, then restart it"
             ) from cause
         except Exception as cause:
             # One bad command must not stop every server for ever.
-            log.exception("the state machine raised", index=index, term=term)
+            log.exception("the state machine raised an exception", index=index, term=term)
             return IndefiniteError(f"applying entry {index} failed: {cause!r}")
 
     def _abandon(self, index: int) -> None:

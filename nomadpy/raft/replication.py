@@ -1,4 +1,4 @@
-"""The leader's side of replication: how far each follower is, what to send it, and which reads wait."""
+"""The leader's side of replication: follower progress, what to send next, and pending reads."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _CHUNKS_UNDER_WAY = 8
 
 
 class Outbox(Protocol):
-    """What the core needs of the transport."""
+    """The transport interface that the core uses."""
 
     def send(self, server_id: str, message: wire.Message) -> None:
         """Queue a message; lost when the server is not connected."""
@@ -37,7 +37,7 @@ class Outbox(Protocol):
 
 
 class Head(msgspec.Struct, frozen=True):
-    """What every message of a leader says of it."""
+    """The leader's state, as included in each of its messages."""
 
     term: int
     commit: int
@@ -45,7 +45,7 @@ class Head(msgspec.Struct, frozen=True):
 
 
 class Replicator:
-    """Sends followers what they lack: heartbeats, entries, or a snapshot when the log no longer reaches back."""
+    """Sends followers heartbeats, missing entries, or a snapshot if those entries have been compacted."""
 
     def __init__(
         self, config: RaftConfig, journal: Journal, snapshots: SnapshotStore, outbox: Outbox
@@ -172,10 +172,10 @@ class Replicator:
 
 
 class Progress:
-    """One follower, during one leadership.
+    """One follower's progress during one term.
 
-    match: the follower holds the log up to here, on disk. next: the entry to send next. probing: one message at a
-    time until the follower agreed once, so that a long search for the common point does not repeat itself.
+    `match` is the last index that it has on disk, and `next` is the entry to send next. While `probing`, only one message is in
+    flight, until the logs' common point is found.
     """
 
     __slots__ = (
@@ -222,7 +222,7 @@ class Progress:
             self.in_flight_bytes -= self.in_flight.popleft()[1]
 
     def refused(self, wanted: int, last_index: int) -> None:
-        """The follower does not hold what the message built upon; it asks for `wanted`."""
+        """Handle a follower's rejection of an append. It asks for the entry `wanted` instead."""
         self.restart(max(2, min(wanted, last_index + 1)))
 
     def reconnected(self) -> None:
@@ -239,10 +239,9 @@ class Progress:
 
 
 class Transfer:
-    """A snapshot on its way to one follower. acked: bytes the follower has staged; sent: bytes that went out.
+    """A snapshot transfer to one follower, with the bytes `sent` and the bytes `acked`.
 
-    attempt: grows when the follower wants another piece than the one it was sent; what it says of pieces that were
-    under way before is then of no interest.
+    `attempt` increases when the follower asks for a different chunk, so that replies to earlier chunks can be ignored.
     """
 
     __slots__ = ("acked", "attempt", "index", "sent", "term")
@@ -261,9 +260,9 @@ class Transfer:
 
 
 class ReadQueue:
-    """Linearizable reads by ReadIndex: a read is safe once a majority has answered a round that began after it came.
+    """Linearizable reads with ReadIndex. A read is safe once a majority has acknowledged a round that began after it arrived.
 
-    The leader numbers its rounds; every append carries the newest number and every answer echoes it.
+    Every append carries the leader's latest round number, and every response echoes it.
     """
 
     def __init__(self) -> None:
@@ -309,7 +308,7 @@ class ReadQueue:
 
 
 class Waiter:
-    """One who waits for a read index."""
+    """A pending request for a read index."""
 
     def resolve(self, index: int) -> None:
         """The read may be served from a state at `index` or later."""

@@ -1,9 +1,8 @@
-"""The round loop of a raft server: it owns the core, the journal and the snapshots.
+"""A Raft server's main loop, which owns the core, the journal and the snapshots.
 
-A round: deliver the messages that arrived; tick; send appends; make the journal durable in a thread; send the promises.
-Acknowledgements and votes leave only after the sync of their round, and a leader counts its own entries only in a later
-round. While the thread syncs, nothing else uses the core: messages and proposals queue up and become the next round's
-batch. An exception in a round, or a sync that fails, is fatal: a sync that succeeds when repeated proves nothing.
+Each round delivers incoming messages, ticks, sends appends, syncs the journal in a thread, and only then sends acknowledgments
+and votes. A leader counts its own entries only in a later round. Messages and proposals that arrive during the sync form the
+next batch. Any exception or failed sync is fatal, because a successful retry would not prove that the data is durable.
 """
 
 from __future__ import annotations
@@ -43,16 +42,16 @@ log = logs.get(__name__)
 
 
 def exit_process(reason: str) -> None:
-    """The default end: stop at once, so that nothing more can be said on the ground of a broken state."""
+    """Exit immediately, so that nothing more is sent based on a broken state."""
     try:
-        log.error("raft stops the process", reason=reason)
+        log.error("raft is stopping the process", reason=reason)
     finally:
         # Also when there is no memory left to say why.
         os._exit(EXIT_CODE)
 
 
 class RoundLoop:
-    """Runs rounds for one event loop. RaftNode (node.py) adds what the rest of the server asks."""
+    """Runs rounds on one event loop. RaftNode (node.py) adds the public interface."""
 
     def __init__(
         self,
@@ -205,7 +204,7 @@ class RoundLoop:
                     await asyncio.sleep(0)
         except OSError as cause:
             log.error(
-                "the disk failed, this server stops; nothing was acknowledged that it does not hold",
+                "the disk failed, this server stops; no acknowledged write was lost",
                 server=self.config.name,
                 data_dir=self.config.data_dir,
                 error=str(cause),
@@ -214,12 +213,12 @@ class RoundLoop:
             self._fatal(f"{type(cause).__name__}: {cause}")
             raise
         except LocalFailureError as cause:
-            log.error("raft cannot go on, this server failed", server=self.config.name)
+            log.error("raft cannot continue: this server failed", server=self.config.name)
             self._fatal(str(cause))
             raise
         except Exception as cause:
             try:
-                log.exception("raft cannot go on, a round failed", server=self.config.name)
+                log.exception("raft cannot continue: a round failed", server=self.config.name)
             finally:
                 self._fatal(f"{type(cause).__name__}: {cause}")
             raise
@@ -269,7 +268,7 @@ class RoundLoop:
             try:
                 self.snapshots.sync(receiver)
             except CorruptionError as cause:
-                log.error("received snapshot is damaged, asking again", reason=cause.message)
+                log.error("received snapshot is damaged, requesting it again", reason=cause.message)
 
     async def _decode_received(self) -> None:
         """Decode a snapshot that has arrived whole. That takes seconds, in which this server still forwards requests."""
@@ -394,8 +393,8 @@ class RoundLoop:
 
 def _advice(cause: OSError) -> str:
     if cause.errno in (errno.ENOSPC, errno.EDQUOT):
-        return "make room on the disk and start it again"
+        return "free up disk space and restart it"
     return (
-        "look at the disk and restart this server once it works, "
-        "or point data_dir at another disk to join as a new server"
+        "check the disk and restart this server once it works, or point data_dir at another disk to join as a "
+        "new server"
     )

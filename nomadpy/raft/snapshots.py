@@ -39,7 +39,7 @@ class SnapshotHeader(msgspec.Struct, frozen=True):
 
 
 class SnapshotStore:
-    """The snapshots of one server. Methods that say so run in a thread; the others on the event loop."""
+    """One server's snapshots. Methods run on the event loop unless noted otherwise."""
 
     def __init__(self, files: Files, directory: str, *, fsync: bool = True) -> None:
         self._files = files
@@ -160,7 +160,8 @@ class SnapshotStore:
         header = self._verify(path)
         if (header.index, header.term) != (receiver.index, receiver.term):
             raise CorruptionError(
-                f"{path}: holds ({header.index}, {header.term}), announced was ({receiver.index}, {receiver.term})"
+                f"{path}: contains ({header.index}, {header.term}), but ({receiver.index}, {receiver.term}) was "
+                "expected"
             )
         receiver.header = header
 
@@ -221,7 +222,7 @@ class SnapshotStore:
 
 
 class Receiver:
-    """One snapshot on its way in: pieces are taken on the loop and written by `sync` in the round's thread."""
+    """An incoming snapshot. Chunks are received on the event loop and written by `sync` in the round's thread."""
 
     def __init__(self, files: Files, path: str, index: int, term: int, *, fsync: bool) -> None:
         self.index = index
@@ -281,7 +282,7 @@ class Receiver:
 
 
 class _Reader:
-    """Reads a file in large pieces."""
+    """A buffered file reader."""
 
     def __init__(self, files: Files, path: str) -> None:
         self.position = 0

@@ -1,9 +1,8 @@
-"""Send raft messages between servers over authenticated byte streams.
+"""Send Raft messages between servers over authenticated byte streams.
 
-Each server dials every other; requests are sent on the dialed stream, and their answers return on it. Sending only
-queues a message. In each round the node flushes the early queue (what a leader may send before its own disk has it)
-and then the late queue (every promise). A peer that does not keep up is disconnected, and continues from the entries
-that it has.
+Each server dials every other, and responses return on the stream of their request. Sending only queues a message. Each round
+flushes the early queue (appends, which a leader can send before its own sync) and then the late queue (acknowledgments and
+votes). A peer that cannot keep up is disconnected, and resumes from the entries that it has.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ log = logs.get(__name__)
 
 
 class Link:
-    """One stream to or from a peer. `current` falls when a newer stream replaces it: what it still says is stale."""
+    """A stream to or from a peer. `current` becomes False when a newer stream replaces it, and its messages are then stale."""
 
     __slots__ = ("current", "decoder", "heard_at", "peer", "reads_format", "stream")
 
@@ -59,7 +58,7 @@ class Link:
 
 
 class UnreadableLogError(ValueError):
-    """The log that a peer has is of a format that this server does not read."""
+    """A peer's log has a format that this server cannot read."""
 
 
 class _Dialer:
@@ -72,7 +71,7 @@ class _Dialer:
 
 
 class RaftTransport:
-    """The streams of one server. `deliver` takes what arrives; `connected` tells when a dialed stream comes or goes."""
+    """One server's streams. `deliver` receives messages, and `connected` reports when a dialed stream opens or closes."""
 
     def __init__(
         self,
@@ -124,10 +123,10 @@ class RaftTransport:
             self._start(dialer)
 
     def found_at(self, server_id: str, address: str) -> None:
-        """A server has answered at this address: it is dialed there, whatever the configuration says.
+        """Dial a server at the address where it was last seen, regardless of the configuration.
 
-        Only a leader can change the configuration, and there is none when most servers have moved at once. Who answers still has
-        to be that server.
+        Only a leader can update the configuration, and there is none if most servers moved together. The peer must still prove
+        its ID.
         """
         self._found[server_id] = address
 
@@ -160,8 +159,8 @@ class RaftTransport:
         if reads_format >= self._needs_format:
             return ""
         return (
-            f"the log is of format {self._needs_format}, and {name} reads formats up to {reads_format} only: install there "
-            "the version that the other servers run"
+            f"the log is in format {self._needs_format}, but {name} reads formats only up to {reads_format}; "
+            "upgrade it to the version that the other servers run"
         )
 
     def is_connected(self, server_id: str) -> bool:
@@ -201,9 +200,7 @@ class RaftTransport:
             if link is not None:
                 link.stream.write(b"".join(parts))
                 if link.stream.queued > MAX_QUEUED_BYTES:
-                    log.warning(
-                        "peer does not keep up, dropping its connection", peer=link.peer.name
-                    )
+                    log.warning("peer is too slow, dropping its connection", peer=link.peer.name)
                     link.stream.abort()
 
     def _link_to(self, server_id: str, *, answer: bool) -> Link | None:
@@ -281,7 +278,7 @@ class RaftTransport:
             self._refused.pop(peer.id, None)
             await self._receive(link)
         except (OSError, TimeoutError, ValueError) as cause:
-            log.debug("raft stream ended", peer=stream.peer_address, cause=repr(cause))
+            log.debug("raft stream closed", peer=stream.peer_address, cause=repr(cause))
         finally:
             if link is not None and self._accepted.get(link.peer.id) is link:
                 del self._accepted[link.peer.id]
@@ -298,11 +295,11 @@ class RaftTransport:
         if hello.to != self._me.id:
             return f"server {hello.to} is not here, this is {self._me.id}"
         if hello.id == self._me.id:
-            return f"two servers have the id {hello.id}"
+            return f"two servers have the ID {hello.id}"
         if mine and hello.cluster and mine != hello.cluster:
             return (
-                f"cluster {hello.cluster} is not {mine}: the servers were bootstrapped apart from each other; "
-                "on each server that should join, stop the agent, rename the raft directory to keep it, and restart"
+                f"cluster {hello.cluster} is not {mine}: the servers were bootstrapped separately; on each server "
+                "that should join, stop the agent, rename the raft directory to keep it, and restart"
             )
         return self._cannot_read(hello.name, hello.reads_format)
 
@@ -341,7 +338,7 @@ class RaftTransport:
             try:
                 link = await self._connect(dialer.peer, address)
             except (OSError, TimeoutError, ValueError, NomadError) as cause:
-                # The configuration's address has its turn again, until the server is found anew.
+                # Fall back to the configured address until the server is seen again.
                 self._found.pop(dialer.peer.id, None)
                 reason = str(cause) or type(cause).__name__
                 if reason != said:
@@ -360,7 +357,7 @@ class RaftTransport:
                 try:
                     await self._receive(link)
                 except (OSError, ValueError) as cause:
-                    log.debug("raft stream ended", peer=dialer.peer.name, cause=repr(cause))
+                    log.debug("raft stream closed", peer=dialer.peer.name, cause=repr(cause))
                 finally:
                     link.stream.close()
                     self._lose(dialer)
@@ -396,9 +393,9 @@ class RaftTransport:
                     raise ValueError("the peer does not speak raft")  # noqa: TRY004 - a peer's fault, not a type
                 if welcome.needs_format > self._formats[1]:
                     raise UnreadableLogError(
-                        f"the log there is of format {welcome.needs_format}, and this server reads "
-                        f"{self._formats[0]} to {self._formats[1]}: it takes no part until the version that the other "
-                        "servers run is installed here"
+                        f"the peer's log is in format {welcome.needs_format}, but this server reads "
+                        f"{self._formats[0]} to {self._formats[1]}; it cannot participate until it runs the same "
+                        "version as the other servers"
                     )
                 if welcome.refusal:
                     raise ValueError(f"refused: {welcome.refusal}")
@@ -427,7 +424,7 @@ class RaftTransport:
                     continue
                 silence_s = loop.time() - link.heard_at
                 if silence_s > SILENCE_S:
-                    log.warning("raft peer is silent, dialing again", peer=dialer.peer.name)
+                    log.warning("raft peer is not responding, reconnecting", peer=dialer.peer.name)
                     link.stream.abort()
                 elif silence_s > KEEPALIVE_S / 2:
                     link.stream.write(encode_frame(Ping()))

@@ -1,1 +1,1 @@
-"""Rpc between servers and agents: framing, mutual TLS, calls and streams."""
+"""RPC between agents: framing, mutual TLS, calls and streams."""

@@ -1,14 +1,13 @@
-"""What a caller needs for a call: the rules of rpc methods. Pure.
+"""The authorization rules of RPC methods. Pure.
 
 A call is checked twice:
-1. The connection's certificate must have one of the method's roles. Every node that the call passes checks this, before it
-   decodes the request. Between agents and servers that is all.
-2. Methods of the HTTP API ask for capabilities (`needs`), and their rule says where the caller must have one: in the
-   namespace of the request, or in that of the allocation which it names. The node that serves the call applies it right
-   before the handler (rpc/guard.py).
+- Every agent on its path checks the certificate's role before decoding the request. For calls between agents, that is the only
+  check.
+- API methods also require a capability (`needs`). Their rule says where: in the request's namespace, or in that of the object
+  it names. The serving agent applies the rule just before the handler (rpc/guard.py).
 
-An object that the caller may not see is answered for like one that does not exist: as "not found" when the caller has the
-capability in the request's namespace, else with a refusal.
+An object that the caller cannot read is treated like a missing one: "not found" if the caller has the capability in the
+request's namespace, and a denial otherwise.
 """
 
 from __future__ import annotations
@@ -103,7 +102,7 @@ Needs = tuple[Capability, ...]
 
 
 class Objects(Protocol):
-    """What a rule looks up: on a server a snapshot of the state, on an agent the allocations that it holds."""
+    """The objects that a rule can look up: the state snapshot on a server, or the local allocations on a client."""
 
     @property
     def index(self) -> int:
@@ -128,7 +127,7 @@ class Objects(Protocol):
 
 
 class NoObjects:
-    """Nothing can be looked up."""
+    """An empty set of objects."""
 
     index = 0
 
@@ -245,7 +244,7 @@ of_volume_claim = _where_it_is(lambda objects, claim_id: objects.volume_claim(cl
 def exec_in_alloc(
     needs: Needs, rights: Rights, request: calls.ExecStart, objects: Objects
 ) -> calls.ExecStart:
-    """In the allocation's namespace. Beside a task that is not isolated from its node, a command is one on the node."""
+    """Check the allocation's namespace. Exec in an unisolated task also counts as exec on the node."""
     seen: calls.ExecStart = on_alloc(needs, rights, request, objects)
     alloc = objects.alloc(seen.alloc_id)
     if alloc is not None and _shares_node(alloc, seen.task):
@@ -374,7 +373,7 @@ def _require_mounts(rights: Rights, job: dict[str, Any]) -> None:
 def of_deregistered_job(
     needs: Needs, rights: Rights, request: calls.JobDeregister, objects: Objects
 ) -> calls.JobDeregister:
-    """The request's namespace; removing a job wholly is a capability of its own."""
+    """Check the request's namespace. Purging a job is a separate capability."""
     if request.purge:
         needs = ("namespace:submit-job", "namespace:purge-job")
     return in_namespace(needs, rights, request, objects)

@@ -1,7 +1,7 @@
-"""The interface for calling an rpc method, wherever it runs: `call` for a reply, `open` for a stream.
+"""The interface for calling an RPC method, wherever it runs: `call` for a reply, and `open` for a stream.
 
-api, agent and cli know the cluster only as a Caller. On a server node it dispatches locally and forwards to the
-leader; on a client node it goes out to a server.
+The API, the client and the CLI reach the cluster only through a Caller. A server dispatches locally or forwards to the leader,
+and a client sends the call to a server.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from nomadpy.rpc.method import Method, Q, R, StreamMethod
 
 
 class Stream(Protocol):
-    """Chunks in both directions, each at most 1 MiB, in order. Either side may finish sending first."""
+    """An ordered, bidirectional stream of chunks of up to 1 MiB. Either side can finish sending first."""
 
     async def receive(self) -> bytes | None:
         """The next chunk; None when the other side has finished. Raises its NomadError when it failed."""
@@ -24,12 +24,12 @@ class Stream(Protocol):
         ...
 
     async def finish(self) -> None:
-        """No more chunks from here; receiving goes on."""
+        """Close the sending side. Receiving continues."""
         ...
 
 
 class Caller(Protocol):
-    """Reaches any method of rpc/methods/."""
+    """Calls any method in rpc/methods/."""
 
     async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
         """Return the method's reply struct. Raises NomadError: the server's own, or UnreachableError (definite),

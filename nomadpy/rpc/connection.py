@@ -1,8 +1,8 @@
-"""One connection between two nodes, with calls and streams in both directions.
+"""A connection between two agents, with calls and streams in both directions.
 
-`run` reads until the connection ends; while it runs, `call` and `open` work, and what the peer asks is served by the
-dispatcher. All memory is bounded: requests served and waiting, the bytes queued to a slow peer, each stream's window.
-Not here: framing and its rules (frames.py), who dials and accepts (pool.py, listener.py).
+`call` and `open` work while `run` is reading, and the dispatcher serves the peer's requests. Memory is bounded for active and
+queued requests, unsent bytes and each stream's window. Framing is in frames.py, and dialing and accepting are in pool.py and
+listener.py.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 class Connection:
-    """Both ends have one. `dialer` decides who has the odd call ids."""
+    """One end of a connection. The `dialer` uses odd call IDs."""
 
     def __init__(
         self,
@@ -148,7 +148,7 @@ class Connection:
         self._stream.close()
 
     async def _cancel_in_turns(self) -> None:
-        """A connection may carry a thousand calls, and many connections may end at once."""
+        """Cancel calls in batches, because a connection can carry a thousand and many connections can close together."""
         if self._dispatcher is not None:
             for task in list(self._running.values()):
                 await self._dispatcher.cancellations.take()
@@ -159,27 +159,29 @@ class Connection:
             try:
                 data = await self._stream.read(READ_SIZE)
                 if not data:
-                    self._lost(self._ended_text("the peer ended the connection"))
+                    self._lost(self._ended_text("the peer closed the connection"))
                     return
                 self._heard_lately = self.heard = True
                 for frame in self._frames.receive(data):
                     self._handle(frame)
             except ProtocolError as error:
-                self._lost(f"the peer broke the protocol: {error}")
+                self._lost(f"the peer violated the protocol: {error}")
                 log.warning(
-                    "connection ended: protocol broken",
+                    "connection closed: protocol violation",
                     address=self.address,
                     peer=self.peer.name,
                     reason=str(error),
                 )
                 return
             except OSError as error:
-                self._lost(self._ended_text(f"the connection broke: {error}"))
+                self._lost(self._ended_text(f"the connection failed: {error}"))
                 return
 
     def _ended_text(self, text: str) -> str:
         return (
-            text if self.heard else f"{text} before it said anything; it may refuse our certificate"
+            text
+            if self.heard
+            else f"{text} before sending anything; it may have rejected our certificate"
         )
 
     async def _keep_alive(self) -> None:
@@ -191,9 +193,9 @@ class Connection:
                 continue
             if misses >= MISSES_ALLOWED:
                 log.warning(
-                    "connection ended: no answer", address=self.address, peer=self.peer.name
+                    "connection closed: no response", address=self.address, peer=self.peer.name
                 )
-                self._lost("the peer does not answer")
+                self._lost("the peer is not responding")
                 self._stream.abort()
                 return
             misses += 1
@@ -228,7 +230,7 @@ class Connection:
                 return decode_reply(method, await self._exchange(method.name, body))
         except TimeoutError as cause:
             raise DeadlineError(
-                f"{self.address}: no answer to {method} within {timeout_s:g} seconds"
+                f"{self.address}: no response to {method} within {timeout_s:g} seconds"
             ) from cause
 
     async def _exchange(self, method: str, body: bytes) -> msgspec.Raw:
@@ -246,8 +248,9 @@ class Connection:
 
     @asynccontextmanager
     async def open(self, method: StreamMethod[Q], request: Q) -> AsyncIterator[Stream]:
-        """Start a streaming method; leaving the block ends it on both sides. Raises UnreachableError at once when
-        the connection has ended; the peer's errors come out of the stream.
+        """Start a streaming method. Exiting the block closes it on both sides.
+
+        Raises UnreachableError immediately if the connection is closed. The peer's errors are raised by the stream.
         """
         body = _encoder.encode(request)
         await self._room()
@@ -308,7 +311,9 @@ class Connection:
 
     def _admit(self, frame: Request | Open) -> None:
         if self._dispatcher is None:
-            self._fail(frame.id, UnsupportedError("this side of the connection serves no calls"))
+            self._fail(
+                frame.id, UnsupportedError("this side of the connection does not serve calls")
+            )
             return
         call = _Incoming(frame.id, frame.method, bytes(frame.body), isinstance(frame, Open))
         if len(self._running) < self._max_running:
@@ -320,7 +325,7 @@ class Connection:
             self._waiting[call.id] = call
             self._waiting_bytes += len(call.body)
         else:
-            busy = DefiniteError("too many calls at a time over one connection", status=429)
+            busy = DefiniteError("too many concurrent calls on one connection", status=429)
             self._fail(call.id, busy)
             return
         if call.is_stream:
@@ -369,7 +374,7 @@ class Connection:
         try:
             self._post(self._frames.fail(call_id, error.to_wire()))
         except (NomadError, TypeError, ValueError, OverflowError, RecursionError):
-            log.exception("an rpc error cannot be sent", error=type(error).__name__)
+            log.exception("failed to send an rpc error", error=type(error).__name__)
             plain = {"code": error.code, "message": error.message[:4096], "status": error.status}
             self._post(self._frames.fail(call_id, {**plain, "details": {}}))
 
@@ -394,12 +399,12 @@ class Connection:
         self._out_size = 0
         self._stream.write(data)
         if self._stream.queued > QUEUED_LIMIT:
-            log.warning("connection ended: peer does not read", address=self.address)
-            self._lost("the peer does not read what it asked for")
+            log.warning("connection closed: peer stopped reading", address=self.address)
+            self._lost("the peer is not reading its responses")
             self._stream.abort()
 
     async def _room(self) -> None:
-        """Wait until the peer has taken most of what is queued; one waiter at a time goes on."""
+        """Wait until the peer has read most of the queued data. Waiters resume one at a time."""
         if self._out_size + self._stream.queued <= SEND_HIGH:
             return
         async with self._send_turn:
@@ -409,7 +414,7 @@ class Connection:
                     await self._stream.drain()
                 except OSError:
                     return
-                # A drain that returns at once must not hold the loop.
+                # A drain that returns immediately must still yield to the event loop.
                 await asyncio.sleep(0)
 
 
@@ -421,7 +426,7 @@ def _error_from(raw: dict[str, Any]) -> NomadError:
 
 
 class _Incoming(msgspec.Struct, frozen=True):
-    """A call of the peer. The body is a copy: the frame's is a view that would hold all that was read with it."""
+    """A call from the peer. The body is copied, because a view would keep the whole read buffer alive."""
 
     id: int
     method: str
@@ -467,7 +472,7 @@ class ConnectionStream:
         connection._post(connection._frames.chunk(self._id, bytes(chunk)))
 
     async def finish(self) -> None:
-        """No more chunks from here; receiving goes on."""
+        """Close the sending side. Receiving continues."""
         if not self._finished and not self._over:
             self._finished = True
             self._connection._post(self._connection._frames.finish(self._id))

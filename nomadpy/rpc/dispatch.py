@@ -1,7 +1,7 @@
-"""From a method's name to its handler: check the role, decode the request, check the caller's rights, run, encode the reply.
+"""Dispatch an RPC call: check the role, decode the request, check permissions, run the handler and encode the reply.
 
-A NomadError that a handler raises is sent to the caller. Any other error is a defect: it is logged here with its traceback,
-and the caller gets only its type.
+A NomadError is sent to the caller. Any other exception is a bug: it is logged with its traceback, and the caller sees only its
+type.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ _IDENTITY_KINDS = {"workload": "alloc", "node": "client"}
 
 
 class CallContext(msgspec.Struct, frozen=True, kw_only=True):
-    """Who calls. connection: None when the call comes from this process; else it can be called back over it.
+    """The caller of an RPC method. `connection` can be used to call back, and is None for in-process calls.
 
-    peer: the certificate of the connection. principal: who makes the request, and what it may do; without access control
-    that is everything. needs: the capabilities that the method names, of which one suffices.
+    `peer` is the connection's certificate identity, and `principal` is the requester and its permissions. `needs` lists the
+    method's capabilities, any one of which is enough.
     """
 
     peer: Identity
@@ -59,7 +59,7 @@ StreamHandler = Callable[[CallContext, Q, Stream], Awaitable[None]]
 
 
 class Dispatcher:
-    """The methods that this node serves."""
+    """The methods that this agent serves."""
 
     def __init__(self, metrics: Registry | None = None) -> None:
         """metrics: where calls are counted and timed; None counts nothing."""
@@ -71,7 +71,7 @@ class Dispatcher:
         self.cancellations = Turns()
         """For the calls of connections that have ended."""
         self.guard: Guard | None = None
-        """Checks the rights of callers; None where the certificate's role alone decides."""
+        """Checks callers' permissions. If None, only the certificate's role is checked."""
 
     def register(
         self,
@@ -80,10 +80,9 @@ class Dispatcher:
         *,
         route: Callable[[Handler[Q, R]], Handler[Q, R]] = lambda handler: handler,
     ) -> None:
-        """Serve a method of rpc/methods/. Raises ValueError for one that is not there, or is served already.
+        """Register a handler for a method. Raises ValueError if the method is unknown or already has one.
 
-        route: wraps the handler to send calls elsewhere. Only the rights of a call that reaches the handler are checked here; the
-        node that it is sent to checks the others.
+        `route` wraps the handler to forward calls. Permissions are checked only by the agent that runs the handler.
         """
         if method.roles != ANYONE:
             self._add(method, route(handler))
@@ -117,7 +116,7 @@ class Dispatcher:
         if METHODS.get(method.name) is not method:
             raise ValueError(f"{method} is not in the method table")
         if method in self._handlers:
-            raise ValueError(f"{method} has a handler already")
+            raise ValueError(f"{method} already has a handler")
         self._handlers[method] = handler
         if self._metrics is not None:
             figures = FIGURES[method.name]

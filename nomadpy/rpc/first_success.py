@@ -1,4 +1,4 @@
-"""Try several attempts, each with a head start before the next, and take the first that succeeds."""
+"""Run staggered attempts concurrently, and return the first that succeeds."""
 
 from __future__ import annotations
 

@@ -1,12 +1,11 @@
-"""Framing and multiplexing of calls over one ordered byte stream: bytes in, frames out. No I/O.
+"""Frame and multiplex calls over an ordered byte stream, without I/O.
 
-A frame is a length (4 bytes, big endian) and a msgpack array whose first element is its kind. Both sides
-originate calls: the dialer's ids are odd, the acceptor's even, and each side's ids only grow. A stream is a call
-with chunks: the opener ends it with Cancel, the other side with Reply or Error. Chunks are paid from a
-credit window that the receiver refills as it consumes, so a slow reader bounds the memory.
+A frame is a four-byte big-endian length and a MessagePack array that starts with its type. Both sides make calls, with
+increasing IDs that are odd for the dialer and even for the acceptor. A stream is a call with chunks; the opener ends it with
+Cancel, and the other side with Reply or Error. A credit window bounds the data in flight to a slow reader.
 
-Whatever breaks these rules is a ProtocolError, and the connection ends: length over the limit (before anything is
-parsed or kept), unknown kind, ids that fall, a reply to nothing, chunks beyond the window.
+Any violation raises ProtocolError and closes the connection: an oversized frame (detected before buffering), an unknown type, a
+decreasing ID, an unsolicited reply, or a chunk beyond the window.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ _HEADER = 4
 
 
 class ProtocolError(DefiniteError):
-    """The peer broke the rules of the framing; nothing more can be understood of this connection."""
+    """The peer violated the framing rules, so the connection is unusable."""
 
     code = "protocol"
 
@@ -40,7 +39,7 @@ class _Frame(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Request(_Frame, tag=1, frozen=True, array_like=True):
-    """A call. body: the request struct as msgpack."""
+    """A call. `body` is the request struct, encoded as MessagePack."""
 
     id: int
     method: str
@@ -48,21 +47,21 @@ class Request(_Frame, tag=1, frozen=True, array_like=True):
 
 
 class Reply(_Frame, tag=2, frozen=True, array_like=True):
-    """The answer of a call, or the end of a stream's handler (body nil)."""
+    """A call's reply, or the end of a stream's handler if `body` is nil."""
 
     id: int
     body: msgspec.Raw
 
 
 class Error(_Frame, tag=3, frozen=True, array_like=True):
-    """The call or stream failed. error: NomadError.to_wire()."""
+    """A failed call or stream. `error` comes from NomadError.to_wire()."""
 
     id: int
     error: dict[str, Any]
 
 
 class Part(_Frame, tag=4, frozen=True, array_like=True):
-    """A piece of a reply that is longer than PART_SIZE; the Reply that follows has the last piece as a bin."""
+    """A fragment of a reply that exceeds PART_SIZE. The Reply that follows carries the last fragment."""
 
     id: int
     data: bytes
@@ -77,14 +76,14 @@ class Open(_Frame, tag=5, frozen=True, array_like=True):
 
 
 class Chunk(_Frame, tag=6, frozen=True, array_like=True):
-    """A piece of a stream, in either direction."""
+    """A chunk of a stream, in either direction."""
 
     id: int
     data: bytes
 
 
 class Finish(_Frame, tag=7, frozen=True, array_like=True):
-    """No more chunks from the sender of this; the other direction goes on."""
+    """The sender has no more chunks. The other direction stays open."""
 
     id: int
 
@@ -97,19 +96,19 @@ class Credit(_Frame, tag=8, frozen=True, array_like=True):
 
 
 class Cancel(_Frame, tag=9, frozen=True, array_like=True):
-    """The originator of the call or stream does not want it any more."""
+    """The originator canceled the call or stream."""
 
     id: int
 
 
 class Ping(_Frame, tag=10, frozen=True, array_like=True):
-    """Are you there?"""
+    """A keepalive request."""
 
     id: int
 
 
 class Pong(_Frame, tag=11, frozen=True, array_like=True):
-    """Yes. id: the ping's."""
+    """A keepalive response, with the ping's ID."""
 
     id: int
 
@@ -142,7 +141,7 @@ def decode(body: bytes | memoryview) -> Frame:
 
 
 class Splitter:
-    """Cuts a byte stream into frames. Keeps at most one unfinished frame, and no more of it than has arrived."""
+    """Splits a byte stream into frames. It buffers at most one partial frame, and never preallocates."""
 
     def __init__(self) -> None:
         self._unfinished = bytearray()
@@ -177,7 +176,7 @@ class Splitter:
 
 
 class _Call:
-    """What we remember of a call that is under way, ours or the peer's."""
+    """The state of an outgoing or incoming call in progress."""
 
     __slots__ = ("finished_here", "finished_there", "parts", "parts_size", "receive_window",
                  "send_window", "stream", "unreturned")  # fmt: skip
@@ -369,7 +368,7 @@ class Multiplexer:
     # -- sending: streams of either side -------------------------------------------------------------------------
 
     def may_send(self, call_id: int) -> bool:
-        """Whether the window has room; one chunk may exceed what is left."""
+        """Return whether the window has credit left. One chunk may exceed the remainder."""
         return self._get(call_id).send_window > 0
 
     def chunk(self, call_id: int, data: bytes) -> bytes:

@@ -1,9 +1,9 @@
-"""Apply the rules of rpc methods to calls, where access control is on.
+"""Enforce ACL rules on RPC calls.
 
-An `Authority` says whose a token is. A server reads that in its state, an agent asks a server and keeps the answer.
+An `Authority` resolves tokens. A server uses its state, and a client asks a server and caches the result.
 
-A refusal is only given after a look at the newest state: what was acknowledged anywhere before the call counts. An answer
-to a read is checked again when it is ready, for it may have waited for minutes; a stream is checked every few seconds.
+A call is denied only after checking the newest state, so that every earlier acknowledged change counts. A read is checked again
+when its result is ready, because it may have blocked for minutes. Streams are rechecked every few seconds.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ LOOK_AGAIN_S = 2.0
 
 
 class Identified(NamedTuple):
-    """principal: None for a token that is unknown, or has expired. newest: nothing newer can be learned."""
+    """A resolved token. `principal` is None if it is unknown or expired, and `newest` means that the result is up to date."""
 
     principal: Principal | None
     newest: bool
@@ -52,7 +52,7 @@ class Identified(NamedTuple):
 
 
 class Authority(Protocol):
-    """Says whose a token is, and what that may do."""
+    """Resolves a token to its permissions."""
 
     @property
     def required(self) -> bool:
@@ -78,7 +78,7 @@ class Authority(Protocol):
 
 
 class Guard:
-    """The calls of one node."""
+    """Guards one agent's calls."""
 
     def __init__(self, authority: Authority, objects: Callable[[], Objects]) -> None:
         """objects: what rules look up, as it is now."""
@@ -143,7 +143,7 @@ class Guard:
 
 
 class Entrance:
-    """What the calls of one method pass."""
+    """The checks for one method."""
 
     def __init__(self, method: AnyMethod[Any]) -> None:
         self._needs: Needs = method.needs
@@ -186,7 +186,7 @@ class Entrance:
             now, seen_now = await self._admit(guard, request)
             if now.rights is principal.rights and (seen_now is seen or seen_now == seen):
                 return reply
-            # Rights changed while it was made, or an object came that was not there before. It is made anew.
+            # Permissions changed or a new object appeared while the reply was being built, so build it again.
             principal, seen = now, seen_now
 
     async def stream(

@@ -1,8 +1,8 @@
-"""An event loop that serves only a few sockets of a lane in each iteration.
+"""An event loop that serves only a few sockets per lane in each iteration.
 
-asyncio serves all sockets that are ready before it runs a timer or looks again. When ten thousand clients ask or disconnect at
-once, raft and heartbeats would wait for all of them. The sockets of a lane are in an epoll object of their own, from which Linux
-reports them in turn (epoll_wait(2), "round robin"). Sockets without a lane never wait for these turns.
+asyncio serves every ready socket before it runs timers or polls again, so a burst from ten thousand callers would delay Raft
+and heartbeats. Each lane has its own epoll object, which Linux drains round-robin (epoll_wait(2)). Sockets without a lane are
+never throttled.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _Ts = TypeVarTuple("_Ts")
 
 
 class Lane(enum.Enum):
-    """The value is the number of sockets that are served in one iteration."""
+    """A class of sockets. The value is how many are served per iteration."""
 
     HANDSHAKES = 3
     """A step takes milliseconds. A handshake has up to three, and one may begin in each iteration (paced_socket.py)."""
@@ -30,7 +30,7 @@ class Lane(enum.Enum):
 
 
 class _Epolls:
-    """What a selector needs of `select.epoll`, over a main epoll object that holds those of the lanes."""
+    """Presents a main epoll object and those of the lanes as a single `select.epoll`."""
 
     def __init__(self) -> None:
         self._main = select.epoll()
@@ -72,7 +72,7 @@ class _Epolls:
 
 
 class LanesSelector(selectors.DefaultSelector):
-    """Linux only. The two private names are those of `selectors.EpollSelector`."""
+    """A Linux-only selector. It relies on two private names of `selectors.EpollSelector`."""
 
     _selector_cls = _Epolls
     _selector: _Epolls
@@ -92,7 +92,7 @@ class LanesSelector(selectors.DefaultSelector):
 
 
 class LanesLoop(asyncio.SelectorEventLoop):
-    """See the module."""
+    """An event loop that uses LanesSelector."""
 
     def __init__(self, selector: LanesSelector | None = None) -> None:
         self.lanes = selector or LanesSelector()

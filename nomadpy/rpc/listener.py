@@ -1,7 +1,6 @@
-"""Accept streams on the rpc port, and pass each to raft or to the calls by its first byte.
+"""Accept streams on the RPC port, and route each by its first byte.
 
-`R`: raft, servers only. `C`: calls, in both directions. Anything else is refused with one log line, as is a
-stream beyond the limits.
+`R` is Raft, for servers only, and `C` is calls. Other streams, and those over the connection limits, are rejected and logged.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ Hook = Callable[[Connection], None]
 
 
 class Listener:
-    """The rpc port of a node; `start`, then `close`."""
+    """An agent's RPC port. Call `start`, then `close`."""
 
     def __init__(
         self,
@@ -121,10 +120,10 @@ class Listener:
             async with asyncio.timeout(FIRST_BYTE_TIMEOUT_S):
                 first = await stream.read(1)
         except TimeoutError:
-            self._refuse(stream, "it said nothing")
+            self._refuse(stream, "it sent nothing")
             return
         except OSError as error:
-            self._refuse(stream, f"it broke before it said anything: {error}")
+            self._refuse(stream, f"it failed before sending anything: {error}")
             return
         if first == CALLS:
             await self._serve_calls(stream)
@@ -147,7 +146,7 @@ class Listener:
 
     async def _serve_raft(self, stream: ByteStream) -> None:
         if self._raft is None:
-            self._refuse(stream, "this node takes no part in raft")
+            self._refuse(stream, "this agent does not run raft")
         elif stream.peer.role != "server":
             self._refuse(stream, f"{stream.peer.name} may not speak raft: it is not a server")
         else:

@@ -1,6 +1,6 @@
-"""Follow the log of this process, for whoever asks for it over HTTP or rpc.
+"""Stream this process's log over HTTP or RPC.
 
-Sent are JSON objects with the text in base64 and `{}` each second in which nothing was logged, or the plain text.
+The output is either plain text, or JSON objects with base64 text and `{}` as a heartbeat every second.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ async def serve(request: MonitorRead, stream: Stream) -> None:
 
 
 class _Tail:
-    """What a reader of the log has not been sent yet: at most RING_LINES lines."""
+    """A reader's unsent lines, up to RING_LINES."""
 
     def __init__(self, request: MonitorRead) -> None:
         self._request = request
@@ -94,7 +94,7 @@ class _Tail:
         ]
         self._lines.clear()
         if self._lost:
-            lines.insert(0, f"[{self._lost} lines were lost: the log is faster than this reader]")
+            lines.insert(0, f"[{self._lost} lines were lost because this reader is too slow]")
             self._lost = 0
         return ("\n".join(lines) + "\n").encode("utf-8", "replace")
 

@@ -1,8 +1,8 @@
-"""Look up host names in threads of their own.
+"""Resolve host names in dedicated threads.
 
-`getaddrinfo` blocks for as long as the resolver's configuration says (half a minute with three silent name servers) and cannot
-be cancelled. So each lookup has a thread of its own: the event loop's default threads are for scheduling and files, and the
-interpreter waits for them when it ends. All who ask for a name meanwhile share one lookup.
+`getaddrinfo` cannot be canceled, and can block for half a minute if DNS servers are down. It must not tie up the event loop's
+default threads, which are needed for scheduling and file I/O and which delay interpreter exit. Concurrent lookups of one name
+share a thread.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Addresses = list[tuple[int, tuple[str, int]]]
 
 
 class Lookups:
-    """The lookups of one node."""
+    """An agent's DNS lookups."""
 
     def __init__(self) -> None:
         self._known: dict[tuple[str, int, bool], asyncio.Future[Addresses]] = {}
@@ -65,7 +65,7 @@ class Lookups:
             try:
                 loop.call_soon_threadsafe(finish, answer)
             except RuntimeError:
-                return  # the event loop has ended meanwhile
+                return  # the event loop has already closed
 
         thread = threading.Thread(target=look_up, name=f"lookup {key[0]}", daemon=True)
         try:

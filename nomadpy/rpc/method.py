@@ -1,7 +1,7 @@
-"""The type of an rpc method: its request and reply, who may call it, and where it runs.
+"""The definition of an RPC method: its request and reply types, who can call it, and where it runs.
 
-The methods themselves are constants in rpc/methods/, one module for each subject. Their wire names stay as they are: in a
-rolling upgrade, servers and agents of other releases call them.
+The methods are constants in rpc/methods/. Their wire names never change, because other versions call them during a rolling
+upgrade.
 """
 
 from __future__ import annotations
@@ -27,14 +27,15 @@ SERVERS = frozenset({"server"})
 
 
 class AnyMethod(msgspec.Struct, Generic[Q], frozen=True, kw_only=True, eq=False):
-    """What calls and streams have in common.
+    """The fields shared by calls and streams.
 
-    name: as on the wire. stream: whether chunks follow the request; then there is no reply.
-    roles: certificate roles that may call. Every role may call what the HTTP API offers, because every node serves that API;
-    methods between agents and servers are limited to their roles.
-    needs: what access control demands of the caller; one of several suffices. authorize: the rule that says where the
-    caller must have it, from rpc/authorization.py; None takes the one that follows from `needs`. A method that is limited
-    to agents or servers needs neither.
+    - name: the wire name.
+    - stream: whether chunks follow the request instead of a reply.
+    - roles: the certificate roles that can call it. API methods allow every role, because every agent serves the API.
+    - needs: the ACL capabilities, any one of which is enough.
+    - authorize: the rule from rpc/authorization.py that says where the capability is needed. None derives it from `needs`.
+
+    Methods that only agents can call need neither of the last two.
     """
 
     stream: ClassVar[bool]
@@ -53,9 +54,9 @@ class AnyMethod(msgspec.Struct, Generic[Q], frozen=True, kw_only=True, eq=False)
 
 
 class Method(AnyMethod[Q], Generic[Q, R], frozen=True, kw_only=True, eq=False):
-    """A method with one reply. slow: the leader waits for a node.
+    """A method with one reply. `slow` means that the leader waits for a client.
 
-    in_turns: thousands of nodes may call it at once, so calls wait for their turn before they are decoded (turns.py).
+    With `in_turns`, calls are throttled before decoding (turns.py), because thousands of clients can make them simultaneously.
     """
 
     stream: ClassVar[bool] = False

@@ -1,7 +1,7 @@
-"""Metric names of rpc calls, as Nomad's dashboards expect them.
+"""Metric names for RPC calls, as Nomad's dashboards expect them.
 
-Every method has a rate, `nomad.nomad.rpc.<endpoint>.<read|list|write>`, and a timer, `nomad.nomad.<endpoint>.<what>`.
-Source: the metrics that a running Nomad shows; nodes are its "client".
+Every method has a rate, `nomad.nomad.rpc.<endpoint>.<read|list|write>`, and a timer, `nomad.nomad.<endpoint>.<what>`. The names
+were observed on a running Nomad, which uses "client" for nodes.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ _WORD = re.compile(r"(?<=[a-z])(?=[A-Z])")
 
 
 class CallFigures(msgspec.Struct, frozen=True):
-    """What one method is counted and timed as."""
+    """The counter and timer names of one method."""
 
     rate: str
     timer: str

@@ -1,7 +1,7 @@
-"""The interface of the network: ordered byte streams to authenticated peers.
+"""The network interface: ordered byte streams to authenticated peers.
 
-Real nodes use TLS over TCP (`rpc/tls_network.py`), the simulator its own (`simulator/network.py`). Both promise:
-bytes arrive in order or the stream ends; loss only with a disconnect.
+Agents use TLS over TCP (`rpc/tls_network.py`), and the simulator has its own implementation (`simulator/network.py`). Both
+deliver bytes in order, and lose them only by disconnecting.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class Listening(Protocol):
 
 
 class Network(Protocol):
-    """Opens and accepts streams on behalf of one node."""
+    """Opens and accepts one agent's streams."""
 
     async def dial(self, address: str, *, role: str) -> ByteStream:
         """Connect to host:port and demand that the peer proves `role` (server or client).

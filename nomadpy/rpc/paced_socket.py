@@ -1,7 +1,7 @@
-"""A listening socket that spreads a crowd of new TLS connections over many iterations of the event loop.
+"""A listening socket that spreads a burst of TLS handshakes over many event loop iterations.
 
-A handshake takes milliseconds, and a linearizable read needs about ten iterations. With a handshake in each of them, every
-read would wait for ten. Iterations without other work take microseconds, so an idle server accepts as fast as it can.
+A handshake takes milliseconds, and a linearizable read needs about ten iterations, so one handshake per iteration would add ten
+to every read. Idle iterations take microseconds, so an idle server still accepts at full speed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ LONGEST_PAUSE_S = 0.025
 
 
 class PacedSocket(socket.socket):
-    """For the running event loop only, which asks again in its next iteration while connections wait."""
+    """Use this only with the running event loop, which polls it again on the next iteration if connections are waiting."""
 
     _refusals_left = 0
     _paused_until_s = 0.0

@@ -1,8 +1,7 @@
-"""Outgoing connections: one per address, opened on first use and shared by all callers.
+"""A pool of outgoing connections, one per address, opened on first use.
 
-A dial that fails is answered at once with UnreachableError for a while that doubles with each failure, so that a
-dead peer costs its callers nothing; they turn to another. What the peer asks over such a connection is
-served too: servers call agents over the connection that the agent opened.
+After a failed dial, calls fail immediately with UnreachableError for an exponentially growing period, so that callers move on
+to another peer. Connections also serve incoming calls, which is how servers reach clients.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ PEERS_KEPT = 256
 
 
 class _Peer:
-    """What is known of one address."""
+    """The connection state for one address."""
 
     def __init__(self) -> None:
         self.connection: Connection | None = None
@@ -46,7 +45,7 @@ class _Peer:
 
 
 class Pool:
-    """Connections to other nodes; `close` ends them."""
+    """Connections to other agents. `close` closes them all."""
 
     def __init__(self, network: Network, dispatcher: Dispatcher | None, entropy: Entropy) -> None:
         """dispatcher: serves what peers ask over connections that we dialed; None refuses it."""
@@ -184,7 +183,7 @@ class Pool:
                 peer.failures = 0
             else:
                 # It took our connection and said nothing: it may refuse our certificate, or be going down.
-                why = "the peer ended the last connection before it said anything"
+                why = "the peer closed the last connection without sending anything"
                 self._failed(peer, UnreachableError(f"{connection.address}: {why}"))
 
     def _failed(self, peer: _Peer, error: NomadError) -> None:

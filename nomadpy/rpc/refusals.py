@@ -1,7 +1,7 @@
-"""Log refused connections, with a rate limit.
+"""Log rejected connections, with a rate limit.
 
-Each address may have a burst of lines, then one every few seconds that also says how many were left unsaid; all
-addresses together have a limit too. Memory is bounded. Pure but for the log: time comes in.
+Each address gets a burst of lines, then one every few seconds with a count of those suppressed. There is also a global limit,
+and memory is bounded.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ ADDRESSES_KEPT = 1024
 
 
 class _Bucket:
-    """Tokens that come back with time."""
+    """A token bucket."""
 
     __slots__ = ("at", "tokens", "unsaid")
 
@@ -39,7 +39,7 @@ class _Bucket:
 
 
 class Refusals:
-    """Says that a connection was refused."""
+    """Logs rejected connections."""
 
     def __init__(self) -> None:
         self._hosts: OrderedDict[str, _Bucket] = OrderedDict()

@@ -1,4 +1,4 @@
-"""Call the methods of the API in a named region, through the servers of this one."""
+"""Call API methods in another region through the local servers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from nomadpy.rpc.methods import regions
 
 
 class RegionCaller:
-    """The Caller of one region. It wraps each request, so no method needs to know of regions."""
+    """A Caller for one region. It wraps each request, so that methods do not need to know about regions."""
 
     def __init__(self, servers: Caller, region: str, *, authoritative: bool = False) -> None:
         """authoritative: the region refuses unless it is the authoritative one."""

@@ -1,8 +1,6 @@
-"""The reading half of a stream, and pairs of streams within one process.
+"""The receiving half of a stream, and in-process stream pairs.
 
-In:      chunks as they arrive, the end, or the error that ended it.
-Out:     rpc.caller.Stream.
-Not here: streams over a connection (connection.py), which read through an Inbox too.
+Streams over a connection are in connection.py, and also read through an Inbox.
 """
 
 from __future__ import annotations
@@ -15,7 +13,7 @@ from nomadpy.rpc.frames import CHUNK_OVERHEAD, MAX_CHUNK, WINDOW
 
 
 class Inbox:
-    """Chunks that have arrived and were not yet read. What had arrived before the end is still delivered."""
+    """Received chunks that have not been read. Chunks that arrived before the stream closed are still delivered."""
 
     def __init__(self) -> None:
         self._chunks: deque[bytes] = deque()
@@ -84,7 +82,7 @@ class LocalStream:
         self._other._inbox.put(bytes(chunk))
 
     async def finish(self) -> None:
-        """No more chunks from here; receiving goes on."""
+        """Close the sending side. Receiving continues."""
         if not self._finished:
             self._finished = True
             self._other._inbox.end()
@@ -107,4 +105,4 @@ def local_pair() -> tuple[LocalStream, LocalStream]:
 
 def stream_is_over() -> NomadError:
     """What a sender gets when the other side has ended the stream without an error."""
-    return DefiniteError("the other side has ended the stream")
+    return DefiniteError("the other side closed the stream")

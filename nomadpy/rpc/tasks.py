@@ -1,7 +1,7 @@
-"""Own the asyncio tasks of an object that is started and closed.
+"""Own the asyncio tasks of an object with `start` and `close` methods.
 
-Where a block can hold the tasks, use a TaskGroup; this is for listeners, pools and local streams, whose tasks come
-and go between `start` and `close`. Every task has a name, its unexpected error is logged, and `close` leaves none.
+Prefer a TaskGroup where one fits. This is for listeners, pools and local streams, whose tasks come and go. Every task is named,
+unexpected errors are logged, and `close` cancels them all.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ log = logs.get(__name__)
 
 
 class Tasks:
-    """A set of tasks; insertion order, so that a simulation replays."""
+    """A set of tasks, kept in insertion order so that simulations are deterministic."""
 
     def __init__(self) -> None:
         self._tasks: dict[asyncio.Task[Any], None] = {}
@@ -48,7 +48,7 @@ class Tasks:
 
 
 class OneForEach:
-    """Repeats the same work for several addresses, each at its own pace: one that is slow delays none of the others."""
+    """Repeats the same work for several addresses independently, so that a slow one does not delay the others."""
 
     def __init__(
         self,

@@ -1,8 +1,8 @@
 """The real network: mutual TLS over TCP, or plain TCP on loopback for development.
 
-A peer that shows no certificate of our CA, or speaks anything but TLS, is ended by the TLS layer before one byte
-reaches a parser of ours, with one log line. Certificates change without a restart by `reload`.
-Without TLS each side says in a first line who it claims to be; only loopback addresses are served and dialed then.
+A peer without a certificate from our CA is rejected by the TLS layer and logged, before any of our parsers sees its data.
+`reload` replaces certificates without a restart. Without TLS, each side states its identity in a first line, and only loopback
+addresses are allowed.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ Prove = Callable[[socket.socket, str], Coroutine[Any, Any, TransportStream | Non
 
 
 class TLSNetwork:
-    """Opens and accepts streams of this node (rpc.network.Network)."""
+    """Opens and accepts this agent's streams (rpc.network.Network)."""
 
     def __init__(
         self,
@@ -130,9 +130,9 @@ class TLSNetwork:
                 return await self._dial(address, found, role)
         except TimeoutError as cause:
             what = (
-                "its name was not looked up"
+                "its name could not be resolved"
                 if self._lookups.is_under_way(host, port)
-                else "no answer"
+                else "no response"
             )
             raise UnreachableError(
                 f"{address}: {what} within {self._timeout_s:g} seconds"
@@ -185,7 +185,7 @@ class TLSNetwork:
         )
         refused = any(isinstance(error, PermissionDeniedError) for error in opened)
         kind = PermissionDeniedError if refused else UnreachableError
-        raise kind(f"{address}: none of its addresses will do ({reasons})")
+        raise kind(f"{address}: cannot connect to any of its addresses ({reasons})")
 
     async def _open(self, address: str, place: tuple[str, int], role: str) -> TransportStream:
         """Connect to one address and demand `role` of who is there. Raises as `dial` does."""
@@ -205,7 +205,7 @@ class TLSNetwork:
         except ssl.SSLCertVerificationError as cause:
             wanted = "a server" if role == FEDERATED else name
             raise PermissionDeniedError(
-                f"{address} does not prove to be {wanted}: {cause.verify_message}"
+                f"{address} failed verification as {wanted}: {cause.verify_message}"
             ) from cause
         except OSError as cause:
             raise UnreachableError(f"{address}: {_reason(cause)}") from cause
@@ -275,7 +275,7 @@ class TLSNetwork:
         host = address.rpartition(":")[0]
         here = self._handshakes.get(host, 0)
         if here >= MAX_HANDSHAKES_PER_HOST or sum(self._handshakes.values()) >= MAX_HANDSHAKES:
-            raise PermissionDeniedError("too many handshakes at a time")
+            raise PermissionDeniedError("too many concurrent handshakes")
         self._handshakes[host] = here + 1
         try:
             yield
@@ -304,7 +304,7 @@ class TLSNetwork:
             ssl_shutdown_timeout=SHUTDOWN_TIMEOUT_S,
         )
         if transport is None:
-            raise ConnectionResetError("the connection ended during the handshake")
+            raise ConnectionResetError("the connection closed during the handshake")
         stream.secured(transport)
         stream.peer = peer_identity(transport.get_extra_info("ssl_object"))
 
@@ -328,14 +328,14 @@ class TLSNetwork:
                 addresses = await self._lookups.find(host, port, passive=passive)
             except ValueError as cause:
                 raise AddressError(
-                    f"{host}:{port}: {host!r} is not a host name ({cause}); correct the address"
+                    f"{host}:{port}: {host!r} is not a valid host name ({cause}); correct the address"
                 ) from cause
         if self._tls is None:
             for _family, (address, _port) in addresses:
                 if not ipaddress.ip_address(address.partition("%")[0]).is_loopback:
                     raise ConfigError(
-                        f"{host}:{port} is not a loopback address, and TLS is not configured: "
-                        "give ca_file, cert_file and key_file in the tls block"
+                        f"{host}:{port} is not a loopback address, and TLS is not configured: set ca_file, "
+                        "cert_file and key_file in the tls block"
                     )
         return addresses
 
@@ -368,7 +368,9 @@ class ListeningSocket:
                 connection, peer = await loop.sock_accept(self._socket)
             except OSError as error:
                 # Out of file descriptors, mostly: those who wait in the backlog wait a little longer.
-                log.error("accepting failed", address=self.address, error=_reason(error))
+                log.error(
+                    "failed to accept a connection", address=self.address, error=_reason(error)
+                )
                 await asyncio.sleep(0.5)
                 continue
             address = _address_text(peer)
@@ -389,7 +391,7 @@ class ListeningSocket:
             await self._serve(stream)
         except Exception:
             log.exception(
-                "serving a connection failed", address=stream.peer_address, peer=stream.peer.name
+                "failed to serve a connection", address=stream.peer_address, peer=stream.peer.name
             )
             stream.abort()
         finally:
@@ -434,9 +436,9 @@ def _reason(error: BaseException) -> str:
     if isinstance(error, ssl.SSLError):
         return (error.reason or str(error)).replace("_", " ").lower()
     if isinstance(error, TimeoutError):
-        return "the handshake was not finished in time"
+        return "the handshake timed out"
     if isinstance(error, ConnectionResetError):
-        return "connection ended by the peer"
+        return "connection closed by the peer"
     if isinstance(error, OSError) and error.strerror:
         # asyncio puts "Connect call failed" and the address in the place of the reason.
         number = error.errno or 0

@@ -1,8 +1,6 @@
-"""A TCP connection, with or without TLS, as a ByteStream with a limited read buffer.
+"""Adapt an asyncio transport, with or without TLS, to a ByteStream with a bounded read buffer.
 
-In:      asyncio's transport callbacks.
-Out:     rpc.network.ByteStream.
-Not here: handshakes and who may connect (tls_network.py).
+Handshakes and authentication are in tls_network.py.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ _NOBODY = Identity(role="", region="")
 
 
 class TransportStream(asyncio.Protocol):
-    """One connection. Reading stops at READ_HIGH unread bytes, so a fast peer waits in its own buffers."""
+    """One connection. Reading pauses at READ_HIGH unread bytes, which applies backpressure to the peer."""
 
     def __init__(self, peer_address: str, *, paused: bool) -> None:
         """paused: do not read yet, because TLS is to take over the transport first."""
@@ -108,8 +106,10 @@ class TransportStream(asyncio.Protocol):
         self._feed()
 
     def _feed(self) -> None:
-        """Give the transport what it takes. It would take all: TLS encrypts a write at once and hands it to TCP
-        without a limit, and neither counts what the other holds. In pieces, what waits is here and is counted.
+        """Write to the transport in pieces.
+
+        The TLS layer would accept any amount and pass it to TCP, and neither counts what the other has buffered. Keeping the
+        backlog here makes it measurable.
         """
         transport = self._transport
         while self._backlog and not self._writing_paused and transport is not None:

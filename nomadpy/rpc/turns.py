@@ -1,7 +1,7 @@
-"""Let a crowd of tasks, or of items of one task, continue a few at a time.
+"""Limit how many tasks resume per event loop iteration.
 
-The event loop runs everything that is ready before it reads its sockets again. When one write wakes ten thousand queries,
-heartbeats and raft would wait for all of them. With turns they wait for AT_ONCE.
+The event loop runs everything that is ready before it polls its sockets again. If one write woke ten thousand queries,
+heartbeats and Raft would wait for all of them. With this limit, they wait for at most AT_ONCE.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ T = TypeVar("T")
 
 
 class Turns:
-    """At most AT_ONCE turns in each iteration of the event loop, in the order of asking."""
+    """Grants at most AT_ONCE turns per event loop iteration, in request order."""
 
     def __init__(self) -> None:
         self._waiting: collections.deque[asyncio.Future[None]] = collections.deque()
         self._given = 0
 
     async def take(self) -> None:
-        """Return when it is the caller's turn; without a crowd, at once."""
+        """Wait for a turn. Returns immediately if there is no backlog."""
         turn = asyncio.get_running_loop().create_future()
         self.grant(turn)
         await turn
 
     def grant(self, turn: asyncio.Future[None]) -> None:
-        """Complete a future when its turn has come. One that is cancelled meanwhile uses none."""
+        """Complete a future when its turn comes. A canceled future does not use a turn."""
         if turn.done():
             return
         if self._given >= AT_ONCE:

@@ -67,9 +67,9 @@ def mount_of(cluster: OwnCluster, name: str) -> Mount:
 @pytest.mark.parametrize(
     ("fault", "advice"),
     [
-        ({"do": "space", "free": 0}, "make room on the disk and start it again"),
-        ({"do": "fault", "operations": ["write"], "error": "EIO"}, "look at the disk"),
-        ({"do": "fault", "operations": ["fsync"], "error": "EIO"}, "look at the disk"),
+        ({"do": "space", "free": 0}, "free up disk space and restart it"),
+        ({"do": "fault", "operations": ["write"], "error": "EIO"}, "check the disk"),
+        ({"do": "fault", "operations": ["fsync"], "error": "EIO"}, "check the disk"),
     ],
 )
 def test_a_server_whose_disk_fails_stops_says_so_and_comes_back_with_all_it_acknowledged(

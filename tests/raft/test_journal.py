@@ -143,7 +143,7 @@ def test_a_damaged_byte_of_the_last_batch_stops_the_start_when_it_is_known_to_ha
     with pytest.raises(CorruptionError) as caught:
         Journal(files, DIRECTORY)
     assert f"{path}: damaged at byte " in str(caught.value)
-    assert f"up to byte {size} was on the disk once" in str(caught.value)
+    assert f"up to byte {size} had been synced" in str(caught.value)
 
 
 def test_a_cut_at_any_byte_stops_the_start_when_the_log_is_known_to_have_been_longer() -> None:
@@ -154,7 +154,7 @@ def test_a_cut_at_any_byte_stops_the_start_when_the_log_is_known_to_have_been_lo
     for size in range(whole):
         copy = copy_of(files, knows_how_far=True)
         copy.truncate(path, size)
-        with pytest.raises(CorruptionError, match=r"was on the disk once|valid record follows"):
+        with pytest.raises(CorruptionError, match=r"had been synced|valid record follows"):
             Journal(copy, DIRECTORY)
     copy = copy_of(files, knows_how_far=True)
     assert Journal(copy, DIRECTORY).entries == states[-1]
@@ -173,7 +173,7 @@ def test_a_damaged_note_of_how_far_says_nothing_and_is_written_anew(offset: int)
     files = files.power_cut(SeededEntropy(offset))
     (path,) = segments(files)
     files.truncate(path, files.size(path) - 1)
-    with pytest.raises(CorruptionError, match="was on the disk once"):
+    with pytest.raises(CorruptionError, match="had been synced"):
         Journal(files, DIRECTORY)
 
 
@@ -243,7 +243,7 @@ def test_a_newer_format_is_refused_with_advice() -> None:
     files = MemoryFiles()
     filled(files)
     files.damage(segments(files)[0], 4, b"\x02")
-    with pytest.raises(CorruptionError, match="newer program"):
+    with pytest.raises(CorruptionError, match="newer version"):
         Journal(files, DIRECTORY)
 
 

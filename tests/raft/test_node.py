@@ -220,7 +220,7 @@ async def test_a_server_without_memory_stops_before_its_state_differs() -> None:
         await until(lambda: bool(poor.fatal))
         (reason,) = poor.fatal
         assert "could not be applied on this server (MemoryError())" in reason
-        assert "start it again" in reason
+        assert "restart it" in reason
         assert poor.machine.values == []
         # With memory again it applies the same entry from its log.
         await poor.stop()
@@ -244,7 +244,7 @@ async def test_a_failed_sync_is_fatal_and_nothing_is_acknowledged() -> None:
 
 @pytest.mark.parametrize(
     ("error", "advice"),
-    [(errno.EIO, "look at the disk"), (errno.ENOSPC, "make room on the disk and start it again")],
+    [(errno.EIO, "check the disk"), (errno.ENOSPC, "free up disk space and restart it")],
 )
 async def test_a_failed_disk_is_said_in_one_line_with_what_to_do(
     error: int, advice: str, caplog: pytest.LogCaptureFixture
@@ -483,7 +483,7 @@ async def test_clusters_bootstrapped_apart_from_each_other_do_not_mix() -> None:
         await one.start().bootstrap([one.peer])
         await other.start().bootstrap([other.peer])
         await asyncio.sleep(1)
-        with pytest.raises(UnreachableError, match="bootstrapped apart"):
+        with pytest.raises(UnreachableError, match="bootstrapped separately"):
             await one.node.add_server(other.peer)
         assert one.node.is_leader
         assert other.node.is_leader

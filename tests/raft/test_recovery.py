@@ -159,11 +159,11 @@ async def test_lost_servers_that_come_back_cannot_mix_in() -> None:
     ("text", "told"),
     [
         (b"{", "is not a list"),
-        (b"[]", "no server that votes"),
+        (b"[]", "no voters"),
         (b'[{"id": "id-s0", "address": "s0"}]', "host:port"),
-        (b'[{"id": "other", "address": "o:1"}]', "does not name this server"),
+        (b'[{"id": "other", "address": "o:1"}]', "does not list this server"),
         (b'[{"id": "id-s0", "address": "s0:1"}, {"id": "id-s0", "address": "s0:1"}]', "twice"),
-        (b'[{"id": "id-s0", "address": "s0:1", "non_voter": true}]', "no server that votes"),
+        (b'[{"id": "id-s0", "address": "s0:1", "non_voter": true}]', "no voters"),
     ],
 )
 async def test_a_file_that_is_no_good_keeps_the_server_from_starting(

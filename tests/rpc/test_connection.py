@@ -513,7 +513,7 @@ async def test_a_peer_that_breaks_the_protocol_is_cut_off_with_one_line(
         group.create_task(acceptor.run())
         near.write((2**31).to_bytes(4, "big") + b"x" * 100)
     assert acceptor.closed
-    assert [r.getMessage() for r in caplog.records] == ["connection ended: protocol broken"]
+    assert [r.getMessage() for r in caplog.records] == ["connection closed: protocol violation"]
 
 
 async def test_an_error_frame_of_nonsense_ends_the_connection() -> None:
@@ -627,7 +627,7 @@ async def test_a_sender_learns_that_the_other_side_has_ended_the_stream() -> Non
         connected(serving(FS_Logs=brief)) as (dialer, *_),
         dialer.open(client.LOGS, LOGS) as stream,
     ):
-        with pytest.raises(DefiniteError, match="ended the stream"):
+        with pytest.raises(DefiniteError, match="closed the stream"):
             while True:
                 await stream.send(b"x" * 50_000)
         assert await stream.receive() is None

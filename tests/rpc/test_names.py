@@ -124,9 +124,9 @@ async def test_a_name_server_that_is_silent_takes_no_thread_from_others(
 @pytest.mark.parametrize("host", ["node-b..example.com", "a" * 64 + ".example.com"])
 async def test_a_mistyped_name_is_an_error_that_names_it(host: str) -> None:
     network = TLSNetwork(None)
-    with pytest.raises(ConfigError, match=r"is not a host name .* correct the address"):
+    with pytest.raises(ConfigError, match=r"is not a valid host name .* correct the address"):
         await network.dial(f"{host}:4647", role="server")
-    with pytest.raises(ConfigError, match="is not a host name"):
+    with pytest.raises(ConfigError, match="is not a valid host name"):
         await network.listen(f"{host}:4647", hold)
 
 

@@ -259,7 +259,7 @@ class Lone:
     async def _bootstrap(self, servers: list[ServerAddress]) -> None:
         if self.fails:
             self.core.raft.initialized = True
-            raise ConflictError("raft: this server has a configuration already")
+            raise ConflictError("raft: this server already has a configuration")
         self.started.append([s.id for s in servers])
         self.core.raft.initialized = True
 
@@ -328,7 +328,7 @@ async def test_a_configuration_that_came_in_the_same_moment_is_no_fault() -> Non
 async def test_a_server_whose_join_address_is_mistyped_waits_and_says_so_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    lone = Lone(expect=1, join="node-b..example:4647", error=AddressError("not a host name"))
+    lone = Lone(expect=1, join="node-b..example:4647", error=AddressError("not a valid host name"))
     await lone.live(10)
     assert lone.started == []
     assert len([r for r in caplog.records if "does not answer" in r.getMessage()]) == 1

@@ -11,7 +11,8 @@ TRACEBACK = "Traceback (most recent call last)"
 SIGNS = (
     TRACEBACK,
     "AssertionError",
-    "raft cannot go on",
+    "raft cannot continue",
+    "raft cannot go on",  # The same message in older releases.
     "Task exception was never retrieved",
     "This is a bug in nomadpy",
     "the state of a server differs",

@@ -1,4 +1,4 @@
-"""Every method of the rpc, in one module for each subject: `jobs.LIST` is "Job.List" on the wire."""
+"""All RPC methods, in one module per subject. For example, `jobs.LIST` is "Job.List" on the wire."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""ACL.Identify: what agents ask about the tokens of their own users."""
+"""ACL.Identify: lets clients resolve their callers' tokens."""
 
 from __future__ import annotations
 

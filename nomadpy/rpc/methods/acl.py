@@ -1,6 +1,6 @@
 """ACL.*: policies, tokens and roles.
 
-Methods without a need decide by themselves: everybody may read the own token with its policies and roles.
+Methods without `needs` do their own checks, because everyone can read their own token, policies and roles.
 """
 
 from __future__ import annotations

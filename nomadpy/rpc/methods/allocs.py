@@ -1,4 +1,4 @@
-"""Alloc.*: allocations; for the agent that holds them also certificates and identities."""
+"""Alloc.*: allocations, and the certificates and identities of their tasks."""
 
 from __future__ import annotations
 

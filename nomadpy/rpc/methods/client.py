@@ -1,4 +1,4 @@
-"""Client.*, ClientAlloc.* and FS.*: what the client agent that owns a node or an allocation answers."""
+"""Client.*, ClientAlloc.* and FS.*: methods served by the client that owns a node or an allocation."""
 
 from __future__ import annotations
 

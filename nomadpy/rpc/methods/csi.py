@@ -1,4 +1,4 @@
-"""CSIVolume.* and CSIPlugin.*: volumes of storage plugins, which this version does not have."""
+"""CSIVolume.* and CSIPlugin.*: placeholders, because CSI is not supported."""
 
 from __future__ import annotations
 

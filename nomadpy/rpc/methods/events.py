@@ -1,4 +1,4 @@
-"""Event.*: what changes in the cluster, as it happens."""
+"""Event.*: the event stream."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Have one server or one client agent break itself for a time; list and stop such faults."""
+"""Inject, list and stop temporary faults on servers and clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Agent.* and Client.*: a look into the process of one server or one client agent."""
+"""Agent.* and Client.*: debug information about a server or client."""
 
 from __future__ import annotations
 

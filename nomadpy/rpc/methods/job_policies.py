@@ -1,4 +1,4 @@
-"""Sentinel.*: the policies that jobs must meet."""
+"""Sentinel.*: admission policies."""
 
 from __future__ import annotations
 

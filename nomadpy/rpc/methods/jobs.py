@@ -1,4 +1,4 @@
-"""Job.*: jobs, their versions and what is read of them."""
+"""Job.*: jobs and their versions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Cluster.*: the authority of the nodes' certificates, join tokens, machines that join, and renewed certificates."""
+"""Cluster.*: the cluster CA, join tokens, joining hosts and certificate renewal."""
 
 from __future__ import annotations
 

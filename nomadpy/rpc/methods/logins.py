@@ -1,6 +1,6 @@
-"""ACL.*: auth methods, binding rules, and logins.
+"""ACL.*: auth methods, binding rules and logins.
 
-Everybody may list the auth methods and log in: these calls are for those who have no token yet.
+Listing auth methods and logging in require no token.
 """
 
 from __future__ import annotations

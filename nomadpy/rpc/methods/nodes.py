@@ -1,4 +1,4 @@
-"""Node.*: what operators read and change of nodes, and what agents report."""
+"""Node.*: operator requests about nodes, and reports from clients."""
 
 from __future__ import annotations
 

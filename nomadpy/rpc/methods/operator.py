@@ -1,4 +1,4 @@
-"""Operator.* and System.*: raft, autopilot, the scheduler's settings, snapshots and garbage collection."""
+"""Operator.* and System.*: Raft, Autopilot, scheduler settings, snapshots and garbage collection."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Proxy.*: what the proxies of the nodes answer for."""
+"""Proxy.*: the service tables for the clients' proxies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Quota.*: quotas, and what is taken of them."""
+"""Quota.*: quotas and their usage."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Recommendation.*: recommended resources of tasks. Where one is named by its id, its own namespace counts."""
+"""Recommendation.*: resource recommendations. Lookups by ID are authorized in the recommendation's own namespace."""
 
 from __future__ import annotations
 

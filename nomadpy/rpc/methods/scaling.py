@@ -11,7 +11,7 @@ LIST_POLICIES = read(
 )
 GET_POLICY = read("Scaling.GetPolicy", "namespace:read-scaling-policy", authorize=of_scaling)
 
-# From agents, every few seconds, and at once when a connection begins to wait for an instance.
+# Clients call this every few seconds, and immediately when a connection starts waiting for an instance.
 REPORT_TRAFFIC = Method(
     name="Scaling.ReportTraffic",
     request=calls.TrafficReport,

@@ -1,4 +1,4 @@
-"""Scheduler.*: what the scheduler would do."""
+"""Scheduler.*: simulation and rebalancing."""
 
 from __future__ import annotations
 

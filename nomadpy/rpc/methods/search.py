@@ -1,4 +1,4 @@
-"""Search.*: search in all kinds of objects."""
+"""Search.*: search across object types."""
 
 from __future__ import annotations
 

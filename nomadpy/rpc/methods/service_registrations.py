@@ -1,4 +1,4 @@
-"""ServiceRegistration.*: where the services of jobs are reached."""
+"""ServiceRegistration.*: the service catalog."""
 
 from __future__ import annotations
 
