@@ -1,8 +1,8 @@
-"""The state machine: apply one command in one transaction and return one result. Total and deterministic.
+"""The state machine: apply one command in one transaction, deterministically, and return its result.
 
-An entry that cannot be decoded, or whose command breaks a rule, changes nothing, returns the error, and still moves the
-index. A bug in a handler has the same effect on every server, and is logged. A failure of this server alone, such as a
-lack of memory, is raised instead: the server must stop before its state differs from the others'.
+An undecodable entry or invalid command changes nothing and returns an error, but still advances the index. A bug in a handler
+has the same effect on every server, and is logged. A local failure, such as running out of memory, is raised instead, because
+the server must stop before its state diverges.
 """
 
 from __future__ import annotations
@@ -58,9 +58,9 @@ RESTORING = "restoring"
 
 
 class StateMachine:
-    """What raft applies its log to.
+    """Applies the Raft log to the state store.
 
-    on_checkpoint is called at each Checkpoint with what sums up the state at it, a little with each step.
+    At each Checkpoint, `on_checkpoint` receives an iterator that computes the state's checksums incrementally.
     """
 
     def __init__(
@@ -210,7 +210,7 @@ class StateMachine:
             self.store.advance(index)
             return found
         formats.check_readable(found.log_format(), self._reads, "the snapshot that is restored")
-        # Every table was written here, so that every read that waits for a change is answered anew.
+        # Mark every table as written, so that all blocking queries return.
         indexes = dict.fromkeys(found.table_indexes, index)
         before = self.store.snapshot()
         indexes |= held_indexes(before)

@@ -38,8 +38,9 @@ def compress(data: bytes) -> bytes:
 
 
 class EntryCodec:
-    """Encodes what one server proposes, and remembers the newest plans, so that they need not be decoded when they are
-    applied where they were made. Equal bytes are equal entries; each is handed out once.
+    """Encodes one server's proposals, and caches recent plans so that the proposer does not have to decode them.
+
+    The cache is keyed by the encoded bytes, and each entry is returned once.
     """
 
     def __init__(self) -> None:

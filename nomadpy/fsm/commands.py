@@ -1,12 +1,11 @@
-"""One struct for every replicated command, and the log entry that contains it.
+"""The replicated commands, and the log entry that carries them.
 
-An entry is a msgpack map (see codec.py); its command is a map with an integer tag under "type". Because
-they are maps, a field with a default can be added later, and an older entry still decodes. Tags are append-only: never
-change or reuse one. One encoded sample of each command is kept in tests/fsm/cases and must always decode.
+Entries and commands are MessagePack maps, and a command has an integer tag under "type". A field with a default can therefore
+be added without breaking older entries. Never change or reuse a tag. Each command has an encoded sample in tests/fsm/cases that
+must always decode.
 
-A command contains everything it needs: the proposer supplies ids, random numbers and the time. `now_ns` of the entry
-is the only clock. The docstring of a command says what applying it returns as `Applied.value`; if it says nothing,
-that is None.
+Commands are self-contained: the proposer supplies IDs, random numbers and the time. A command's docstring describes its result,
+`Applied.value`, unless that is None.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ from nomadpy.models.variable import Sealed
 
 
 class JobRegister(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=1):
-    """Store a job. enforce_index: the JobModifyIndex that must be current, 0 that there must be none.
+    """Store a job. `enforce_index` is the required JobModifyIndex, or 0 if the job must not exist.
 
     Value: {"job_modify_index": int, "version": int}.
     """
@@ -62,7 +61,7 @@ class JobDeregister(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
 
 class JobStability(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=3):
-    """Mark a version stable or not."""
+    """Set a job version's stability."""
 
     namespace: str
     job_id: str
@@ -71,9 +70,9 @@ class JobStability(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
 
 
 class JobTag(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=4):
-    """Name a version (None: the newest), or with `unset` take the name away.
+    """Tag a job version (the newest if None), or remove the tag with `unset`.
 
-    Value: {"name", "description", "tagged_time"}, or None for unset.
+    Value: {"name", "description", "tagged_time"}, or None for `unset`.
     """
 
     namespace: str
@@ -97,13 +96,13 @@ class JobScale(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, ta
 
 
 class NodeRegister(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=6):
-    """What an agent says of its node; secret_id is bound at the first time."""
+    """Register or update a node. The first registration binds its secret ID."""
 
     node: Node
 
 
 class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=7):
-    """A node is initializing, ready, down or disconnected."""
+    """Set a node's status to initializing, ready, down or disconnected."""
 
     node_id: str
     status: str
@@ -112,7 +111,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
 
 
 class NodeDrain(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=8):
-    """Begin (drain) or end (None) a drain. last_drain_status: draining | complete | canceled."""
+    """Start a drain, or end it if `drain` is None. `last_drain_status` is draining, complete or canceled."""
 
     node_id: str
     drain: DrainStrategy | None = None
@@ -125,7 +124,7 @@ class NodeDrain(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, t
 
 
 class NodeEligibility(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=9):
-    """eligibility: eligible | ineligible."""
+    """Mark a node eligible or ineligible."""
 
     node_id: str
     eligibility: str
@@ -154,27 +153,27 @@ class EvalDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
 
 
 class AllocClientUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=13):
-    """What clients report; of each allocation only what clients own is read."""
+    """Apply allocation updates from clients. Only client-owned fields are read."""
 
     allocs: list[Allocation]
     evaluations: list[Evaluation] = []
 
 
 class AllocTransition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=14):
-    """Wishes for allocations, by id."""
+    """Set the desired transitions of allocations, by ID."""
 
     transitions: dict[str, DesiredTransition]
     evaluations: list[Evaluation] = []
 
 
 class PlanResults(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=15):
-    """Plans as the applier let them pass. Value: for each plan "" or why it was left out."""
+    """Commit the plans that the applier accepted. Value: for each plan, "" or the reason that it was skipped."""
 
     plans: list[Plan]
 
 
 class DeploymentUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=16):
-    """A new status of a deployment. job: a version to roll back to, registered with it."""
+    """Update a deployment's status. If `job` is set, also register it as a rollback."""
 
     deployment_id: str
     status: str
@@ -184,7 +183,7 @@ class DeploymentUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
 
 
 class DeploymentAllocHealth(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=17):
-    """Which allocations are healthy; status None leaves the deployment's."""
+    """Set allocation health. A `status` of None leaves the deployment's status unchanged."""
 
     deployment_id: str
     healthy: list[str] = []
@@ -196,48 +195,48 @@ class DeploymentAllocHealth(msgspec.Struct, frozen=True, kw_only=True, omit_defa
 
 
 class NodePoolUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=18):
-    """Make or change node pools."""
+    """Create or update node pools."""
 
     pools: list[NodePool]
 
 
 class NodePoolDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=19):
-    """Remove node pools, all or none. region: named when one is in use."""
+    """Delete node pools atomically. `region` appears in the error if one is in use."""
 
     names: list[str]
     region: str = "global"
 
 
 class SchedulerConfigSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=20):
-    """cas: the ModifyIndex that must be current. Value: whether it was set."""
+    """Set the scheduler configuration if `cas` matches its ModifyIndex. Value: whether it was set."""
 
     config: SchedulerConfiguration
     cas: int | None = None
 
 
 class AutopilotConfigSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=21):
-    """cas: the ModifyIndex that must be current. Value: whether it was set."""
+    """Set the Autopilot configuration if `cas` matches its ModifyIndex. Value: whether it was set."""
 
     config: AutopilotConfiguration
     cas: int | None = None
 
 
 class RootKeyUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=22):
-    """Store a root key; an active one makes the others inactive, or with `full` rekeying."""
+    """Store a root key. An active key marks the others inactive, or rekeying with `full`."""
 
     key: RootKey
     full: bool = False
 
 
 class RootKeyDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=23):
-    """Remove a root key that is not active and, without force, that no variable is encrypted with."""
+    """Delete an inactive root key. Without `force`, no variable may still use it."""
 
     key_id: str
     force: bool = False
 
 
 class ClusterMetadataSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=24):
-    """Give the cluster its id, and the log its first format, unless it has one. Value: the id it has."""
+    """Set the cluster ID and initial log format, unless they are already set. Value: the cluster ID."""
 
     cluster_id: str
     log_format: int = 1
@@ -250,22 +249,22 @@ class DeploymentDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
 
 
 class JobBatchPurge(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=26):
-    """Remove collected jobs, as (namespace, id). only_dead: one that was registered again since stays."""
+    """Purge jobs, given as (namespace, ID). With `only_dead`, jobs that have been registered again are kept."""
 
     jobs: list[tuple[str, str]]
     only_dead: bool = False
 
 
 class ReconcileSummaries(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=27):
-    """Count every job summary anew."""
+    """Rebuild every job summary."""
 
 
 class Noop(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=28):
-    """Nothing: a barrier in the log."""
+    """A barrier in the log that changes nothing."""
 
 
 class DeploymentPromote(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=29):
-    """Promote canaries of some groups; None is all."""
+    """Promote the canaries of the listed groups, or of all groups if None."""
 
     deployment_id: str
     groups: list[str] | None = None
@@ -273,9 +272,9 @@ class DeploymentPromote(msgspec.Struct, frozen=True, kw_only=True, omit_defaults
 
 
 class VariableSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=30):
-    """Store a variable. cas: the ModifyIndex that must be current, 0 that there must be none.
+    """Store a variable. `cas` is the required ModifyIndex, or 0 if it must not exist, and `lock_id` identifies the lock holder.
 
-    lock_id: what the holder of its lock shows. Value: models.variable.Written, as a map.
+    Value: models.variable.Written, as a map.
     """
 
     namespace: str
@@ -286,7 +285,7 @@ class VariableSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
 
 
 class VariableDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=31):
-    """Remove a variable; none is no error. cas, value: as VariableSet."""
+    """Delete a variable, if it exists. `cas` and the value are as for VariableSet."""
 
     namespace: str
     path: str
@@ -294,10 +293,10 @@ class VariableDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
 
 
 class VariableLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=32):
-    """Take the lock of a variable, which is made when there is none.
+    """Acquire a variable's lock, creating the variable if necessary.
 
-    lock_id: of a new lock; held_id: what a holder shows to keep its own. ttl, delay: nanoseconds.
-    keep: a variable that exists keeps its items, and `sealed` is only for a new one. Value: as VariableSet.
+    `lock_id` is the new lock's ID, and `held_id` lets the holder keep its existing one. `ttl` and `delay` are in nanoseconds.
+    With `keep`, an existing variable keeps its items. Value: as for VariableSet.
     """
 
     namespace: str
@@ -311,9 +310,9 @@ class VariableLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
 
 
 class VariableUnlock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=33):
-    """End a lock. reason: released (by its holder), expired (the delay begins), delayed (the delay is over).
+    """Release a lock. `reason` is released, expired (which starts the lock delay) or delayed (which ends it).
 
-    Value: as VariableSet.
+    Value: as for VariableSet.
     """
 
     namespace: str
@@ -323,7 +322,7 @@ class VariableUnlock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
 
 
 class Resealed(msgspec.Struct, frozen=True, array_like=True):
-    """A variable encrypted anew. was: the nonce of what was decrypted; another one means it was written since."""
+    """A re-encrypted variable. `was` is the old nonce; a mismatch means that the variable has been written since."""
 
     namespace: str
     path: str
@@ -332,16 +331,16 @@ class Resealed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class VariableReseal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=34):
-    """Replace ciphertext whose content is the same; indexes and times stay.
+    """Replace the ciphertext of variables without changing their indexes or times.
 
-    Root keys in state rekeying that no variable uses any more become inactive.
+    Rekeying root keys that are no longer used become inactive.
     """
 
     variables: list[Resealed] = []
 
 
 class RestorePart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=35):
-    """Set a piece of a snapshot aside; number 0 begins anew, and drops what another restore had set aside."""
+    """Stage a chunk of a snapshot. Chunk 0 starts a new restore and discards any staged chunks."""
 
     restore_id: str
     number: int
@@ -349,10 +348,10 @@ class RestorePart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
 
 
 class Restore(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=36):
-    """Replace the whole state by the pieces that were set aside, in order.
+    """Replace the state with the staged snapshot.
 
-    parts, sha256: how many there must be, and the digest of them together. Nothing changes when they do not fit, or when the
-    snapshot's index is not below this entry's: indexes never fall.
+    Nothing changes unless there are `parts` chunks with the digest `sha256`, and the snapshot's index is below this entry's,
+    because indexes never decrease.
     """
 
     restore_id: str
@@ -361,150 +360,150 @@ class Restore(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag
 
 
 class Checkpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=37):
-    """Changes nothing: every server sums up its state at this entry, so that the sums can be compared."""
+    """Make every server compute its state checksums at this index, so that they can be compared."""
 
 
 class LogFormatSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=38):
-    """From here on the log may hold commands of format `version` (formats.py). Refused unless it is above the present one.
+    """Raise the log format to `version` (formats.py). Rejected unless it is higher than the current one.
 
-    This command's own shape is for ever: whoever reads it and does not read that format stops here.
+    This command's encoding must never change, so that a server that cannot read the new format stops here.
     """
 
     version: int
 
 
 class HostVolumeUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=39):
-    """Make host volumes known, or change them; one with a CreateIndex must be there. Value: their ids."""
+    """Create or update host volumes. One with a CreateIndex must already exist. Value: their IDs."""
 
     volumes: list[HostVolume]
 
 
 class HostVolumeDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=40):
-    """Remove host volumes that no allocation uses, all or none, with the claims on them."""
+    """Atomically delete unused host volumes and their claims."""
 
     namespace: str
     ids: list[str]
 
 
 class VolumeClaimDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=41):
-    """Forget which volume a group holds: it may be placed anywhere again."""
+    """Delete a group's claim on a sticky volume, so that it can be placed anywhere."""
 
     claim_id: str
 
 
 class PackedPlans(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=42):
-    """PlanResults as the log has it from format 3 on; written by `EntryCodec`, never proposed. Value: as PlanResults."""
+    """The compact encoding of PlanResults, used since format 3. `EntryCodec` writes it; it is never proposed directly."""
 
     plans: list[PackedPlan]
 
 
 class ACLBootstrap(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=43):
-    """Store the first management token. Refused once that was done, unless `reset` is the index at which it was."""
+    """Store the first management token. Rejected after the first time, unless `reset` is the index of that bootstrap."""
 
     token: Token
     reset: int = 0
 
 
 class ACLPolicyUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=44):
-    """Make or change policies."""
+    """Create or update ACL policies."""
 
     policies: list[Policy]
 
 
 class ACLPolicyDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=45):
-    """Remove policies; one that is not there is no error."""
+    """Delete ACL policies, ignoring missing ones."""
 
     names: list[str]
 
 
 class ACLTokenUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=46):
-    """Make or change tokens. One with a create_index must be there; it keeps its secret, times and locality."""
+    """Create or update tokens. One with a create_index must exist, and keeps its secret, times and locality."""
 
     tokens: list[Token]
 
 
 class ACLTokenDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=47):
-    """Remove tokens, by accessor, all or none. only_expired: as garbage collection does, what has not expired stays."""
+    """Atomically delete tokens by accessor ID. With `only_expired`, unexpired tokens are kept."""
 
     accessor_ids: list[str]
     only_expired: bool = False
 
 
 class ACLRoleUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=48):
-    """Make or change roles. Names are unique; their policies must be there."""
+    """Create or update roles. Names must be unique, and their policies must exist."""
 
     roles: list[Role]
 
 
 class ACLRoleDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=49):
-    """Remove roles, by id, all or none. Tokens that have one are without it then."""
+    """Atomically delete roles by ID. Tokens lose those roles."""
 
     ids: list[str]
 
 
 class OneTimeTokenUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=50):
-    """Store a token that is exchanged once; another one for the same accessor ends."""
+    """Store a one-time token, replacing any other for the same accessor."""
 
     token: OneTimeToken
 
 
 class OneTimeTokenDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=51):
-    """Exchange one, by its secret, or with "" remove all that have expired. Value: the accessor of what was exchanged."""
+    """Redeem a one-time token by its secret, or delete all expired ones if it is "". Value: the redeemed token's accessor ID."""
 
     secret_id: str = ""
 
 
 class ACLAuthMethodUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=52):
-    """Make or change auth methods. One at most is the default."""
+    """Create or update auth methods. At most one can be the default."""
 
     methods: list[AuthMethod]
 
 
 class ACLAuthMethodDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=53):
-    """Remove auth methods, by name, all or none. Their binding rules stay."""
+    """Atomically delete auth methods by name. Their binding rules are kept."""
 
     names: list[str]
 
 
 class ACLBindingRuleUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=54):
-    """Make or change binding rules. Their auth method must be there."""
+    """Create or update binding rules. Their auth method must exist."""
 
     rules: list[BindingRule]
 
 
 class ACLBindingRuleDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=55):
-    """Remove binding rules, by id, all or none."""
+    """Atomically delete binding rules by ID."""
 
     ids: list[str]
 
 
 class NamespaceUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=56):
-    """Make or change namespaces."""
+    """Create or update namespaces."""
 
     namespaces: list[Namespace]
 
 
 class NamespaceDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=57):
-    """Remove namespaces in which nothing is left, all or none. region: named when there is something."""
+    """Atomically delete empty namespaces. `region` appears in the error if one is not empty."""
 
     names: list[str]
     region: str = "global"
 
 
 class QuotaUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=58):
-    """Make or change quotas."""
+    """Create or update quotas."""
 
     quotas: list[QuotaSpec]
 
 
 class QuotaDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=59):
-    """Remove quotas that no namespace has, all or none."""
+    """Atomically delete quotas that no namespace uses."""
 
     names: list[str]
 
 
 class PeriodicSkip(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=60):
-    """Leave out one launch (unix ns) of a periodic job: a new leader must not make up for it."""
+    """Record that a periodic launch (Unix nanoseconds) was skipped, so that a new leader does not run it."""
 
     namespace: str
     job_id: str
@@ -512,9 +511,9 @@ class PeriodicSkip(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
 
 
 class ServiceReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=61):
-    """All registrations of services of some allocations of a node, by allocation; what they had besides ends.
+    """Replace the service registrations of some of a node's allocations, or of all of them with `whole`.
 
-    whole: of all allocations of the node. Allocations that have ended get none.
+    Terminal allocations get no registrations.
     """
 
     node_id: str
@@ -523,14 +522,14 @@ class ServiceReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
 
 class ServiceDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=62):
-    """Remove one registration of a service."""
+    """Delete a service registration."""
 
     namespace: str
     id: str
 
 
 class NodeAuthoritySet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=63):
-    """Keep the authority that signs the certificates of nodes, its key wrapped (pki/keyring.py)."""
+    """Store the cluster CA, with its key wrapped (pki/keyring.py)."""
 
     authority: RootKey
 
@@ -542,13 +541,13 @@ class JoinTokenUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
 
 
 class JoinTokenDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=65):
-    """Remove a join token; with "" those that have expired."""
+    """Delete a join token, or all expired ones if the ID is ""."""
 
     id: str = ""
 
 
 class JoinTokenUse(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=66):
-    """Let a machine in. machine: the digest of its key."""
+    """Record a join. `machine` is the digest of the host's key."""
 
     id: str
     role: JoinRole
@@ -569,7 +568,7 @@ class FrameworkDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
 
 
 class FrameworkRoleUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=69):
-    """Make or replace a role."""
+    """Create or update a framework role."""
 
     role: FrameworkRole
 
@@ -581,21 +580,21 @@ class FrameworkRoleDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
 
 
 class FrameworkKill(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=71):
-    """Stop a task of a framework."""
+    """Stop a framework's task."""
 
     key: FrameworkKey
     task_id: str
 
 
 class FrameworkAcknowledge(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=72):
-    """Drop delivered updates. sequences: the newest one, by task id."""
+    """Discard acknowledged updates. `sequences` maps each task ID to its newest acknowledged update."""
 
     key: FrameworkKey
     sequences: dict[str, int]
 
 
 class ExecutorLaunch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=73):
-    """Give tasks to an executor. tasks: their data, by id."""
+    """Send tasks to an executor. `tasks` maps their IDs to their data."""
 
     key: FrameworkKey
     executor_id: str
@@ -603,20 +602,20 @@ class ExecutorLaunch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
 
 
 class ExecutorReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=74):
-    """What an executor says of one of its tasks."""
+    """Record an executor's status update for one of its tasks."""
 
     key: FrameworkKey
     status: TaskStatus
 
 
 class JobPolicyUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=75):
-    """Make or replace a policy that jobs must meet."""
+    """Create or update an admission policy."""
 
     policy: SentinelPolicy
 
 
 class JobPolicyDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=76):
-    """Remove a policy that jobs must meet."""
+    """Delete an admission policy."""
 
     name: str
 
@@ -629,7 +628,7 @@ class RegionServersSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
 
 
 class Replicate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=78):
-    """Remove and store copies of the authoritative region's rows. source: the id of its cluster."""
+    """Update the replicated copies of the authoritative region's rows. `source` is its cluster ID."""
 
     source: str
     rows: SharedRows = SharedRows()
@@ -637,7 +636,7 @@ class Replicate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, t
 
 
 class RecommendationUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=79):
-    """Make or replace the recommendation for one resource of a task."""
+    """Create or update the recommendation for one resource of a task."""
 
     recommendation: Recommendation
 
@@ -649,13 +648,13 @@ class RecommendationDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defau
 
 
 class UsageRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=81):
-    """Store what the leader has measured of tasks."""
+    """Store the leader's task usage measurements."""
 
     usages: list[Usage]
 
 
 class PoolScalingSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=82):
-    """One step in the scaling of a pool, with its change of a node. node_indexes: the modify indexes that it relies on."""
+    """Record a step in a pool's scaling, with its node change. `node_indexes` are the modify indexes that it depends on."""
 
     scaling: PoolScaling
     node_indexes: dict[str, int] = {}
@@ -793,10 +792,9 @@ Command = (
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One entry of the log.
+    """A log entry. `now_ns` is the Unix time when it was proposed.
 
-    request_id: names the request; a second entry with it returns the first one's result and changes nothing. "" is
-    never looked up. now_ns: when it was proposed, nanoseconds since 1970.
+    An entry that repeats a nonempty `request_id` returns the first entry's result and changes nothing.
     """
 
     command: Command
@@ -805,7 +803,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Applied(msgspec.Struct, frozen=True, kw_only=True):
-    """What applying an entry gave. index: where it took effect, the first one's for a repeated request."""
+    """The result of applying an entry. For a repeated request, `index` is that of the original."""
 
     index: int
     value: Any = None

@@ -1,10 +1,8 @@
-"""Remember the results of applied requests, so that a repeated request changes nothing.
+"""Deduplicate requests by remembering their results.
 
-Results are kept for MAX_AGE_NS, measured by the times of entries, and up to a maximum number; both are equal on every
-server, because only entries decide them. A caller must not repeat a request id after MAX_AGE_NS, which is far above
-every timeout. A request takes about 500 bytes, so MOST_REQUESTS take 64 MB. More than 145 writes a second for the
-whole of MAX_AGE_NS reach that number, and the oldest are then dropped earlier. Writes that servers start themselves
-have no id and are not kept.
+Results are kept for MAX_AGE_NS of log time, which is far above every timeout, so all servers expire them identically. A request
+takes about 500 bytes, and MOST_REQUESTS caps the table at 64 MB. Above a sustained 145 writes per second, the oldest results
+are dropped early. Writes that servers start themselves have no ID and are not recorded.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ _PIECE = 512
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
-    """One request that was applied at `index`, at the time `now_ns`; error is an error's wire form."""
+    """A request that was applied at `index` and `now_ns`. `error` is in wire form."""
 
     request_id: str
     index: int

@@ -1,8 +1,7 @@
-"""The compact form of plans in the log: fields that placements share are written once, the others in columns.
+"""A compact log encoding for plans, with shared fields stored once and the rest in columns.
 
-A large plan repeats one allocation with other ids, names, nodes and scores. This form takes a tenth of the time and a
-quarter of the bytes to write and read. Every plan is read exactly as it was written; objects that were shared before
-(resources, scores of a node) are shared again.
+A large plan repeats one allocation with different IDs, names, nodes and scores. This encoding takes a tenth of the time and a
+quarter of the space. It round-trips exactly, and objects that were shared before encoding are shared after decoding.
 """
 
 from __future__ import annotations
@@ -19,9 +18,10 @@ from nomadpy.state import repeats
 
 
 class Scores(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Scores of nodes, each once, in columns.
+    """Distinct node scores, in columns.
 
-    at: places in `nodes`. named: places in `names`, or -1 for no parts. parts: of all in a row, as many as there are names.
+    `at` indexes `nodes`, and `named` indexes `names` or is -1 if there are no components. `parts` concatenates the components
+    of all scores.
     """
 
     nodes: list[str]
@@ -33,11 +33,13 @@ class Scores(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Placed(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Allocations in a row that are alike but for these columns.
+    """A run of allocations that differ only in these columns.
 
-    like: one of them, with the columns' fields blank. at: places in `nodes`, which are ids and names. metric_at: places
-    in `metrics`, which are without scores, or -1 for none. told: how many scores, or -1 for no list; scored: which of
-    `scores`, of all in a row.
+    - like: a template allocation with those fields blank.
+    - at: indexes into `nodes`, which holds IDs and names.
+    - metric_at: indexes into `metrics`, which have no scores, or -1.
+    - told: each allocation's number of scores, or -1 for no list.
+    - scored: the concatenated indexes into `scores`.
     """
 
     like: Allocation
@@ -53,7 +55,7 @@ class Placed(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class PackedPlan(msgspec.Struct, frozen=True, array_like=True):
-    """A plan without its placements, and these, in order."""
+    """A plan with its placements stored separately, in order."""
 
     plan: Plan
     placed: list[Placed]
@@ -118,8 +120,7 @@ def _placed(like: Allocation, allocs: list[Allocation]) -> Placed:
             newest = plain
             metrics.append(plain)
         metric_at.append(len(metrics) - 1)
-    # By identity: the scheduler makes one object for a score, and many allocations tell of it. They are all held
-    # here, so that no other object takes an identity meanwhile.
+    # Key by identity, because many allocations share one score object. Holding every object here keeps its ID from being reused.
     identities = list(map(id, scored))
     once = dict(zip(identities, scored, strict=True))
     places = dict(zip(once, range(len(once)), strict=True))

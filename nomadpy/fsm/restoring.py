@@ -1,7 +1,7 @@
-"""Collect the pieces of a snapshot that an operator restores through the log.
+"""Collect the chunks of a snapshot that is being restored through the log.
 
-Each piece is decoded when it arrives, so that the last entry, which replaces the state, has little left to do. The
-encoded pieces are kept too, because a raft snapshot taken meanwhile must contain them.
+Each chunk is decoded on arrival, so that the final entry has little work to do. The encoded chunks are also kept, because a
+Raft snapshot taken during the restore must include them.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from nomadpy.state.snapshot import Snapshot
 
 
 class Restoring:
-    """At most one restore at a time; the newest wins."""
+    """The restore in progress. A new one replaces it."""
 
     def __init__(self, present: Present) -> None:
         self._present = present

@@ -1,1 +1,1 @@
-"""The replicated data, in memory, at one index."""
+"""The in-memory store for the replicated state."""

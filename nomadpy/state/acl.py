@@ -1,4 +1,4 @@
-"""Writes of access control: policies, tokens, roles, and tokens that are exchanged once."""
+"""Writes for ACL policies, tokens, roles and one-time tokens."""
 
 from __future__ import annotations
 

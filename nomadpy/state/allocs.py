@@ -1,6 +1,6 @@
-"""Writes of allocations that exist: what clients report, and transitions that servers ask for.
+"""Updates to existing allocations: client reports and desired transitions.
 
-Placing and stopping them is in plan_results.py; what counts them is in derive.py.
+Placements and stops are in plan_results.py, and the derived counts are in derive.py.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ CLIENT_STATUSES = frozenset({"pending", "running", "complete", "failed", "lost",
 
 
 def update_from_clients(tx: Transaction, reports: Iterable[Allocation]) -> None:
-    """Take over what the client owns: its status and description, task states, network and deployment health.
+    """Apply the client-owned fields: status, description, task states, network and deployment health.
 
-    Unknown allocations are passed over: they were collected meanwhile. A terminal client status is final. What servers
-    own, AllocModifyIndex among it, does not move.
+    Unknown allocations have been garbage collected, and are skipped. A terminal client status is final. Server-owned fields,
+    including AllocModifyIndex, do not change.
     """
     node_ids: dict[str, None] = {}
     for report in reports:

@@ -46,7 +46,7 @@ _MAX_META = 16 << 20
 
 
 class Server(msgspec.Struct, frozen=True, rename="pascal"):
-    """A server of the configuration at that index; it is told, and never restored."""
+    """A member of the Raft configuration at that index. It is informational and never restored."""
 
     id: str = msgspec.field(name="ID")
     address: str
@@ -54,7 +54,7 @@ class Server(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class Meta(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
-    """What a snapshot is. created: RFC 3339; by: the server that took it."""
+    """A snapshot's metadata. `created` is in RFC 3339 format, and `by` is the server that took it."""
 
     id: str = msgspec.field(name="ID")
     index: int
@@ -66,9 +66,9 @@ class Meta(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
 
 
 class Contents(msgspec.Struct, frozen=True):
-    """A file that was found good. state: its stream, at its beginning; the caller closes it.
+    """A verified archive. `state` is its stream, positioned at the start, and the caller must close it.
 
-    log_format: of the log that it was taken from. redacted: its root keys hold no key material.
+    `log_format` is that of the source cluster. `redacted` means that its root keys have no key material.
     """
 
     meta: Meta
@@ -101,9 +101,9 @@ def write(target: IO[bytes], meta: Meta, chunks: Iterable[bytes]) -> None:
 
 
 def read(source: IO[bytes], present: Present | None = None) -> Contents:
-    """Check the whole of an archive and decode its state once. Raises CorruptionError; blocks meanwhile.
+    """Verify an archive and decode its state once. Blocks, and raises CorruptionError.
 
-    present: a state whose equal rows are used again, so that the check needs little memory.
+    Rows that equal those in `present` are reused, to save memory.
     """
     state = tempfile.TemporaryFile()  # noqa: SIM115 - the caller's from here on
     try:
@@ -155,7 +155,7 @@ def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Conte
             f"the snapshot is of version {meta.version}, this program knows {VERSION}; use the newer one"
         )
     state.seek(0)
-    # The state in use stays in memory meanwhile, so a second one of that size is not built only to check it.
+    # The live state stays in memory, so avoid building a second copy just to verify the file.
     reader = persist.Reader(only_check=(ALLOCS.name, EVALS.name), present=present)
     try:
         while data := state.read(_READ):

@@ -1,4 +1,4 @@
-"""Writes of how one logs in: auth methods and binding rules."""
+"""Writes for auth methods and binding rules."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ import msgspec
 
 
 class Change(msgspec.Struct, frozen=True, gc=False):
-    """One row. before None: it is new; after None: it is gone. Both are whole rows, never to be changed."""
+    """A change to one immutable row. `before` is None for an insert, and `after` is None for a delete."""
 
     table: str
     key: Any
@@ -20,11 +20,10 @@ class Change(msgspec.Struct, frozen=True, gc=False):
 
 
 class ChangeSet(msgspec.Struct, frozen=True):
-    """All changes of the log entry at `index`, a row at most once, in the order of their first writes.
+    """The changes from the log entry at `index`, with each row listed once, in order of its first write.
 
-    An entry that changed nothing (it was refused, or there was nothing to do) has an empty set, so a listener sees
-    every index. restored: the whole state was replaced by a snapshot; listeners must read everything anew. command: the
-    name of the command that caused the changes (fsm/commands.py), as `JobRegister`; "" when no command did.
+    An entry that changed nothing has an empty set, so listeners see every index. If `restored`, a snapshot replaced the state
+    and listeners must reread everything. `command` is the command's name, such as `JobRegister`, or "".
     """
 
     index: int

@@ -1,8 +1,8 @@
-"""Checksums of a state, which compare two servers at one index: one of the whole state, or one for each table.
+"""State checksums, for comparing servers at the same index.
 
-Equal content gives equal checksums, whether it came from entries or from a snapshot. The job of several allocations is
-hashed once per object. The checksum of the whole state is computed in one go, for tests; those of tables in small
-steps, so that the event loop stays free.
+Equal content gives equal checksums, whether it came from the log or a snapshot. A job that allocations share is hashed once.
+Per-table checksums are computed incrementally, to avoid blocking the event loop. The whole-state checksum is computed in one
+step, for tests.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ INDEXES = "indexes"
 _MODULUS = 1 << 128
 
 Sums = dict[str, str]
-"""Table to digest, 32 hexadecimal characters; besides tables, what the state machine keeps beside the state."""
+"""Maps each table, and the state machine's extra data, to a 32-character hexadecimal digest."""
 
 
 @functools.cache

@@ -1,8 +1,8 @@
-"""Let only so many of a parent's dispatched or launched jobs run at once; the others wait in order.
+"""Limit how many of a parent's child jobs run concurrently, and queue the rest.
 
-The log decides who has a place, so it holds exactly and outlives every leader. A child joins the queue when it begins to
-live and leaves it when it is over and its tasks have ended; in the same entry the next ones get its place. The scheduler
-places nothing of a child without one (scheduler/holds.py).
+Slots are assigned in the log, so the limit is exact and survives leader changes. A child leaves the queue once it is finished
+and its tasks have exited, and the same entry gives its slot to the next. The scheduler places nothing for a child without a
+slot (scheduler/holds.py).
 """
 
 from __future__ import annotations
@@ -54,16 +54,16 @@ def follow(tx: Transaction) -> None:
 
 
 class _Changed(msgspec.Struct):
-    """Who joins and who leaves a queue."""
+    """The children that join and leave a queue."""
 
     joined: list[QueuedChild] = []
     left: list[QueuedChild] = []
 
 
 def limit_of(child: Job, parent: Job | None) -> tuple[int, str]:
-    """How many of the child's queue may run at once, 0 for any number; and which queue of its parent it is in.
+    """Return the concurrency limit of the child's queue (0 is unlimited), and the queue's key.
 
-    A parent that is gone leaves its dispatched jobs the limit that they took from it.
+    If the parent is gone, its dispatched jobs keep the limit that they inherited.
     """
     if child.dispatched:
         source = parent if parent is not None and parent.parameterized_job is not None else child

@@ -21,13 +21,13 @@ from nomadpy.state.transaction import Transaction
 
 RUNNING_TEXT = "Deployment is running"
 ROLLBACK_FORMAT = 7
-"""Since this format of the log, a rollback gives way to whoever changed the job meanwhile."""
+"""From this log format on, a concurrent job update takes precedence over a rollback."""
 
 
 def upsert_from_plan(tx: Transaction, deployment: Deployment) -> None:
-    """Create a deployment, or take over what a plan says of one: groups and what is desired of them.
+    """Create a deployment, or update its groups and desired counts from a plan.
 
-    What was counted meanwhile, and a status that ended it, stays.
+    Progress counts and a terminal status are preserved.
     """
     existing = tx.deployment(deployment.id)
     if existing is None:
@@ -100,10 +100,10 @@ def set_status(tx: Transaction, deployment_id: str, status: str, description: st
 
 
 def roll_back(tx: Transaction, deployment_id: str, stable: Job) -> None:
-    """Register a stable version anew, with its text, for a deployment that failed.
+    """Re-register a stable job version, with its source, after a failed deployment.
 
-    What is known to work is stable from the start: it needs no canaries, and its own failure finds nothing to go back to.
-    Raises NotFoundError; ConflictError when the job is no longer at the version that was deployed.
+    The new version starts out stable, so it needs no canaries and cannot trigger another rollback. Raises NotFoundError, or
+    ConflictError if the job has changed since the deployment.
     """
     if tx.log_format() < ROLLBACK_FORMAT:
         jobs.register(tx, stable)

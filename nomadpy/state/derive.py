@@ -1,7 +1,7 @@
-"""Update the rows that follow from others, before a transaction commits: job statuses, summaries, deployment counts.
+"""Update derived rows before a transaction commits: job statuses, summaries and deployment counts.
 
-Nothing else writes these rows, so they always agree with their sources: each is changed by the difference between the
-rows before and after. The final status of an allocation stays counted after it was deleted, as in Nomad.
+Only this module writes them, based on each changed row's old and new values, so they always match their sources. As in Nomad,
+an allocation's final status stays counted after it is deleted.
 
 Source: updateSummaryWithAlloc, updateDeploymentWithAlloc, getJobStatus in nomad/state/state_store.go of Nomad.
 """
@@ -64,7 +64,7 @@ def job_status(tx: Transaction, job: Job, *, collected: bool = False) -> str:
     evals = tx.rows(schema.EVALS)
     if evals.count("live_job", key):
         return "pending"
-    # A dead job whose last evaluation was collected stays dead; registering anew makes it pending.
+    # A dead job stays dead when its last evaluation is collected. Registering it again makes it pending.
     if job.stop or collected or evals.count("job", key) or job.status == "dead":
         return "dead"
     return "pending"
@@ -117,7 +117,7 @@ def recount(tx: Transaction, job: Job, queued: dict[str, int] | None = None) -> 
 
 
 class _Counts:
-    """The counts of one group while they change."""
+    """One group's mutable counts."""
 
     __slots__ = ("complete", "failed", "lost", "queued", "running", "starting", "unknown")
 
@@ -309,7 +309,7 @@ FETCH_FORMAT = 7
 
 
 class _Progress:
-    """What happened to one group of one deployment."""
+    """The changes to one group in one deployment."""
 
     __slots__ = ("canaries", "fetch_began_ns", "healthy", "placed", "unhealthy")
 

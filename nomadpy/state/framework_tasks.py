@@ -1,7 +1,7 @@
-"""Writes of the tasks of frameworks.
+"""Writes for framework tasks.
 
-A task's state follows its allocation in the same transaction, and each change stays in the task's row until the
-framework acknowledges it. So no update is lost with a leader, or with an allocation that is collected.
+A task's state follows its allocation in the same transaction, and each update stays in the task's row until the framework
+acknowledges it. Updates therefore survive leader changes and garbage collection.
 """
 
 from __future__ import annotations

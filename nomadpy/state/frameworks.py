@@ -1,4 +1,4 @@
-"""Writes of frameworks and their roles. Their tasks are in framework_tasks.py."""
+"""Writes for frameworks and their roles. Their tasks are in framework_tasks.py."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""Writes of dynamic host volumes, and of the claims of groups on sticky ones.
+"""Writes for dynamic host volumes and sticky volume claims.
 
-A volume's state follows its node: ready once the node reports the volume, unavailable while the node is down or
-deleted. Claims are made when placements are applied. A group holds a volume once, and the successor of an allocation
-takes over its claim.
+A volume is ready once its node reports it, and unavailable while the node is down or deleted. Claims are created when
+placements are applied, and a replacement allocation inherits its predecessor's claim.
 """
 
 from __future__ import annotations
@@ -42,10 +41,10 @@ _GONE = ("down", "disconnected")
 
 
 def upsert(tx: Transaction, volumes: Iterable[HostVolume]) -> list[str]:
-    """Store volumes, and return their ids. One with a create_index must be there still.
+    """Store volumes and return their IDs. A volume with a create_index must still exist.
 
-    Raises InvalidRequestError (no such namespace, no room in its quota), NotFoundError, ConflictError (the node has another
-    volume of that name).
+    Raises InvalidRequestError (unknown namespace or exhausted quota), NotFoundError, or ConflictError (duplicate name on the
+    node).
     """
     ids: list[str] = []
     for volume in volumes:
@@ -76,7 +75,7 @@ def upsert(tx: Transaction, volumes: Iterable[HostVolume]) -> list[str]:
 
 
 def check_quota(state: Reads, volume: HostVolume, *, present: int = 0) -> None:
-    """Raise InvalidRequestError when the namespace's quota has no room for a volume. present: bytes that it has already."""
+    """Raise InvalidRequestError if the volume would exceed the namespace's quota. `present` is its current size in bytes."""
     quota = state.quota_of(volume.namespace)
     if quota is None or all(limit.name != HOST_VOLUMES for limit in limits(quota)):
         return

@@ -1,4 +1,4 @@
-"""Writes of the policies that jobs must meet."""
+"""Writes for admission policies."""
 
 from __future__ import annotations
 

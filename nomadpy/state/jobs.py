@@ -1,7 +1,7 @@
-"""Writes of jobs: register, stop, purge, stability, tags, scaling, and the versions, texts and events that are kept.
+"""Writes for jobs and their versions, sources and scaling events.
 
-Statuses and summaries follow by themselves (derive.py). Rules matched: JobModifyIndex moves when the job's own content
-changes, ModifyIndex at every write, Version counts content changes; registering the same content keeps Version.
+Statuses and summaries are derived in derive.py. ModifyIndex advances on every write, and JobModifyIndex and Version advance
+only when the job's content changes.
 """
 
 from __future__ import annotations
@@ -238,7 +238,7 @@ def scale(
 
 
 def reconcile_summaries(tx: Transaction) -> None:
-    """Count every summary anew; what is queued is kept, for only evaluations know it."""
+    """Rebuild every summary. Queued counts are kept, because only evaluations know them."""
     for job in list(tx.jobs()):
         key = (job.namespace, job.id)
         old = tx.job_summary(*key)

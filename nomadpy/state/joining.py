@@ -14,9 +14,9 @@ MAX_TOKENS = 1000
 
 
 def set_node_authority(tx: Transaction, authority: RootKey) -> None:
-    """Store the authority, or the same one wrapped by another key.
+    """Store the CA, or rewrap the existing one.
 
-    Raises ConflictError when there is another: certificates of the present one would no longer be accepted.
+    Raises ConflictError for a different CA, which would invalidate existing certificates.
     """
     existing = tx.node_authority()
     if existing is not None and existing.ca_certificate_pem != authority.ca_certificate_pem:

@@ -1,4 +1,4 @@
-"""Writes of namespaces. One that is in use stays."""
+"""Writes for namespaces. A namespace that is in use cannot be deleted."""
 
 from __future__ import annotations
 

@@ -37,9 +37,9 @@ def set_autopilot_config(tx: Transaction, config: AutopilotConfiguration, cas: i
 
 
 def upsert_root_key(tx: Transaction, key: RootKey, *, full: bool = False) -> None:
-    """Store a root key; when it is the active one, the one that was becomes inactive and still verifies.
+    """Store a root key. If it is active, the previous active key becomes inactive but still verifies signatures.
 
-    full: all others that are not about to become active are rekeying: what they encrypted is encrypted anew.
+    With `full`, all other keys except prepublished ones are marked for rekeying.
     """
     existing = tx.root_key(key.key_id)
     if key.state not in ("active", "prepublished") and not key.retired_time:
@@ -84,7 +84,7 @@ def delete_root_key(tx: Transaction, key_id: str, *, force: bool = False) -> Non
 
 
 def retire_rekeyed(tx: Transaction) -> None:
-    """Make root keys inactive whose variables have all been encrypted anew."""
+    """Mark root keys inactive once all of their variables have been re-encrypted."""
     for key in tx.root_keys():
         if key.state == "rekeying" and not tx.rows(schema.VARIABLES).count("root_key", key.key_id):
             key = msgspec.structs.replace(key, state="inactive", modify_index=tx.index)

@@ -1,8 +1,8 @@
-"""A persistent sorted sequence of keys, and the rows that it puts in order.
+"""A persistent sorted sequence of keys, and ordered views of rows.
 
-Structure: the keys lie in chunks. A changed version copies the list of all chunks, and notes each change at its chunk.
-A chunk is copied only when it is read or has up to MOST_NOTED changes. Random ids change every chunk a little, and copying each
-at once would touch all keys of the table.
+Keys are stored in chunks. A new version copies the chunk list and records each change against its chunk. A chunk itself is
+copied only when it is read or has MOST_NOTED pending changes. Random IDs touch every chunk, so copying eagerly would copy the
+whole table.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ MOST_NOTED = 96
 
 
 class _Noted(msgspec.Struct, frozen=True, gc=False):
-    """A chunk after one key came or went. notes: how many changes wait, with this one. size: keys after them."""
+    """A chunk with a pending insert or delete. `notes` counts the pending changes, and `size` is the resulting key count."""
 
     before: _Chunk
     key: Any
@@ -34,7 +34,7 @@ _Chunk = list[Any] | _Noted
 
 
 class SortedKeys(Generic[P]):
-    """Keys in order. Never changed; `changed` returns the next version."""
+    """An immutable sorted set of keys. `changed` returns the next version."""
 
     __slots__ = ("_chunks", "_firsts", "_length")
 
@@ -151,7 +151,7 @@ def _cut(keys: list[P]) -> list[list[P]]:
 
 
 class Span(Generic[V_co]):
-    """Rows of one table in order, between two places; iterating it reads each row when its turn comes."""
+    """A range of a table's rows, in order. Rows are fetched lazily during iteration."""
 
     __slots__ = ("_high", "_keep", "_low", "_places", "_row")
 

@@ -1,8 +1,8 @@
-"""Incremental snapshots: keep the compressed rows of the large tables, and encode again only those that changed.
+"""Incremental snapshots: cache the compressed rows of large tables, and re-encode only what changed.
 
-Rows are packed in the order of their creation, because rows of one age change together and old ones seldom do. A pack is
-used again unless a row of its range has come, changed or gone since the last snapshot. Each snapshot still holds every pack,
-so no file depends on another: a damaged one loses nothing else, and a follower is sent one file.
+Rows are packed in creation order, because rows of the same age change together and old rows rarely change. A pack is reused
+unless a row in its range was inserted, updated or deleted. Every snapshot still contains all packs, so each file is
+self-contained.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _Place = tuple[int, str]
 
 
 class Pack(msgspec.Struct, frozen=True):
-    """Neighbouring rows. jobs: what their positions refer to. data: the compressed rows."""
+    """A range of adjacent rows. `data` is the compressed rows, which refer to `jobs` by position."""
 
     first: _Place
     last: _Place
@@ -48,7 +48,7 @@ Packs = dict[str, list[Pack]]
 
 
 class PackedRows:
-    """The packs of one store's last snapshot, and what changed since. `note` must get every change set."""
+    """The packs from a store's last snapshot, and the changes since. Pass every change set to `note`."""
 
     def __init__(self) -> None:
         self._packs: Packs = {}

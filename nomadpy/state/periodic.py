@@ -1,4 +1,4 @@
-"""Remember when each periodic job was launched last, so that a new leader neither repeats a launch nor misses one."""
+"""Record each periodic job's last launch, so that a new leader neither repeats nor misses one."""
 
 from __future__ import annotations
 

@@ -39,14 +39,14 @@ UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError, IndexErro
 
 
 class Restored(msgspec.Struct, frozen=True):
-    """What a stream held."""
+    """The decoded contents of a stream."""
 
     snapshot: Snapshot
     extras: dict[str, list[bytes]]
 
 
 class Header(msgspec.Struct, frozen=True):
-    """index: of the last entry in the state; table_indexes: of the last write to each table."""
+    """The stream header. `index` is the last applied entry, and `table_indexes` has each table's last write."""
 
     format: str
     index: int
@@ -60,14 +60,14 @@ class _Frame(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Piece(msgspec.Struct, frozen=True, array_like=True):
-    """Rows of one table: pairs of key and row, encoded by the table's own types."""
+    """A batch of one table's encoded keys and rows."""
 
     table: str
     rows: msgspec.Raw
 
 
 class _Pack(msgspec.Struct, frozen=True, array_like=True):
-    """Compressed rows. Their positions refer to `jobs`, which has the positions in the stream."""
+    """Compressed rows. They refer to `jobs` by position, and `jobs` holds positions in the stream."""
 
     table: str
     jobs: list[int]
@@ -144,7 +144,7 @@ def read(chunks: Iterable[bytes], present: Present | None = None) -> Restored:
 
     present: a state whose equal rows are used again.
     """
-    # All of it is kept, so looking for garbage meanwhile is in vain; it would take as long as the rest.
+    # Nothing allocated here is garbage, and collecting would double the decoding time.
     collecting = gc.isenabled()
     gc.disable()
     try:
@@ -160,8 +160,7 @@ def read(chunks: Iterable[bytes], present: Present | None = None) -> Restored:
 
 
 class Reader:
-    """Takes a stream piece by piece, so that decoding a large one can be spread over time. Raises as `read` does, and
-    also what msgspec raises."""
+    """Decodes a stream incrementally. Raises the same errors as `read`, and those of msgspec."""
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
-"""Commit plans in one transaction: placements, updates in place, stops, the deployment, the evaluations.
+"""Commit plans in one transaction: placements, in-place updates, stops, the deployment and evaluations.
 
-The plan applier has checked the plans. A plan that can no longer be applied (its job was purged, or another plan took what
-was left of its quota) is left out as a whole; the others of the batch are applied. Source: UpsertPlanResults in nomad/state/state_store.go of Nomad.
+The plan applier has already checked them. A plan that can no longer be applied, because its job was purged or its quota was
+used up, is skipped without affecting the rest of the batch. Source: UpsertPlanResults in nomad/state/state_store.go of Nomad.
 """
 
 from __future__ import annotations

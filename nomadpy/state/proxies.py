@@ -1,7 +1,7 @@
-"""Which services the nodes' proxies answer for, and who has which port of them.
+"""The services that the proxies serve, and the owners of proxy ports and host names.
 
-A port or a host name belongs to one service of the whole cluster, because every node answers for all services. Several jobs may
-run instances of one service; then they say the same of its proxy.
+Every node proxies every service, so a port or host name belongs to one service cluster-wide. Jobs that share a service must
+define the same proxy.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Writes of quotas, and the last word on whether a write stays within one.
+"""Writes for quotas, and the final check that a write stays within its quota.
 
-It is decided where the log is applied, so that of two writes at the same time, or of a write and a change of the quota, the
-later one sees the earlier. What is taken is kept as sums of the tables (schema.py) and costs a lookup.
+The check runs when the log is applied, so concurrent writes and quota changes are serialized. Usage is maintained as table sums
+(schema.py), so the check is a lookup.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def delete(tx: Transaction, names: Iterable[str]) -> None:
 
 
 def check(tx: Reads, namespace: str, more: Use, what: str) -> None:
-    """Raise InvalidRequestError when the quota of a namespace has no room for `more`. what: the thing, for the error."""
+    """Raise InvalidRequestError if `more` would exceed the namespace's quota. `what` names the object in the error."""
     quota = tx.quota_of(namespace)
     if quota is None:
         return

@@ -65,7 +65,7 @@ DEFAULT_AUTOPILOT = AutopilotConfiguration(
 
 
 class Reads:
-    """The questions. A subclass says where the rows and the indexes of tables are."""
+    """Queries on the state. Subclasses provide the rows and table indexes."""
 
     __slots__ = ()
 

@@ -1,4 +1,4 @@
-"""Writes of recommendations and of the usage of tasks. Both follow their job."""
+"""Writes for recommendations and task usage. Both are deleted with their job."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Writes of federation: the servers of other regions, and copies of the authoritative region's rows.
+"""Writes for federation: other regions' servers, and replicas of the authoritative region's rows.
 
-The table `copies` lists the rows that are copies. Every other row is the region's own, and replication never removes it.
+The `copies` table lists the replicated rows. Replication never deletes any other row.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Free a large state piece by piece.
+"""Free a large state incrementally.
 
-Python frees everything that hangs on a last reference in one step, and no other thread runs meanwhile. For the tables of
-100,000 allocations that takes half a second.
+Python frees everything behind a last reference in one step, while holding the GIL. For 100,000 allocations, that takes half a
+second.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any
 
 
 def release(held: list[Any]) -> None:
-    """Empty the list, and free what only it refers to, one container at a time. For a thread beside the event loop."""
+    """Empty the list and free what only it references, one container at a time. Run this in a worker thread."""
     value = object()
     unshared = sys.getrefcount(value)
     while held:

@@ -1,7 +1,7 @@
-"""One object for the texts and task events that log entries repeat.
+"""Intern the strings and task events that log entries repeat.
 
-Decoding an entry makes a new object of each value, and most are the same in every entry: statuses, ids of nodes, the messages
-of events. Rows keep them for as long as they live. The caches are bounded, and no result depends on what they hold.
+Decoding creates a new object for every status, node ID and event message, and rows would keep all of those copies alive. The
+caches are bounded, and no result depends on their contents.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Decode the rows of a snapshot with as few new objects as possible.
+"""Decode a snapshot's rows while allocating as few objects as possible.
 
-A running server that restores a snapshot has most of its rows already. Where the encoded forms are equal, the present
-object is used again. Otherwise the server would hold two whole states, and Python's allocator would never return the
-memory of the first one. New rows share their equal parts (sharing.py).
+A running server already has most of the rows in a snapshot, so rows with identical encodings are reused. Otherwise, it would
+hold two full states, and Python's allocator would never release the first one's memory. New rows share their equal parts
+(sharing.py).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class RowDecoder:
-    """For one snapshot. Its methods raise what is in persist.UNREADABLE."""
+    """Decodes one snapshot. Its methods raise the errors in persist.UNREADABLE."""
 
     def __init__(self, present: Present | None) -> None:
         self._present = present

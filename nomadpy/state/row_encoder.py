@@ -1,4 +1,4 @@
-"""The form in which snapshots store rows: in pieces, with positions instead of jobs. row_decoder.py reads it."""
+"""Encode rows for snapshots, in batches and with jobs replaced by references. row_decoder.py reverses this."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class JobPool:
-    """Distinct Job objects: one that many allocations share is written once, and shared again."""
+    """Distinct Job objects, so that a job shared by many allocations is written once and stays shared."""
 
     def __init__(self) -> None:
         self.jobs: list[Job] = []

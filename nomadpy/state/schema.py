@@ -1,6 +1,6 @@
-"""Declare all tables and indexes, and the initial state of a new cluster.
+"""Declare all tables and indexes, and a new cluster's initial state.
 
-A key or index here is part of no protocol: snapshots store rows and build indexes anew.
+Keys and indexes are not part of any format: snapshots store only rows, and indexes are rebuilt.
 """
 
 from __future__ import annotations
@@ -90,9 +90,9 @@ _DAY_NS = 86_400_000_000_000
 
 
 class ClusterMetadata(msgspec.Struct, frozen=True, kw_only=True):
-    """Who the cluster is. create_time: nanoseconds since 1970. log_format: what its log may hold (fsm/formats.py).
+    """The cluster's identity and log format (fsm/formats.py). `create_time` is in Unix nanoseconds.
 
-    acl_bootstrap: the index at which the first management token was made, 0 before.
+    `acl_bootstrap` is the index at which the first management token was created, or 0.
     """
 
     cluster_id: str
@@ -233,7 +233,7 @@ QUEUED_CHILDREN: TableSpec[JobKey, QueuedChild] = TableSpec(
         )
     },
 )
-"""Launched and dispatched jobs that are not over, where their parent limits how many run at once; those that wait come first."""
+"""The unfinished children of jobs that limit concurrency. Waiting children sort first."""
 NODES: TableSpec[str, Node] = TableSpec(
     "nodes",
     key_type=str,
@@ -397,7 +397,7 @@ CLUSTER: TableSpec[str, ClusterMetadata] = TableSpec(
 NODE_AUTHORITY: TableSpec[str, RootKey] = TableSpec(
     "node_authority", key_type=str, row_type=RootKey
 )
-"""What signs the certificates of nodes: one row, of which only the authority counts. Absent where operators sign."""
+"""The cluster CA, as a single row of which only the CA fields are used. Absent if operators issue certificates themselves."""
 JOIN_TOKENS: TableSpec[str, JoinToken] = TableSpec(
     "join_tokens", key_type=str, row_type=JoinToken, first_index=1
 )

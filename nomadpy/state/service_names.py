@@ -1,4 +1,4 @@
-"""All registered services with their instances, as the nodes' name servers need them."""
+"""All registered services and their instances, for the clients' DNS servers."""
 
 from __future__ import annotations
 

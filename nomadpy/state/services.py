@@ -1,8 +1,8 @@
-"""Writes of service registrations: where the services of running allocations are reached.
+"""Writes for service registrations.
 
-An agent reports all registrations of an allocation at once, so a report that comes twice or late does no harm. A
-registration ends with its allocation, and when its node is down or disconnected: then nobody may be left to withdraw it.
-The agent compares `mark_of` with what it last heard and reports anew when they differ, so none of a running task is lost.
+A client reports all of an allocation's registrations together, so duplicate or late reports are harmless. Registrations are
+removed when their allocation ends or their node is down or disconnected. The client compares `mark_of` with the last checksum
+that it saw and reports again on a mismatch, so a running task's registrations always come back.
 """
 
 from __future__ import annotations

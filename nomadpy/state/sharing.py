@@ -1,9 +1,8 @@
-"""Give equal parts of restored rows one object, as rows have that were made by one plan.
+"""Deduplicate the equal parts of restored rows, as they were before the snapshot.
 
-A snapshot stores every row whole, so decoding makes a new object for each part of it. Most parts are equal: allocations
-of one job ask for the same resources, and names of jobs and nodes repeat. Without sharing, a restored state takes three
-times the memory of the state that was saved. Values of the state are never changed, so it does not matter who shares
-them.
+Decoding creates a separate object for every part of every row, although allocations of one job have identical resources and
+names repeat. Without sharing, a restored state uses three times as much memory. Sharing is safe because state values are
+immutable.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ _replace = msgspec.structs.replace
 
 
 class Sharing:
-    """The parts seen so far. It is needed only while rows are decoded, and dropped then."""
+    """The parts seen so far. It is discarded after decoding."""
 
     def __init__(self) -> None:
         self._scalars: dict[Any, Any] = {}

@@ -12,7 +12,7 @@ V = TypeVar("V")
 
 
 class Snapshot(Reads):
-    """The whole state at one index; never changes, costs nothing, and may be read in any thread."""
+    """The whole state at one index. It is immutable, free to create, and safe to read from any thread."""
 
     __slots__ = ("_index", "_table_indexes", "_tables")
 

@@ -28,7 +28,7 @@ Listener = Callable[[ChangeSet], None]
 
 
 class StateStore:
-    """The state of one server. One thread writes; snapshots may be read anywhere."""
+    """One server's state. A single thread writes to it, and snapshots can be read from any thread."""
 
     def __init__(self) -> None:
         self._current = Snapshot(0, first_tables(), dict(FIRST_INDEXES))

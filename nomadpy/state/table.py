@@ -1,19 +1,11 @@
-"""An immutable table with secondary indexes and sorted keys, and its writer for transactions.
+"""An immutable table with secondary indexes, sorted keys and running sums, and its transactional writer.
 
-Structure: rows are a `Map` (a persistent hash trie), so a version of the table is one pointer, and a
-transaction writes through a mutation that shares all it does not touch. A secondary index is a map from index key to a
-persistent set of row keys. Reads sort by key, so nothing depends on hash order. The sorted keys of a whole table
-(ordered.py) are made when first asked for and then handed on: updates of rows leave them valid, and inserts and deletes
-are merged into them by the next reader. The other orders of a table are kept in the same way.
+Rows are stored in a persistent hash trie, so a table version is one pointer, and a transaction shares everything that it does
+not change. A secondary index maps index keys to persistent sets of row keys. Reads sort by key, so nothing depends on hash
+order. Sorted orders (ordered.py) are built on first use, and later readers merge inserts and deletes into them.
 
-Measured with 50,000 rows of 36-character keys (bench/state.py): one write costs 0.4 us and a thousand 0.5 ms; a copied
-dict costs 0.14 ms for one and 0.18 ms for a thousand, but every transaction would pay it for each index too, and most
-write a handful of rows. Sorting all keys costs 35 ms once; a listing then 40 ms, and no more after further inserts.
-
-Sums over the rows, such as what each namespace uses, are kept up to date with every write; nobody walks the rows for them.
-
-In:      rows, and functions that name a row's index keys and amounts.
-Not here: which tables exist (schema.py), what rows mean, who is told of changes (store.py).
+With 50,000 rows (bench/state.py), one write costs 0.4 us and a thousand cost 0.5 ms. Copying a dict costs 0.14 ms even for one
+write, and every transaction would pay that for each index. Sorting all keys costs 35 ms once, and a listing 40 ms.
 """
 
 from __future__ import annotations
@@ -51,7 +43,7 @@ _NOTHING: Amounts = {}
 
 
 class OrderSpec(NamedTuple):
-    """An order of a table besides that of its keys. No two rows have the same place."""
+    """A secondary sort order. Each row must have a unique position in it."""
 
     place: Callable[[Any], Any]
     """The place of a row."""
@@ -60,7 +52,7 @@ class OrderSpec(NamedTuple):
 
 
 class SumSpec(NamedTuple):
-    """Amounts that are added up over the rows of a table, by group: what a namespace uses, for example."""
+    """Amounts that are summed over a table's rows by group, such as usage per namespace."""
 
     kind: Callable[[Any], Hashable | None]
     """Rows of one kind have the same group and the same amounts, which are then computed once. None: a row is not counted."""
@@ -69,10 +61,9 @@ class SumSpec(NamedTuple):
 
 
 class TableSpec(Generic[K, V]):
-    """What a table is called, what its rows are, and how they are found.
+    """A table's name, types, indexes and sums.
 
-    row_type: what msgspec decodes rows as. key_type: of keys, likewise. sums: what is added up over the rows.
-    first_index: the table's index before it was ever written.
+    msgspec decodes rows and keys as `row_type` and `key_type`. `first_index` is the table's index before its first write.
     """
 
     __slots__ = ("first_index", "indexes", "key_type", "name", "orders", "row_type", "sums")
@@ -98,7 +89,7 @@ class TableSpec(Generic[K, V]):
 
 
 class Rows(Protocol[K, V_co]):
-    """What can be read of a table, as it was committed or as a transaction has changed it."""
+    """The read interface of a table, either committed or within a transaction."""
 
     def get(self, key: K) -> V_co | None:
         """Return the row, or None."""
@@ -156,10 +147,10 @@ def ordered(rows: Rows[K, V], spec: TableSpec[K, V], order: str) -> Span[V]:
 
 
 class _Order(Generic[K]):
-    """The sorted places of one table version: those of an older version and what changed since.
+    """The sort order of one table version, stored as an older order plus the changes since.
 
-    Versions that nobody lists cost a small map each; the first reader merges, and later versions start from there. A writer
-    merges when MOST_UNMERGED changes have come together, so that no reader has to wait for more.
+    The first reader merges them, and later versions start from that result. A writer also merges after MOST_UNMERGED changes,
+    which bounds a reader's wait.
     """
 
     __slots__ = ("_state",)
@@ -203,7 +194,7 @@ _BY_KEY = ""
 
 
 class Table(Generic[K, V]):
-    """One version of a table. Never changed; `writer()` makes the next one."""
+    """An immutable version of a table. `writer()` starts the next one."""
 
     __slots__ = ("_indexes", "_orders", "_rows", "_sums", "spec")
 
@@ -287,7 +278,7 @@ class Table(Generic[K, V]):
 
 
 class TableWriter(Generic[K, V]):
-    """What a transaction does to one table; reads see its own writes."""
+    """A transaction's changes to one table. Reads see its own writes."""
 
     __slots__ = (
         "_amounts",
@@ -425,7 +416,7 @@ class TableWriter(Generic[K, V]):
         return self._sums.get(group, _NOTHING) if changed is None else changed
 
     def commit(self) -> Table[K, V]:
-        """The next version. The writer may go on; later writes do not change what was returned."""
+        """Return the next version. The writer stays usable, and later writes do not affect the result."""
         rows = self._rows.finish()
         self._rows = rows.mutate()
         indexes = dict(self._indexes)

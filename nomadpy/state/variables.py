@@ -1,7 +1,7 @@
-"""Writes of variables: check-and-set, locks, and variables encrypted with another key.
+"""Writes for variables: check-and-set, locks and re-encryption.
 
-A refused check-and-set is an answer, not an error (`Written.conflict`), because its index is part of the history that
-callers see. Who holds a lock is decided here, in the order of the log; the leader decides when a lock expires.
+A failed check-and-set is a result (`Written.conflict`) and not an error, because its index is part of the history that callers
+see. Lock ownership is decided here in log order, and the leader decides when a lock expires.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from nomadpy.state.transaction import Transaction
 
 
 class RetiredKeyError(ConflictError):
-    """The items were encrypted with a root key that is gone or about to go: encrypt them anew."""
+    """The items were encrypted with a root key that is being retired, so the caller must encrypt them again."""
 
     code = "retired-key"
 
@@ -32,9 +32,9 @@ def store(
     cas: int | None = None,
     lock_id: str = "",
 ) -> dict[str, Any]:
-    """Insert or replace a variable; a lock on it stays. cas: as the command says.
+    """Insert or replace a variable, keeping its lock. `cas` is as in the command.
 
-    Raises InvalidRequestError (no such namespace, no room in its quota), RetiredKeyError.
+    Raises InvalidRequestError (unknown namespace or exhausted quota) or RetiredKeyError.
     """
     before = tx.variable(namespace, path)
     conflict = _conflict(before, cas=cas, lock_id=lock_id)

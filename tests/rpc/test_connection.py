@@ -385,7 +385,7 @@ async def test_a_peer_that_falls_silent_is_noticed_and_calls_fail() -> None:
             before = loop.time()
         assert isinstance(call.result(), ConnectionLostError)
         assert 60 <= loop.time() - before <= 125
-        assert "does not answer" in str(call.result())
+        assert "is not responding" in str(call.result())
 
 
 # -- limits -----------------------------------------------------------------------------------------------------

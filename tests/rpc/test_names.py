@@ -105,7 +105,7 @@ async def test_a_name_server_that_is_silent_takes_no_thread_from_others(
                 tried = await asyncio.gather(
                     *(network.dial(host, role="server") for host in hosts), return_exceptions=True
                 )
-                assert all("its name was not looked up within 0.2" in str(e) for e in tried)
+                assert all("its name could not be resolved within 0.2" in str(e) for e in tried)
             assert sum(t.name.startswith("lookup ") for t in threading.enumerate()) == len(hosts)
             async with asyncio.timeout(10):
                 assert await asyncio.to_thread(int) == 0

@@ -216,8 +216,10 @@ def test_a_server_that_goes_back_to_an_older_version_takes_no_part_and_says_why(
 
     with caplog.at_level(logging.INFO):
         play(story)
-    assert said(caplog, "this server reads 1 to 1; it cannot participate until it runs the same version")
-    assert said(caplog, "reads formats up to 1 only")
+    assert said(
+        caplog, "this server reads 1 to 1; it cannot participate until it runs the same version"
+    )
+    assert said(caplog, "reads formats only up to 1")
 
 
 def test_a_whole_cluster_that_goes_back_stops_in_plain_words(

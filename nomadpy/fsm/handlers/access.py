@@ -1,4 +1,4 @@
-"""Apply the commands about access control, namespaces, quotas and job policies."""
+"""Apply commands for ACLs, namespaces, quotas and admission policies."""
 
 from __future__ import annotations
 

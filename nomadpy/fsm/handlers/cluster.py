@@ -1,4 +1,4 @@
-"""Apply the commands about cluster settings, root keys, join tokens and certificates."""
+"""Apply commands for cluster settings, root keys, join tokens and certificates."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Apply the commands about frameworks and their executors."""
+"""Apply commands for frameworks and executors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Apply the commands about jobs."""
+"""Apply commands for jobs."""
 
 from __future__ import annotations
 

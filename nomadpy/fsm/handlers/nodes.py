@@ -1,4 +1,4 @@
-"""Apply the commands about nodes, node pools and the services that nodes report."""
+"""Apply commands for nodes, node pools and service registrations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Apply the commands about evaluations, plans, allocations and deployments."""
+"""Apply commands for evaluations, plans, allocations and deployments."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Apply the commands about variables and host volumes."""
+"""Apply commands for variables and host volumes."""
 
 from __future__ import annotations
 
