@@ -1,6 +1,6 @@
-"""Simulate a cluster in one thread: virtual time, a network and disks with injected faults, one random seed.
+"""A deterministic cluster simulator, with virtual time and a faulty network and disks, driven by one seed.
 
-Real processes show few of the faults that lie between the parts, such as a crash between two writes, and seldom twice.
-Here a seed repeats them. What the daemon runs in a thread runs inline, so faults that need true parallelism are not
-found; TLS, sockets, fsync and processes are tested in tests/integration, tests/raft/test_over_tls.py and tests/e2e.
+Real processes rarely hit bugs such as a crash between two writes, and almost never twice. Here, a seed reproduces them. Work
+that the daemon does in threads runs inline, so data races are not found. TLS, sockets, fsync and processes are tested in
+tests/integration, tests/raft/test_over_tls.py and tests/e2e.
 """

@@ -1,4 +1,4 @@
-"""`python -m nomadpy.simulator --seeds 1-300`: run seeds of the simulated cluster; a failing one is told with how to replay it."""
+"""Run simulator seeds, as in `python -m nomadpy.simulator --seeds 1-300`, and print how to replay any that fail."""
 
 from __future__ import annotations
 
@@ -20,45 +20,47 @@ from nomadpy.simulator.scenario import Verdict, run_seed
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m nomadpy.simulator", description=__doc__)
-    parser.add_argument("--seeds", default="1-20", help="one seed, or first-last")
+    parser.add_argument("--seeds", default="1-20", help="a seed, or a range such as 1-300")
     parser.add_argument("--servers", type=int, default=3)
     parser.add_argument("--clients", type=int, help="default: 5, or 4 with real agents")
     parser.add_argument(
         "--seconds",
         type=float,
-        help="virtual seconds of trouble; default: 45, or 30 with real agents",
+        help="virtual seconds of fault injection; default: 45, or 30 with real agents",
     )
     parser.add_argument(
         "--crowded",
         action="store_true",
-        help="too little room: every type of job, and priorities that evict each other",
+        help="run every job type on too little capacity, with preemption",
     )
     parser.add_argument(
-        "--frameworks", action="store_true", help="also frameworks that launch tasks on offers"
+        "--frameworks", action="store_true", help="add frameworks that launch tasks on offers"
     )
-    parser.add_argument("--planners", action="store_true", help="followers plan too")
+    parser.add_argument("--planners", action="store_true", help="let followers plan")
     parser.add_argument(
-        "--claims", action="store_true", help="also tenants that compete for ports and host names"
+        "--claims", action="store_true", help="add tenants that compete for ports and host names"
     )
     parser.add_argument(
         "--graphs",
         action="store_true",
-        help="also jobs that wait for each other, and dispatches that wait for their turn",
+        help="add job dependencies and dispatch queues",
     )
     parser.add_argument(
         "--updates",
         action="store_true",
-        help="deployments: canaries, versions that fail, rollbacks, health set by hand",
+        help="test deployments: canaries, failing versions, rollbacks and manual health",
     )
     parser.add_argument(
         "--agents",
         choices=("simulated", "real"),
         default="simulated",
-        help="real: nodes run the client agent, with tasks that fail and hang",
+        help="with real, nodes run the real client code against tasks that fail and hang",
     )
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes")
     levels = ("debug", "info", "warning", "error")
-    parser.add_argument("--log", choices=levels, help="of the simulated nodes; default: error")
+    parser.add_argument(
+        "--log", choices=levels, help="the simulated agents' log level; default: error"
+    )
     return parser
 
 
@@ -69,14 +71,14 @@ def _check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None
     real = options.agents == "real"
     if real and options.crowded:
         parser.error(
-            "--crowded needs --agents simulated: real agents have no devices and volumes here"
+            "--crowded needs --agents simulated, because real agents have no devices or volumes in the simulator"
         )
     if options.updates and (real or options.crowded):
-        parser.error("--updates is a world of its own: leave --crowded and --agents out")
+        parser.error("--updates cannot be combined with --crowded or --agents")
     if options.frameworks and real:
         parser.error("--frameworks needs --agents simulated")
     if options.graphs and real:
-        parser.error("--graphs needs --agents simulated: what its tasks do is said to those")
+        parser.error("--graphs needs --agents simulated, because only those run its scripted tasks")
 
 
 def main() -> int:

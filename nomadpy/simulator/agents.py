@@ -1,7 +1,7 @@
-"""Simulated agents: they send the rpc calls of an agent on virtual time, and run no tasks.
+"""Simulated clients, which make a real client's RPC calls on virtual time but run no tasks.
 
-They register, heartbeat, fetch their allocations and report them running, healthy, complete or failed. What a task
-does is in its mock_driver config: run_for (seconds; absent: until stopped), exit_code, stop_for (seconds that it takes to stop).
+They register, send heartbeats, fetch allocations and report their status. A task's mock_driver config scripts it: `run_for`
+(seconds, or forever if absent), `exit_code` and `stop_for` (the seconds that it takes to stop).
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ CALL_TIMEOUT_S = 10.0
 
 
 class Work(msgspec.Struct):
-    """One allocation as it lives on a node. status: pending | running | complete | failed."""
+    """An allocation on a simulated node. `status` is pending, running, complete or failed."""
 
     alloc: Allocation
     status: str = "pending"
@@ -58,7 +58,7 @@ class Work(msgspec.Struct):
 
 
 class SimAgent:
-    """One node. `run` is one life of its agent process; `works` outlive it, as tasks outlive an agent."""
+    """A simulated client. `run` is one agent process, and `works` outlive it, as real tasks do."""
 
     def __init__(
         self,
@@ -230,7 +230,7 @@ class SimAgent:
         else:
             if work.alloc.deployment_id != alloc.deployment_id:
                 work.healthy = None
-                # The new deployment must hear of its health, also when that is the same as before.
+                # Report its health to the new deployment, even if it has not changed.
                 work.reported = (work.reported[0], None)
             if alloc.client_status == "unknown":
                 # Servers had given the node up; what it last said counts no longer.

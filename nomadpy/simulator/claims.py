@@ -78,7 +78,7 @@ def _job(name: str, kind: str, port: int) -> dict[str, Any]:
 
 
 def claim_problem(snapshot: Snapshot) -> str:
-    """Return which port or host name two jobs hold at once, or ""."""
+    """Return the port or host name that two jobs both hold, or ""."""
     exclusive: dict[int | str, str] = {}
     proxied = snapshot.proxied_jobs()
     if any(host_names(job) for job in proxied):

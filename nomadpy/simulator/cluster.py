@@ -1,4 +1,4 @@
-"""Build servers and agents on virtual time, with a network and disks that can fail."""
+"""Build servers and clients on virtual time, with a network and disks that can fail."""
 
 from __future__ import annotations
 
@@ -210,7 +210,7 @@ class SimServer:
 
 
 class SimClient:
-    """One agent host. Its tasks outlive its agent's process, but not its power."""
+    """A client host. Its tasks survive an agent crash, but not a power loss."""
 
     def __init__(self, cluster: SimCluster, number: int) -> None:
         self.name = f"{cluster.prefix}c{number}"
@@ -281,7 +281,7 @@ class SimClient:
 
 
 class SimCluster:
-    """The world of one seed. `close` ends every task in it."""
+    """The cluster for one seed. `close` cancels all of its tasks."""
 
     def __init__(
         self,

@@ -1,8 +1,7 @@
-"""A cluster with too little room: jobs of every type and priority that evict each other, and nodes that come and go; cpu and
-devices run short, two namespaces share a quota, and each seed has one of the scheduler's algorithms.
+"""A workload with too little capacity: jobs of every type and priority preempt each other while nodes come and go.
 
-What must come true differs from the roomy scenario in one point: a job may wait, but only while nothing could be placed
-of it, and nobody waits for less important ones.
+CPU and devices run out, two namespaces share a quota, and each seed uses one scheduler algorithm. Unlike in the default
+workload, a job may stay blocked, but only if none of it could be placed, even by preemption.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""An in-memory disk that loses unsynced data at a power cut, can fail, and can report syncs that did not happen.
+"""An in-memory disk that can fail, lose unsynced data on power loss, or falsely report a sync.
 
-Contents survive a cut up to the last sync plus a random part of what was appended since; names up to the last sync of
-their directory plus a random first part of the changes since, in the order they were made.
+After a power loss, a file keeps its synced contents plus a random prefix of later appends. A directory keeps its synced entries
+plus a random prefix of later changes.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from nomadpy.entropy import Entropy
 
 
 class _Content:
-    """A file without its name."""
+    """A file's contents, like an inode."""
 
     __slots__ = ("data", "durable")
 
@@ -34,9 +34,9 @@ _Names = dict[str, _Content]
 
 
 class MemoryFiles:
-    """`raft.files.Files` of one boot of one host. After `power_cut` or `killed` this one is dead; use what they return.
+    """`raft.files.Files` for one boot of a host. After `power_cut` or `killed`, use the instance that they return.
 
-    lying: sync says yes and does nothing.
+    If `lying`, sync succeeds without making anything durable.
     """
 
     def __init__(self, *, lying: bool = False) -> None:
@@ -101,7 +101,7 @@ class MemoryFiles:
     # ---- Files
 
     def make_directory(self, path: str) -> None:
-        """Create the directory; durable at once."""
+        """Create the directory. It is durable immediately."""
         self._check("make_directory", path)
         while path and path not in self._directories:
             self._directories[path] = None

@@ -47,7 +47,7 @@ CALL_TIMEOUT_S = 5.0
 
 
 class Faults:
-    """Injects one fault after the other; `heal` ends all of them."""
+    """Injects faults one after another. `heal` ends them all."""
 
     def __init__(self, cluster: SimCluster, entropy: SeededEntropy) -> None:
         self._cluster = cluster

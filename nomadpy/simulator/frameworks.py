@@ -1,4 +1,4 @@
-"""Simulated frameworks that launch, kill, hoard offers and restart; and what must hold of their tasks."""
+"""Simulated frameworks that launch and kill tasks, hoard offers and restart, and the invariants of their tasks."""
 
 from __future__ import annotations
 
@@ -45,10 +45,10 @@ async def events_of(stream: Stream) -> AsyncIterator[FrameworkEvent]:
 
 
 class SimFramework:
-    """One framework. It never reconciles, so every update that it needs must come by its stream.
+    """A framework that never reconciles, so every update must arrive on its stream.
 
-    launched: log index by task, of accepts that succeeded. refused: tasks whose accept failed definitely.
-    ended: tasks whose final update it has received.
+    `launched` maps accepted tasks to their log index. `refused` tasks definitely failed to launch, and `ended` tasks have
+    delivered their final update.
     """
 
     def __init__(self, cluster: SimCluster, number: int, entropy: SeededEntropy) -> None:

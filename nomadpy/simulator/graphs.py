@@ -1,11 +1,10 @@
-"""Jobs that wait for each other, and dispatches that wait for their turn, under the faults of a seed.
+"""A workload of job dependencies and dispatch queues.
 
-A simulated user registers a random graph of batch jobs and services, in any order, some of which fail by themselves, and
-dispatches jobs of which few may run at once. `GraphWatch` looks at every entry: nothing is placed before what it depends
-on has come true, and never do more dispatches run than may. With the world healed, everything has run that can, and all
-else says why not.
+A user registers a random graph of batch jobs and services in any order, some of which fail, and dispatches jobs with a
+concurrency limit. `GraphWatch` checks every entry: nothing is placed before its dependencies are met, and the limit is never
+exceeded. After healing, everything that can run has run, and the rest reports why not.
 
-What must be is computed here anew from the jobs as they were written, not by the code that the servers use.
+The expected results are computed independently of the server code.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ JOBS = 14
 DISPATCHES = 16
 QUEUE = "queue"
 MOST = 2
-"""Dispatches that may run at once, for each of two keys."""
+"""The concurrency limit for each of two keys."""
 _KEYS = ("red", "blue")
 _SECOND = 1_000_000_000
 _FOR_EVER = {
@@ -46,7 +45,7 @@ _FOR_EVER = {
 
 
 class Planned(msgspec.Struct, frozen=True):
-    """A job of the graph. needs: number of the other job, condition, on_failure. fails: its tasks do."""
+    """A job in the graph. `needs` lists (job number, condition, on_failure), and `fails` makes its tasks fail."""
 
     number: int
     service: bool
@@ -91,7 +90,7 @@ def outcomes(graph: list[Planned]) -> dict[str, str]:
 
 
 class GraphUser:
-    """Registers the graph and dispatches jobs, each until a server has said yes."""
+    """Registers the graph and dispatches jobs, retrying each write until it is acknowledged."""
 
     def __init__(self, cluster: SimCluster, entropy: SeededEntropy) -> None:
         self._cluster = cluster
@@ -162,7 +161,7 @@ class GraphUser:
             "Name": "group",
             "Count": 1 + one.number % 3,
             "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
-            # What a fault ends comes back; what fails by itself does so for good.
+            # A task that a fault kills comes back, but one that fails on its own fails permanently.
             "ReschedulePolicy": {"Attempts": 0, "Unlimited": False} if one.fails else _FOR_EVER,
             "Tasks": [_task({} if one.service else {"run_for": 2, "exit_code": int(one.fails)})],
         }
@@ -250,7 +249,7 @@ def _of_version(snapshot: Snapshot, job: Job) -> Iterable[Allocation]:
 
 
 class GraphWatch:
-    """Looks at every entry."""
+    """Checks every applied entry."""
 
     def __init__(self, graph: list[Planned]) -> None:
         self._graph = {one.job_id: one for one in graph}

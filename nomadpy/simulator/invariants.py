@@ -1,7 +1,7 @@
-"""Check invariants after each applied entry, and the final state after all faults are healed.
+"""Check invariants after each applied entry, and check the final state after all faults are healed.
 
-`Watch` looks at each entry that any server applies; `settled` and the checks after it look at the healed cluster.
-A violation is an exception that says what, where and by how much.
+`Watch` sees every entry on every server, and `settled` and the later checks inspect the healed cluster. A violation raises an
+exception with the details.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from nomadpy.state.snapshot import Snapshot
 
 
 class ViolationError(AssertionError):
-    """An invariant is broken."""
+    """An invariant was violated."""
 
 
 async def until(look: Callable[[], str], seconds: float, what: str) -> None:

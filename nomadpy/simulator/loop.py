@@ -1,7 +1,7 @@
-"""Virtual time: an event loop that jumps to its next timer, and the clocks that run on it.
+"""An event loop with virtual time, and the clocks that run on it.
 
-Everything a run does follows from its seed, so the loop also removes asyncio's one source of chance: tasks are kept in
-sets, whose order depends on memory addresses; here a task's hash is its number.
+The loop also removes asyncio's one source of nondeterminism: tasks are kept in sets ordered by memory address, so here a task's
+hash is its sequence number.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _START_MONOTONIC_S = 1000.0
 
 
 class DeadlockError(Exception):
-    """Every task waits, and no timer will wake any of them."""
+    """Every task is waiting, and no timer is scheduled."""
 
 
 class _JumpSelector(selectors.DefaultSelector):
@@ -32,7 +32,7 @@ class _JumpSelector(selectors.DefaultSelector):
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         if timeout is None:
-            raise DeadlockError("nothing is scheduled, and no task can go on")
+            raise DeadlockError("no timer is scheduled, and no task can continue")
         if timeout > 0:
             self.now += timeout
         return []
@@ -51,9 +51,9 @@ class _NumberedTask(asyncio.Task[Any]):
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """An event loop whose `time()` stands still while tasks run and jumps when all of them wait.
+    """An event loop whose `time()` stands still while tasks run, and jumps to the next timer when they all wait.
 
-    It has no sockets, processes or threads: whoever waits for one waits for ever (DeadlockError).
+    It has no sockets, processes or threads, so waiting for one raises DeadlockError.
     """
 
     def __init__(self) -> None:
@@ -73,10 +73,9 @@ def _make_task(loop: asyncio.AbstractEventLoop, work: Any, **options: Any) -> as
 
 
 class SimClock:
-    """A host's clocks on a loop's virtual time.
+    """A host's clocks on virtual time.
 
-    skew_ns: by how much the wall clock is wrong; may be changed at any time. rate: seconds that this host's monotonic
-    clock counts in one second of the loop.
+    `skew_ns` offsets the wall clock and can change at any time. `rate` is the monotonic clock's speed relative to the loop.
     """
 
     def __init__(

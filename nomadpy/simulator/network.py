@@ -1,8 +1,8 @@
-"""A network of hosts in one event loop: delays, partitions, broken connections, crashes; all chance from one seed.
+"""A simulated network with seeded delays, partitions, broken connections and crashes.
 
-A stream delivers its bytes in order or ends: bytes are lost with their connection only, as with TCP. A blocked link
-holds what is under way; after `give_up_s` the connections across it break, and a dial fails after `dial_s`, as does one to a
-host without power. Both limits are those of the real network.
+As with TCP, a stream delivers bytes in order and loses them only by disconnecting. A blocked link holds data in flight. Its
+connections break after `give_up_s`, and a dial across it, or to a powered-off host, fails after `dial_s`. Both match the real
+network's timeouts.
 """
 
 from __future__ import annotations
@@ -23,11 +23,7 @@ _FIRST_PORT = 20000
 
 
 class SimNetwork:
-    """All hosts and the links between them.
-
-    delay_s: (least, most) one-way delay, drawn for every write. dial_s: how long a dial into the void takes.
-    give_up_s: how long a connection outlives a blocked link.
-    """
+    """All hosts and the links between them. `delay_s` is the range of the one-way delay, sampled for every write."""
 
     def __init__(
         self,
@@ -210,7 +206,7 @@ class HostNetwork:
 
 
 class SimListening:
-    """An open port; accepted streams are served in tasks of its own."""
+    """An open port, which owns the tasks that serve its streams."""
 
     def __init__(self, host: HostNetwork, address: str, accept: Accept) -> None:
         self._host = host
@@ -388,7 +384,7 @@ class SimStream:
         self._readable.set()
 
     def finish_later(self) -> None:
-        """The other end is over; this one hears of it after a delay, unless the link is blocked."""
+        """Report the peer's close after a delay, unless the link is blocked."""
         source, target = self.other.host, self.host
         if self._broken or self._world.is_blocked(source, target):
             return

@@ -1,6 +1,6 @@
-"""The host volumes of a simulated node: made and deleted when servers ask for it.
+"""A simulated node's host volumes.
 
-They lie on the node's disk, and outlive its agent and its power. Making one takes a while and sometimes fails.
+They survive agent crashes and power loss. Creating one takes time and sometimes fails.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Simulated client nodes for real servers: registered, kept alive, and if wanted reporting their allocations running.
+"""Simulated nodes for load testing real servers.
 
-Many nodes share a few connections, so that one process stands in for thousands of agents. `static` nodes heartbeat and
-nothing else; `live` ones also fetch their allocations and say that they run.
+Many nodes share a few connections, so one process can stand in for thousands of clients. `static` nodes only send heartbeats,
+and `live` ones also fetch their allocations and report them as running.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ SHAPES_SEED = 7
 
 
 class Shape(msgspec.Struct, frozen=True):
-    """What a node has: MHz, MiB, MiB, and whole GPUs of one model."""
+    """A node's capacity: MHz, MiB of memory and disk, and GPUs of one model."""
 
     cpu: int
     memory_mb: int
@@ -96,9 +96,7 @@ def shapes(name: str, number: int | None) -> list[Shape]:
         ]
     fixed = {"uniform": UNIFORM, "big": BIG}.get(name)
     if fixed is None:
-        raise ConfigError(
-            f"there is no node shape {name!r}; known are uniform, big, hetero and openb:FILE"
-        )
+        raise ConfigError(f"unknown node shape {name!r}; use uniform, big, hetero or openb:FILE")
     return [fixed] * wanted
 
 
@@ -168,7 +166,7 @@ def make_node(number: int, shape: Shape, datacenter: str, entropy: Entropy) -> N
 
 
 class SimulatedNodes:
-    """A crowd of nodes. `run` registers them, says so, and keeps them alive until cancelled."""
+    """A set of simulated nodes. `run` registers them and keeps them alive until it is canceled."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""A simulated operator: keeps two namespaces with one quota, and changes its limits; and the check of each entry."""
+"""A workload that keeps changing the quota shared by two namespaces, and its invariants."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ CALL_TIMEOUT_S = 20.0
 
 
 class QuotaUser:
-    """Sets the limits again and again; after a restore, or while servers are too old for it, it starts over."""
+    """Repeatedly changes the limits. It starts over after a restore, or while the servers do not support quotas."""
 
     def __init__(self, cluster: SimCluster, entropy: SeededEntropy) -> None:
         self._cluster = cluster
@@ -77,7 +77,7 @@ class QuotaUser:
 
 
 class QuotaWatch:
-    """Looks at every entry: what is used is what the rows add up to, and no entry takes a quota beyond a limit."""
+    """Checks on every entry that usage matches the rows and stays within the limits."""
 
     def __init__(self) -> None:
         self._used: dict[str, quota_use.Use] = {}

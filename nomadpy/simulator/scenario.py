@@ -48,8 +48,10 @@ OLD = (1, 1)
 
 
 class Verdict(msgspec.Struct, kw_only=True):
-    """What one seed showed. violation: "" when everything held. Seconds are virtual; settled_s: from the end of all faults until
-    every job was as its user wants it, the users' last changes included."""
+    """One seed's result. `violation` is "" if every check passed.
+
+    `settled_s` is the virtual time from the end of the faults until every job reached its desired state.
+    """
 
     seed: int
     violation: str = ""
@@ -261,7 +263,7 @@ def _formed(cluster: SimCluster) -> str:
 
 
 async def _kept(cluster: SimCluster, promises: list[Promise], watch: Watch) -> None:
-    """Before anybody writes anew: what was acknowledged under faults is there."""
+    """Check that writes acknowledged during the faults survived, before anything new is written."""
 
     async def look() -> str:
         leader = cluster.leader()

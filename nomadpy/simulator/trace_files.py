@@ -1,4 +1,4 @@
-"""Read the CSV files of cluster traces, also after a spreadsheet has saved them."""
+"""Read cluster traces from CSV files, including those saved by a spreadsheet."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _WHOLE = re.compile(r"(\d{1,18})(?:[.,]00?)?")
 
 
 class Row(NamedTuple):
-    """One record. cells: by the column's name, in lower case with underscores."""
+    """One record. `cells` is keyed by column name, in lowercase with underscores."""
 
     line: int
     cells: dict[str, str]

@@ -1,4 +1,4 @@
-"""What must hold of deployments at each applied entry: the size of steps, the number of allocations, and rollbacks."""
+"""Deployment invariants for every applied entry: batch sizes, allocation counts and rollbacks."""
 
 from __future__ import annotations
 

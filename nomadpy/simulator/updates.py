@@ -1,7 +1,7 @@
-"""Users who change their jobs with all that an `update` block has: canaries, promotion, rollback, health set by hand.
+"""Users who exercise the whole `update` block: canaries, promotion, rollback and manual health.
 
-Some versions fail at once, some are never healthy, and some nobody looks at. `attend` is what a user does besides: promote,
-set health, pause, resume, fail.
+Some versions fail immediately, some never become healthy, and some are left unattended. `attend` promotes, sets health, pauses,
+resumes or fails a deployment.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ ENDS_S = 300.0
 
 
 class UpdateUser(User):
-    """Owns one job of type service, the last one of type system."""
+    """Owns one service job. The last user owns a system job instead."""
 
     may_scale = False
 
@@ -143,7 +143,7 @@ class UpdateUser(User):
         made = super()._job(generation)
         chance = self._entropy.uniform
         (group,) = made["TaskGroups"]
-        # A static port would leave no room for canaries.
+        # A static port would block canaries.
         group.pop("Networks", None)
         system = self.promise.kind == "system"
         if system:

@@ -39,7 +39,7 @@ STILL_LISTED = re.compile(r"It is still listed .*; delete volume (\S+)$")
 
 
 class VolumeUser:
-    """Wants the volumes of WANTED, and makes and deletes others. A request without an answer is sent again as it was."""
+    """Maintains the WANTED volumes, and creates and deletes others. It retries unanswered requests unchanged."""
 
     def __init__(self, cluster: SimCluster, entropy: SeededEntropy) -> None:
         self._cluster = cluster

@@ -1,6 +1,6 @@
-"""Simulated users: each owns one job and changes it repeatedly through any server that answers.
+"""Simulated users, each of which owns one job and keeps changing it through any reachable server.
 
-What was acknowledged is remembered, and what may or may not have happened is remembered as that.
+They track both acknowledged and indeterminate writes.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ NOWHERE: At = (0, True)
 
 
 class Promise(msgspec.Struct):
-    """What one job's owner knows: where it was when a server last said yes, at the index acknowledged_at, and where writes
-    without an answer may have put it since.
+    """What a job's owner knows: its state as acknowledged at `acknowledged_at`, and the states that indeterminate writes may
+    have produced since.
 
-    Who stops a job does not know at which generation, when writes before it had no answer: `acknowledged` may be several.
-    may_wait: that not all of it can be placed is no violation by itself. may_revert: servers may put an earlier version back.
+    `acknowledged` can hold several states, because a stop does not reveal which earlier writes succeeded. With `may_wait`,
+    unplaced allocations are not a violation. With `may_revert`, the servers may roll the job back.
     """
 
     job_id: str
@@ -123,7 +123,7 @@ class User:
             return
         server = self._entropy.choice(live).process
         assert server is not None
-        # A server that is crashed meanwhile never answers; its callers cannot know what became of their write.
+        # A server that crashes during the call never responds, so the write's outcome is unknown.
         before = self.promise.doubts
         self.promise.doubt(at)
         try:

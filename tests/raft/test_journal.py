@@ -143,7 +143,7 @@ def test_a_damaged_byte_of_the_last_batch_stops_the_start_when_it_is_known_to_ha
     with pytest.raises(CorruptionError) as caught:
         Journal(files, DIRECTORY)
     assert f"{path}: damaged at byte " in str(caught.value)
-    assert f"up to byte {size} had been synced" in str(caught.value)
+    assert f"had been synced up to byte {size}" in str(caught.value)
 
 
 def test_a_cut_at_any_byte_stops_the_start_when_the_log_is_known_to_have_been_longer() -> None:
@@ -217,7 +217,7 @@ def test_a_damaged_segment_header_before_valid_batches_stops_the_start() -> None
     files.damage(segments(files)[0], 1, b"?")
     with pytest.raises(CorruptionError, match="valid record follows"):
         Journal(copy_of(files), DIRECTORY)
-    with pytest.raises(CorruptionError, match="damaged at byte 0, though"):
+    with pytest.raises(CorruptionError, match="damaged at byte 0, although"):
         Journal(files, DIRECTORY)
 
 

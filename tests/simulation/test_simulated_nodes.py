@@ -79,7 +79,7 @@ def test_uniform_nodes_are_all_alike_and_a_hundred_unless_said_otherwise() -> No
         (["-mode=dead"], "use static or live"),
         (["-count=0"], "at least 1"),
         (["-ca=x"], "must be used together"),
-        (["-shape=round"], "no node shape"),
+        (["-shape=round"], "unknown node shape"),
         (["-count=1", "-address=127.0.0.1:1"], "127.0.0.1:1"),
     ],
 )

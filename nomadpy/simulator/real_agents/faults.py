@@ -1,4 +1,4 @@
-"""Faults of hosts that run real agents, besides those of every cluster."""
+"""Additional faults for hosts that run the real client."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ OWN_KINDS = (
 
 
 class AgentFaults(Faults):
-    """Beside the faults of every cluster, agents have one after the other of their own."""
+    """Injects client faults one after another, alongside the cluster faults."""
 
     async def run(self, stop: asyncio.Event) -> None:
         """Inject until `stop` is set."""

@@ -1,4 +1,4 @@
-"""One agent host: the real agent as a process that can die, and all that outlives it."""
+"""A client host: the real client as a process that can be killed, and everything that outlives it."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ GARBAGE = GarbageLimits(interval_s=5.0, max_allocs=12)
 
 
 class NoLogs:
-    """Task logs of a world without files."""
+    """A stub for task logs, because the simulator has no files."""
 
     async def frames(
         self,
@@ -149,7 +149,7 @@ class RealClient(SimClient):
             self.driver.power_cut()
 
     async def upgrade(self) -> None:
-        """The agent is asked to end, and another one begins at once."""
+        """Stop the agent gracefully, and start a new one immediately."""
         if self._process is not None:
             self._cluster.network.crash(self.name)
             await self._end()

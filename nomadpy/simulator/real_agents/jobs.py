@@ -1,4 +1,4 @@
-"""Users whose jobs use what only a real agent does: restarts, lifecycles, delays, disks, and `disconnect` blocks."""
+"""Users whose jobs exercise the real client: restarts, lifecycles, delays, disks and `disconnect` blocks."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ RECONCILE = ("best_score", "keep_original", "keep_replacement", "longest_running
 
 
 class TaskUser(User):
-    """Owns one job. Every second one lets its tasks live on while their node is not reachable."""
+    """Owns one job. Every other user keeps its tasks running while their node is disconnected."""
 
     may_scale = False
 

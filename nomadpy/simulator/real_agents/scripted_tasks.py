@@ -1,4 +1,4 @@
-"""A driver whose tasks do what their script says. The tasks belong to the host: they outlive the agent that started them."""
+"""A driver with scripted tasks. They belong to the host, so they outlive the agent that started them."""
 
 from __future__ import annotations
 
@@ -26,11 +26,12 @@ KILLED = ExitResult(exit_code=137, signal=9)
 
 @dataclass
 class Script:
-    """How one start of a task goes.
+    """The script for one run of a task.
 
-    runs_s: until it ends by itself, None for ever. stop_s: how long it takes to end after the signal, None ignores it until
-    the timeout. begins_alone: the start comes about even if the agent dies while it waits for it. refuses_stop: how often the
-    driver fails to stop it.
+    - runs_s: the time until it exits, or None to run forever.
+    - stop_s: the time that it takes to exit after the signal, or None to ignore the signal.
+    - begins_alone: it starts even if the agent dies while starting it.
+    - refuses_stop: how many times the driver fails to stop it.
     """
 
     runs_s: float | None = None
@@ -45,7 +46,7 @@ class Script:
 
 @dataclass
 class Process:
-    """One start of a task."""
+    """One run of a task."""
 
     config: TaskConfig
     script: Script
@@ -59,10 +60,10 @@ class Process:
 
 
 class ScriptedDriver:
-    """Runs the scripts that were set by task, or those that `choose` gives.
+    """Runs the script that was set for each task, or the one that `choose` returns.
 
-    started, calls: what was asked of it, in order. exits: how each start of a task ended, by task id; what ended with the
-    host's power, or was never seen to end, is not in it. broken: what no agent may do, as sentences.
+    `started` and `calls` record the requests in order. `exits` has the observed exits by task ID, and `broken` describes any
+    driver contract violations.
     """
 
     def __init__(
@@ -91,7 +92,7 @@ class ScriptedDriver:
         return sorted(p.config.task for p in self.running())
 
     def running(self) -> list[Process]:
-        """What runs now, oldest first."""
+        """Return the running tasks, oldest first."""
         return [process for process in self.processes.values() if not process.ended.done()]
 
     def power_cut(self) -> None:

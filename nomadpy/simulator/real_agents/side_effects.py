@@ -1,6 +1,6 @@
-"""Hooks whose side effects outlive the agent, as networks and mounts do: each must be undone in the end.
+"""Hooks with side effects that outlive the agent, like networks and mounts, and that must eventually be undone.
 
-A side effect is known by a number, which the hook stores before it makes it: after a crash that number is all there is.
+A hook saves a side effect's number before creating it, because that number is all that survives a crash.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ FAILURES = 0.05
 
 
 class SideEffects:
-    """What hooks have made on one host: the allocation's id by number."""
+    """The side effects on one host: allocation IDs by number."""
 
     def __init__(self) -> None:
         self.made: dict[int, str] = {}
@@ -31,7 +31,7 @@ class SideEffects:
 
 
 class EffectHook(Hook[Any]):
-    """Makes a side effect in `prepare` and undoes it in `stop`."""
+    """Creates a side effect in `prepare` and undoes it in `stop`."""
 
     def __init__(
         self, name: str, effects: SideEffects, entropy: Entropy, calm: Callable[[], bool]
@@ -45,7 +45,7 @@ class EffectHook(Hook[Any]):
     async def prepare(self, subject: Any, state: HookState) -> Prepared:
         """See Hook."""
         if state.saved:
-            # Of an agent process that died: begin anew.
+            # This was left by an agent that died, so start over.
             self._effects.made.pop(int(state.saved), None)
         number = self._effects.number()
         await state.save(str(number).encode())
@@ -66,8 +66,8 @@ class EffectHook(Hook[Any]):
 
 
 class TaskEffects(EffectHook, TaskHook):
-    """Of each task."""
+    """Per-task side effects."""
 
 
 class AllocEffects(EffectHook, AllocHook):
-    """Of each allocation."""
+    """Per-allocation side effects."""

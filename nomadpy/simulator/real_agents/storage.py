@@ -1,7 +1,7 @@
-"""What a host keeps when its agent dies: the agent's state and the directories of allocations.
+"""The storage that survives an agent crash: client state and allocation directories.
 
-A write takes a moment, and its caller goes on when it is on the disk. Of the writes under way when the process or the power
-ends, the first ones are done and the others are not, as in the log of a database.
+Writes take time and return once they are durable. After a crash or power loss, a prefix of the in-flight writes has been
+applied, as in a database log.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 
 class ProcessStorage:
-    """The storage as one agent process uses it. full: what needs room fails; refused: something did."""
+    """The storage as one agent process sees it. If `full`, writes that need space fail, and `refused` records that one did."""
 
     def __init__(
         self, entropy: Entropy, state: DamageableState, directories: MemoryDirectories
@@ -52,7 +52,7 @@ class ProcessStorage:
         self._under_way.clear()
 
     async def do(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Do it in its turn. A cancelled caller stops waiting; the work goes on, as in the thread of the real agent."""
+        """Run an operation in order. If the caller is canceled, it still completes, as it would in the real client's thread."""
         if self._dead:
             raise asyncio.CancelledError
         loop = asyncio.get_running_loop()
@@ -78,7 +78,7 @@ class ProcessStorage:
 
 
 class _Seen:
-    """Passes calls on, each in its turn."""
+    """A proxy that forwards calls in order."""
 
     def __init__(
         self, inner: Any, storage: ProcessStorage, refusal: Callable[[], Exception]
@@ -103,7 +103,7 @@ class _Seen:
 
 
 class HostDirectories(MemoryDirectories):
-    """MemoryDirectories that others than the agent look at."""
+    """MemoryDirectories that the checks can also inspect."""
 
     def ids(self) -> list[str]:
         """Allocations that have a directory."""
@@ -111,7 +111,7 @@ class HostDirectories(MemoryDirectories):
 
 
 class DamageableState(MemoryState):
-    """A MemoryState that can lose what it has."""
+    """A MemoryState that can lose its contents."""
 
     def lose_alloc(self, entropy: Entropy) -> str:
         """One damaged row is left out. Returns the id of the allocation, "" when there was none."""

@@ -1,4 +1,4 @@
-"""Check what runs on the hosts against what servers want and say, at every step and when all is healed."""
+"""Compare what runs on the hosts with the servers' state, continuously and after healing."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SERVICES_S = 40.0
 
 
 class AgentWatch:
-    """Looks at every host. `run` goes on until told to stop, `settle` looks at the healed cluster."""
+    """Watches every host. `run` checks until it is stopped, and `settle` checks the healed cluster."""
 
     def __init__(self, cluster: SimCluster) -> None:
         self._cluster = cluster
