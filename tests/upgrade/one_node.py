@@ -131,6 +131,7 @@ def told(api: ApiClient, *, logs: bool = True) -> dict[str, Any]:
     with contextlib.suppress(ApiError):
         ask("/v1/cluster/authority")
         ask("/v1/cluster/join-tokens")
+        ask("/v1/cluster/revocations")
     for policy in ask("/v1/sentinel/policies"):
         ask(f"/v1/sentinel/policy/{policy['Name']}")
     for framework in ask("/v1/frameworks"):

@@ -207,11 +207,12 @@ def extend(api: ApiClient) -> None:
 
 
 def let_join(api: ApiClient) -> None:
-    """What lets machines join: an authority, and a token that has ended by the time of any test."""
+    """Store a CA, a join token that will have expired before any test runs, and a revocation."""
     certificate, key = create_ca(now_ns=SystemClock().now_ns())
     authority = {"Certificate": certificate.decode(), "Key": key.decode()}
     api.put("/v1/cluster/authority", authority)
     api.put("/v1/cluster/join-token", {"Role": "server", "TTL": "168h", "Uses": 2})
+    api.put("/v1/cluster/revoke", {"Serial": "5d41402abc4b"})
 
 
 def main() -> None:
