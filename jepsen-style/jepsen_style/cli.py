@@ -27,8 +27,9 @@ from jepsen_style.arguments import Parser, available, run_parser
 from jepsen_style.cluster import Cluster, GivenCluster, OwnCluster
 from jepsen_style.equipment_registry import AGENTS, all_missing
 from jepsen_style.judge import analyze
+from jepsen_style.managed import ManagedCa
 from jepsen_style.nemesis.combined import COMBINED
-from jepsen_style.nemesis.registry import NEMESES, expand, may_overlap, of_agents
+from jepsen_style.nemesis.registry import NEMESES, conflict, expand, may_overlap, of_agents
 from jepsen_style.runner import (
     Options,
     Run,
@@ -249,6 +250,11 @@ def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
     for reason in sorted(set(off.values())):
         _say(f"off here ({reason}): {', '.join(n for n in off if off[n] == reason)}")
     nemeses = [n for n in every if n not in off]
+    managed = [n for n in nemeses if ManagedCa.need in NEMESES[n].needs]
+    if chosen.mutation and managed:
+        raise ValueError(
+            f"--mutation requires the kit's own CA, so it cannot be combined with {managed[0]}"
+        )
     options = Options(
         workload=workload,
         nemeses=nemeses,
@@ -311,7 +317,8 @@ def _impossible(nemeses: list[str], *, given: bool, combined: bool) -> dict[str,
             reason = "it strikes only alone"
         if reason:
             reasons[nemesis] = reason
-    return reasons
+    possible = [nemesis for nemesis in nemeses if nemesis not in reasons]
+    return reasons | {n: reason for n in possible if (reason := conflict(n, possible))}
 
 
 def _command_of(chosen: argparse.Namespace, workload: str, nemesis: str) -> str:

@@ -206,8 +206,7 @@ class OwnCluster(LocalCluster):
         for one in self._equipment:
             one.up(self)
 
-    def prepare(self) -> None:
-        now_ns = SystemClock().now_ns()
+    def _prepare_hosts(self) -> None:
         docker = self.equipment.get(PrivateDaemon.need)
         # Without a daemon of the kit's own, the machine's must not be used either.
         self._docker_host = (
@@ -220,6 +219,10 @@ class OwnCluster(LocalCluster):
             for one in self._equipment:
                 one.configure(host)
                 host.data = one.data_dir(host.name, host.data)
+
+    def prepare(self) -> None:
+        self._prepare_hosts()
+        now_ns = SystemClock().now_ns()
         self.certificates.mkdir(parents=True, mode=0o700)
         ca, key = write_ca(self.certificates, name=KIT_CA, now_ns=now_ns)
         ips = sorted({h.address for h in self.hosts.values()})
@@ -295,16 +298,20 @@ class OwnCluster(LocalCluster):
         with host.lock:
             if host.alive:
                 return False
-            env: dict[str, str] = {}
-            inside: list[str] = []
-            for one in self._equipment:
-                one.before_start(name)
-                env.update(one.environment(name))
-                inside += one.inside(name)
-            host.run(inside, env, self._mutation)
+            host.run(*self._before_start(name), self._mutation)
             for one in self._equipment:
                 one.after_start(name, host.pid)
         return True
+
+    def _before_start(self, name: str) -> tuple[list[str], dict[str, str]]:
+        """Prepare the equipment for a node's process, and return its command prefix and environment."""
+        env: dict[str, str] = {}
+        inside: list[str] = []
+        for one in self._equipment:
+            one.before_start(name)
+            env.update(one.environment(name))
+            inside += one.inside(name)
+        return inside, env
 
     def kill(self, name: str) -> None:
         """SIGKILL, of a paused one too; nothing when it does not run."""

@@ -11,12 +11,26 @@ from jepsen_style.disk.mount import Disks
 from jepsen_style.disk.often import OftenSnapshots
 from jepsen_style.docker import PrivateDaemon
 from jepsen_style.equipment import Equipment
+from jepsen_style.managed import ManagedCa
 from jepsen_style.net.wire import Wire
-from jepsen_style.network import Hosts
+from jepsen_style.network import Hosts, MovableHosts
+from jepsen_style.release import PreviousRelease
 from jepsen_style.res.groups import Groups
 
 EQUIPMENT: dict[str, type[Equipment]] = {
-    e.need: e for e in (Hosts, Wire, PrivateDaemon, Clocks, Groups, Disks, OftenSnapshots)
+    e.need: e
+    for e in (
+        Hosts,
+        MovableHosts,
+        Wire,
+        PrivateDaemon,
+        Clocks,
+        Groups,
+        Disks,
+        OftenSnapshots,
+        ManagedCa,
+        PreviousRelease,
+    )
 }
 
 # Needs that are no equipment: the cluster itself has agents, and who may do it is no thing.

@@ -6,6 +6,7 @@ is joined to it by a link of its own and can always reach every node.
 
 from __future__ import annotations
 
+import itertools
 import os
 import subprocess
 from abc import abstractmethod
@@ -98,23 +99,28 @@ class Hosts(Network):
         _run("ip", "-n", switch, "link", "set", "lo", "up")
         _run("ip", "-n", switch, "link", "add", "br0", "type", "bridge", "forward_delay", "0")
         _run("ip", "-n", switch, "link", "set", "br0", "up")
-        for number, name in enumerate(cluster.all_names, 1):
-            host = self._namespace(number)
-            self.undo.note("netns", host)
-            _run("ip", "netns", "add", host)
-            self._numbers[name] = number
-            port = f"p{number}"
-            _run("ip", "-n", host, "link", "add", "eth0", "type", "veth", "peer", "name", port, "netns", switch)  # fmt: skip
-            _run("ip", "-n", switch, "link", "set", port, "master", "br0", "up")
-            _run("ip", "-n", host, "addr", "add", f"{self.address(name)}/24", "dev", "eth0")
-            _run("ip", "-n", host, "link", "set", "eth0", "up")
-            _run("ip", "-n", host, "link", "set", "lo", "up")
+        for name in cluster.all_names:
+            self.add_host(name)
         control = f"{self._tag}c"
         self.undo.note("link", control)
         _run("ip", "link", "add", control, "type", "veth", "peer", "name", "control", "netns", switch)  # fmt: skip
         _run("ip", "-n", switch, "link", "set", "control", "master", "br0", "up")
         _run("ip", "addr", "add", f"{self._subnet}.254/24", "dev", control)
         _run("ip", "link", "set", control, "up")
+
+    def add_host(self, name: str) -> None:
+        """Create a namespace and connect it to the switch."""
+        switch, number = f"{self._tag}s", len(self._numbers) + 1
+        host = self._namespace(number)
+        self.undo.note("netns", host)
+        _run("ip", "netns", "add", host)
+        self._numbers[name] = number
+        port = f"p{number}"
+        _run("ip", "-n", host, "link", "add", "eth0", "type", "veth", "peer", "name", port, "netns", switch)  # fmt: skip
+        _run("ip", "-n", switch, "link", "set", port, "master", "br0", "up")
+        _run("ip", "-n", host, "addr", "add", f"{self.address(name)}/24", "dev", "eth0")
+        _run("ip", "-n", host, "link", "set", "eth0", "up")
+        _run("ip", "-n", host, "link", "set", "lo", "up")
 
     def _namespace(self, number: int) -> str:
         return f"{self._tag}h{number}"
@@ -132,3 +138,27 @@ class Hosts(Network):
     def mend(self) -> None:
         for name in self._numbers:
             _run(*self.inside(name), "iptables", "-w", "-F", "INPUT")
+
+
+class MovableHosts(Hosts):
+    """Hosts whose IP addresses can change."""
+
+    need: ClassVar[str] = "addresses"
+    about: ClassVar[str] = "a network namespace for every node, with an address that can change"
+    gives: ClassVar[frozenset[str]] = frozenset({"hosts"})
+
+    def __init__(self, folder: Path, undo: UndoList) -> None:
+        super().__init__(folder, undo)
+        self._moved: dict[str, str] = {}
+        self._pool = itertools.cycle(f"{self._subnet}.{number}" for number in range(128, 254))
+
+    def address(self, name: str) -> str:
+        return self._moved.get(name) or super().address(name)
+
+    def move(self, name: str) -> str:
+        """Replace a host's address with an unused one, and return it."""
+        new = next(one for one in self._pool if one not in self._moved.values())
+        _run(*self.inside(name), "ip", "addr", "del", f"{self.address(name)}/24", "dev", "eth0")
+        _run(*self.inside(name), "ip", "addr", "add", f"{new}/24", "dev", "eth0")
+        self._moved[name] = new
+        return new

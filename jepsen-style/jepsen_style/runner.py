@@ -14,9 +14,10 @@ import psutil
 
 from jepsen_style import generator
 from jepsen_style.checker.recovery import UNHEALED
-from jepsen_style.checker.struck import meets
+from jepsen_style.checker.struck import UNVERIFIED, meets
 from jepsen_style.cluster import Cluster, OwnCluster
 from jepsen_style.equipment_registry import AGENTS, equipment_for, missing
+from jepsen_style.managed import ManagedCa, ManagedCluster
 from jepsen_style.nemesis.base import Nemesis
 from jepsen_style.nemesis.combined import Strikes
 from jepsen_style.nemesis.registry import NEMESES, family_of
@@ -137,11 +138,9 @@ def own_cluster(options: Options, say: Say, logs: Path) -> Iterator[OwnCluster]:
     undo.note("folder", str(folder))
     try:
         workload = WORKLOADS[options.workload]
-        equipment = [
-            kind(folder / kind.need, undo)
-            for kind in equipment_for(needs(options.workload, options.nemeses))
-        ]
-        cluster = OwnCluster(
+        needed = needs(options.workload, options.nemeses)
+        equipment = [kind(folder / kind.need, undo) for kind in equipment_for(needed)]
+        cluster = (ManagedCluster if ManagedCa.need in needed else OwnCluster)(
             folder / "nodes",
             options.nodes,
             agents=options.agents,
@@ -289,6 +288,7 @@ class Runner:
                 "start": f": {words}",
                 "stop": " undone",
                 "missed": f" could not strike: {words}",
+                UNVERIFIED: f" failed verification: {words}",
             }[what]
             say(f"{self._time.seconds():6.1f} s  {step.nemesis}{told}")
 

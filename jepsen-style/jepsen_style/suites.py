@@ -61,6 +61,8 @@ _QUORUM = (
     "partition-deaf-leader",
 )
 
+LIFECYCLE = ("rotate-ca", "revoke", "address", "upgrade-downgrade")
+
 _SOAK = "kill,kill-agent,stop-agent,restart-rolling,pause,partition"
 
 SUITES: dict[str, tuple[Plan, ...]] = {
@@ -126,6 +128,11 @@ SUITES: dict[str, tuple[Plan, ...]] = {
         Plan("register", "membership", 180.0),
         Plan("register", "restart", 120.0),
         Plan("register", "combined", 300.0),
+        *(
+            Plan(workload, nemeses, 45.0)
+            for nemeses in LIFECYCLE
+            for workload in ("register", "survive")
+        ),
         Plan("counter", "kill-majority,pause-one,power-all", 120.0),
         Plan("counter", "partition-halves,partition-ring"),
         Plan("append", "kill-leader,restart-all,power-majority", 120.0),

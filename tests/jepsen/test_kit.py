@@ -10,20 +10,20 @@ import pytest
 from histories import event, history, read, write
 from hypothesis import given
 from hypothesis import strategies as st
-from jepsen_style import generator
+from jepsen_style import generator, release
 from jepsen_style.checker.logs import check_logs
-from jepsen_style.checker.struck import check_struck, meets
+from jepsen_style.checker.struck import UNVERIFIED, check_struck, meets
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.equipment import Equipment
 from jepsen_style.equipment_registry import EQUIPMENT, all_missing, equipment_for
 from jepsen_style.judge import judge
-from jepsen_style.nemesis.base import Nemesis
+from jepsen_style.nemesis.base import Nemesis, VerificationError
 from jepsen_style.nemesis.combined import Strikes
 from jepsen_style.nemesis.partition import GRUDGES
-from jepsen_style.nemesis.registry import NEMESES, expand, family_of
+from jepsen_style.nemesis.registry import NEMESES, conflict, expand, family_of
 from jepsen_style.runner import Options, Run, steps_of
 
-from nomadpy.chaos.history import FOREVER, Op, Recorder, read_history
+from nomadpy.chaos.history import FOREVER, NEMESIS, Op, Recorder, read_history
 from nomadpy.chaos.schedule import GRACE_S, Step, schedule
 from nomadpy.entropy import Entropy, SeededEntropy
 
@@ -147,12 +147,16 @@ class Fragile(Nemesis):
         self.done.append(f"{self._name} begins")
         if self._name == "fails-to-begin":
             raise RuntimeError("no such thing")
+        if self._name == "begins-without-effect":
+            raise VerificationError("the CA did not change")
         return "somebody"
 
     def end(self) -> None:
         self.done.append(f"{self._name} ends")
         if self._name == "fails-to-end":
             raise RuntimeError("it stays")
+        if self._name == "ends-without-effect":
+            raise VerificationError("the CA did not change")
 
 
 def _strike(*steps: Step) -> list[str]:
@@ -179,6 +183,41 @@ def test_every_fault_is_undone_whatever_happens_to_the_others() -> None:
     with pytest.raises(RuntimeError, match="it stays"):
         _strike(one, Step("fails-to-end", 2.0, 5.0, "1/b"))
     assert Fragile.done[2:] == ["fails-to-end ends", "one ends"]
+
+
+@pytest.mark.parametrize("name", ["begins-without-effect", "ends-without-effect"])
+def test_an_operation_without_effect_stops_the_schedule_and_invalidates_the_run(name) -> None:
+    Fragile.done.clear()
+    events = []
+
+    def tell(what, step, words, at):
+        events.append(
+            [Op(time=at, type="info", process=NEMESIS, f=what, key=step.nemesis, value=words)]
+        )
+
+    steps = [Step(name, 1.0, 2.0, "1/a"), Step("later", 3.0, 4.0, "1/b")]
+    Strikes(1, Fragile, itertools.count().__next__, tell).run(steps, lambda _: True)
+    assert Fragile.done == [f"{name} begins", f"{name} ends"]
+    assert UNVERIFIED in [op.f for (op,) in events]
+    result = check_struck(history(*events), [name], {})
+    assert (result.valid, result.summary) == (False, f"{name} failed verification")
+    assert "the CA did not change" in result.offending[0]
+
+
+def test_nemeses_with_incompatible_equipment_do_not_share_a_run() -> None:
+    for name, other in (
+        ("rotate-ca", "upgrade-downgrade"),
+        ("address-one", "packet-slow-all"),
+        ("membership-grow-shrink", "revoke-one"),
+    ):
+        assert conflict(name, [name, other]) == f"cannot share a run with {other}"
+        assert conflict(other, [name, other]) == ""
+    assert conflict("address-one", expand(["address", "revoke", "partition"])) == ""
+
+
+def test_the_previous_release_is_unavailable_without_git_history(monkeypatch, tmp_path) -> None:
+    monkeypatch.setattr(release, "CHECKOUT", tmp_path)
+    assert release.PreviousRelease.missing() == "needs commit 0b19932c in the git history"
 
 
 def test_a_run_that_is_over_undoes_what_has_begun() -> None:

@@ -212,6 +212,31 @@ def test_each_run_of_the_suite_ci_is_survived(kit: Kit, plan: suites.Plan) -> No
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("workload", ["register", "survive"])
+@pytest.mark.parametrize(
+    "nemeses",
+    [
+        "rotate-ca",
+        "revoke-leader,revoke-agent",
+        "address-leader,address-agent",
+        "upgrade-downgrade",
+    ],
+)
+def test_lifecycle_operations_keep_histories_linearizable_and_tasks_running(kit, workload, nemeses):
+    # The schedule has room for one fault of each kind, and the run lasts until they finish.
+    limit = "22" if "," in nemeses else "10"
+    faults = ("--workload", workload, "--nemesis", nemeses, "--time-limit", limit)
+    done = kit.run(*faults, "--rate", "40", timeout_s=900)
+    assert done.returncode == 0, done.stdout
+    verdicts = msgspec.json.decode((kit.store / "latest" / "results.json").read_bytes())
+    facts = {result["checker"]: result["facts"] for result in verdicts["results"]}
+    assert set(facts["faults"]["struck"]) == set(nemeses.split(","))
+    if workload == "survive":
+        assert facts["survive"]["on_down_nodes"] == 0
+    assert kit.left() == []
+
+
+@pytest.mark.long
 def test_a_suite_ends_with_a_table_of_verdicts(kit: Kit) -> None:
     done = kit.run("test-all", "--suite", "smoke", timeout_s=300)
     assert done.returncode == 0, done.stdout

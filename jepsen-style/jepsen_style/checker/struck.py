@@ -11,6 +11,8 @@ from nomadpy.chaos.history import NEMESIS, History
 ANY = ("any fault", "combined")
 """Requests that every fault meets."""
 
+UNVERIFIED = "unverified"
+"""The event for an operation that failed or had no effect. Its value is the reason."""
 
 TOO_SHORT = "the run was too short"
 
@@ -23,7 +25,7 @@ def meets(request: str, nemesis: str) -> bool:
 def check_struck(
     history: History, requested: Sequence[str], off: Mapping[str, str], too_short: str = TOO_SHORT
 ) -> Result:
-    """Unknown when a requested fault never struck.
+    """Return invalid if an operation failed verification, and unknown if a requested fault was never injected.
 
     off: faults that were switched off, with the reason. too_short: what is said of those that had no time.
     """
@@ -31,6 +33,15 @@ def check_struck(
     struck = collections.Counter(op.key for op in events if op.f == "start")
     missed = {op.key: str(op.value) for op in events if op.f == "missed"}
     facts = {"struck": dict(sorted(struck.items())), "off": dict(off)}
+    if failed := [op for op in events if op.f == UNVERIFIED]:
+        return Result(
+            checker="faults",
+            valid=False,
+            summary=f"{failed[0].key} failed verification",
+            offending=[f"{op.time / 1e9:.2f} s: {op.value}" for op in failed],
+            moments=[op.time for op in failed],
+            facts=facts,
+        )
     absent = [r for r in requested if not any(meets(r, nemesis) for nemesis in struck)]
     if absent:
         reasons = [

@@ -57,7 +57,12 @@ def check_survive(history: History) -> Result:
             ended += 1
         else:
             lasting += 1
-    facts: dict[str, Any] = {"ended": ended, "lasting": lasting, "looks": len(seen)}
+    facts: dict[str, Any] = {
+        "ended": ended,
+        "lasting": lasting,
+        "looks": len(seen),
+        "on_down_nodes": len(lost_by),
+    }
     if fault is not None:
         reason, offending, moments = fault
         return Result(

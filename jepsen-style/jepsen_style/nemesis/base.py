@@ -20,6 +20,10 @@ class NothingToStrikeError(Exception):
     """A fault found no target, such as a container when none runs. It did not strike."""
 
 
+class VerificationError(Exception):
+    """An operation failed or did not have its documented effect. This makes the run invalid."""
+
+
 class Nemesis(ABC):
     """One fault. `end` may be called though `begin` failed half way, and undoes whatever was done."""
 

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterator, Sequence
 
-from jepsen_style.nemesis.base import Nemesis, NothingToStrikeError
+from jepsen_style.checker.struck import UNVERIFIED
+from jepsen_style.nemesis.base import Nemesis, NothingToStrikeError, VerificationError
 from nomadpy.chaos.schedule import Step, chance
 
 COMBINED = "combined"
 
 Tell = Callable[[str, Step, str, int], None]
-"""Takes "start", "stop" or "missed", the step, in words what was done, and when, by the run's clock."""
+"""Records an event ("start", "stop", "missed" or UNVERIFIED) with its step, description and time."""
 
 
 class Strikes:
@@ -36,10 +38,15 @@ class Strikes:
             for moment, step, begins in _moments(steps):
                 if not wait(moment):
                     return
-                if begins:
-                    self._begin(step)
-                else:
-                    self._end(step)
+                try:
+                    if begins:
+                        self._begin(step)
+                    else:
+                        self._end(step)
+                except VerificationError as error:
+                    # The cluster is in an unknown state, so later faults would prove nothing.
+                    self._tell(UNVERIFIED, step, str(error), self._now_ns())
+                    return
         finally:
             self._end_all()
 
@@ -71,7 +78,9 @@ class Strikes:
         failures: list[Exception] = []
         for step, _ in reversed(list(self._active.values())):
             try:
-                self._end(step)
+                # The run is already invalid or interrupted.
+                with contextlib.suppress(VerificationError):
+                    self._end(step)
             except Exception as error:  # noqa: BLE001 - the others must be undone too; raised below
                 failures.append(error)
         if len(failures) == 1:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Literal
 
 import msgspec
 
@@ -20,12 +21,14 @@ from jepsen_style.nemesis.docker import (
     RemoveImage,
     StopDaemon,
 )
+from jepsen_style.nemesis.lifecycle import ChangeAddress, UpgradeDowngrade
 from jepsen_style.nemesis.membership import GrowShrink, RecoverPeers, Remove, Replace, Transfer
 from jepsen_style.nemesis.packet import PACKETS, WHERE, Packets
 from jepsen_style.nemesis.partition import GRUDGES, Partition
 from jepsen_style.nemesis.power import LyingDisks, PowerCut
 from jepsen_style.nemesis.process import Kill, Pause, RestartAll, RollingRestart
 from jepsen_style.nemesis.resource import LittleCpu, NoMemoryYet, NoThreads, OutOfMemory
+from jepsen_style.nemesis.trust import RevokeClient, RevokeServer, RotateCa
 
 Make = Callable[[OwnCluster, Note], Nemesis]
 
@@ -36,6 +39,7 @@ class Kind(msgspec.Struct, frozen=True):
     family: of two faults of one family, the second waits for the end of the first; "" is the name's first word. Whatever
     ends processes, or needs them to stay ended, is of the family "processes". alone: it must not overlap with others,
     for it needs a cluster that works, or together they may do what no server survives. refuted: a run with it must be found invalid.
+    excludes: equipment that it cannot share a run with.
     """
 
     make: Make
@@ -44,13 +48,17 @@ class Kind(msgspec.Struct, frozen=True):
     family: str = ""
     alone: bool = False
     refuted: bool = False
+    excludes: frozenset[str] = frozenset()
 
 
 AGENTS = frozenset({"agents"})
 DISK = frozenset({"disk"})
+MANAGED = frozenset({"managed-ca", "hosts"})
+RELEASE = frozenset({"release"})
 LEADER_ONE_MAJORITY: tuple[Target, ...] = ("leader", "one", "majority")
-LEADER_OR_ONE: tuple[Target, ...] = ("leader", "one")
+LEADER_OR_ONE: tuple[Literal["leader", "one"], ...] = ("leader", "one")
 EACH_OR_ALL: tuple[Target, ...] = ("leader", "one", "all")
+MOVABLE: tuple[Literal["leader", "one", "agent"], ...] = ("leader", "one", "agent")
 
 NEMESES: dict[str, Kind] = {
     **{
@@ -174,13 +182,51 @@ NEMESES: dict[str, Kind] = {
         partial(Remove, leader=True), "the leader is taken out", family="processes", alone=True
     ),
     "membership-grow-shrink": Kind(
-        GrowShrink, "two more servers join and are taken out", family="processes", alone=True
+        GrowShrink,
+        "two more servers join and are taken out",
+        family="processes",
+        alone=True,
+        excludes=frozenset({"managed-ca"}),
     ),
     "membership-transfer": Kind(Transfer, "leadership is handed on all the time", alone=True),
     "membership-recover": Kind(
         RecoverPeers,
         "the majority is lost for good, the rest goes on by peers.json",
         family="processes",
+        alone=True,
+    ),
+    "rotate-ca": Kind(RotateCa, "rotate the cluster's CA", MANAGED, alone=True, excludes=RELEASE),
+    **{
+        f"revoke-{t}": Kind(
+            partial(RevokeServer, target=t),
+            f"revoke a server, rotate the CA, and join a replacement: {t}",
+            MANAGED,
+            alone=True,
+            excludes=RELEASE,
+        )
+        for t in LEADER_OR_ONE
+    },
+    "revoke-agent": Kind(
+        RevokeClient,
+        "join a spare client and revoke it",
+        MANAGED | AGENTS,
+        alone=True,
+        excludes=RELEASE | {"wire"},
+    ),
+    **{
+        f"address-{t}": Kind(
+            partial(ChangeAddress, target=t),
+            f"change a host's IP address: {t}",
+            MANAGED | {"addresses"} | (AGENTS if t == "agent" else frozenset()),
+            alone=True,
+            excludes=RELEASE | {"wire"},
+        )
+        for t in MOVABLE
+    },
+    "upgrade-downgrade": Kind(
+        UpgradeDowngrade,
+        "rolling upgrade from the previous release, then a rolling downgrade",
+        MANAGED | RELEASE,
         alone=True,
     ),
     "kill-agent": Kind(
@@ -214,6 +260,12 @@ def family_of(name: str) -> str:
 def may_overlap(name: str) -> bool:
     """Whether a nemesis may be at work together with others."""
     return not NEMESES[name].alone
+
+
+def conflict(name: str, others: Sequence[str]) -> str:
+    """Return why a nemesis cannot share a run with the others, or "" if it can."""
+    found = [other for other in others if NEMESES[other].needs & NEMESES[name].excludes]
+    return f"cannot share a run with {found[0]}" if found else ""
 
 
 def expand(names: list[str], *, agents: bool = False) -> list[str]:

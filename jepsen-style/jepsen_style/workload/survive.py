@@ -10,6 +10,7 @@ import msgspec
 
 from jepsen_style.checker.survive import LAST, End, check_survive
 from jepsen_style.docker import PrivateDaemon
+from jepsen_style.network import MovableHosts
 from jepsen_style.workload.on_agents import PROXY_PORTS, TERMINAL, OnAgents
 from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.client import NodeClient, NotDoneError, OutcomeUnknownError
@@ -74,12 +75,14 @@ class Survive(OnAgents):
         if request.f == "end":
             return Outcome(type="ok", value=msgspec.to_builtins(self._end(client, request.key)))
         ticks, code = request.value["ticks"], request.value["code"]
+        # An address change replaces allocations that have ports, by design.
+        has_port = not ticks and MovableHosts.need not in self.cluster.equipment
         job = self.job(
             request.key,
             kind="batch" if ticks else "service",
             command=["/bin/sh", "-c", ENDING if ticks else ENDLESS],
             env={"TICKS": str(ticks), "CODE": str(code)},
-            proxy_port=0 if ticks else PROXY_PORTS + int(request.key[1:]),
+            proxy_port=PROXY_PORTS + int(request.key[1:]) if has_port else 0,
             Constraints=[self._turn(request.key)],
             **NEVER_AGAIN,
         )
