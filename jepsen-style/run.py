@@ -1,4 +1,4 @@
-"""The kit's front door: python jepsen-style/run.py --help."""
+"""Entry point of the fault injection kit: python jepsen-style/run.py --help."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Fault injection for clusters of nomadpy: clients, faults, recorded histories, and checkers that judge them."""
+"""Fault injection for nomadpy clusters: workloads, nemeses, recorded histories and checkers."""

@@ -1,4 +1,4 @@
-"""The options of the kit's command line, and the list of what can be asked for."""
+"""Command-line options and the output of --list."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from jepsen_style.workload.registry import WORKLOADS
 
 
 class Parser(argparse.ArgumentParser):
-    """Its own exit code for a wrong option would mean "unknown"."""
+    """Raises ValueError for usage errors, because argparse's exit code 2 would mean "unknown"."""
 
     def error(self, message: str) -> NoReturn:
         told = re.sub(r"^argument (\S+): must", r"\1 must", message)
@@ -25,40 +25,40 @@ class Parser(argparse.ArgumentParser):
 
 
 def _seconds(text: str) -> float:
-    """A finite number of seconds that is not negative."""
+    """Parse a duration in seconds."""
     return _number(text, "seconds")
 
 
 def _rate(text: str) -> float:
-    """The same of requests a second."""
-    return _number(text, "requests a second")
+    """Parse a rate in requests per second."""
+    return _number(text, "requests per second")
 
 
 def _number(text: str, unit: str) -> float:
     try:
         number = float(text)
     except ValueError:
-        raise argparse.ArgumentTypeError(f"must be {unit}, not {text!r}") from None
+        raise argparse.ArgumentTypeError(f"must be a number of {unit}, not {text!r}") from None
     if not 0 <= number < math.inf:
-        raise argparse.ArgumentTypeError(f"{text} is not a number from 0 on")
+        raise argparse.ArgumentTypeError(f"must be finite and not negative, got {text}")
     return number
 
 
 def _count(text: str) -> int:
-    """A whole number that is not negative."""
+    """Parse a non-negative integer."""
     try:
         number = int(text)
     except ValueError:
         raise argparse.ArgumentTypeError(f"must be a whole number, not {text!r}") from None
     if number < 0:
-        raise argparse.ArgumentTypeError(f"{text} is negative")
+        raise argparse.ArgumentTypeError(f"must not be negative, got {text}")
     return number
 
 
 def _some(text: str) -> int:
-    """A whole number of at least 1."""
+    """Parse a positive integer."""
     if _count(text) == 0:
-        raise argparse.ArgumentTypeError("at least 1 is needed")
+        raise argparse.ArgumentTypeError("must be at least 1")
     return int(text)
 
 
@@ -66,51 +66,71 @@ def run_parser() -> argparse.ArgumentParser:
     """The options of a run."""
     parser = Parser(
         prog="run.py",
-        description="Clients, faults, recorded histories, verdicts. Also: run.py test-all | analyze DIR | "
-        "serve | sim | heal",
-        epilog="Exit codes: 0 valid, 1 invalid, 2 unknown, 3 no verdict: the kit failed or was interrupted.",
+        description="Run a workload against a real cluster, inject faults, and check the recorded history. "
+        "Other commands: test-all, analyze DIR, serve, sim, heal.",
+        epilog="Exit codes: 0 valid, 1 invalid, 2 unknown, 3 no verdict because the kit failed or was interrupted.",
     )
     add = parser.add_argument
-    add("--list", action="store_true", help="workloads, nemeses and mutations")
+    add("--list", action="store_true", help="list the workloads, nemeses and mutations")
     add(
         "--workload",
-        help="one, or several with commas; without it register, or the one that shows the --mutation",
+        help="comma-separated workloads (default: register, or the one that detects --mutation)",
     )
     add(
         "--nemesis",
-        help="none, or several with commas; a fault without target is all of its; `combined` among them: they overlap",
+        help="comma-separated faults, or none; omit the target to use all targets; add `combined` to overlap faults",
     )
-    add("--time-limit", type=_seconds, metavar="S", help="seconds of work under faults")
+    add(
+        "--time-limit",
+        type=_seconds,
+        metavar="S",
+        help="how long to run the workload under faults (default: 30)",
+    )
     add(
         "--liveness",
         type=_seconds,
         default=10.0,
         metavar="S",
-        help="seconds of work after all faults",
+        help="how long to keep it running after the faults (default: 10)",
     )
-    add("--concurrency", type=_some, default=9, metavar="N", help="clients")
-    add("--rate", type=_rate, default=0.0, help="requests a second of all clients; 0: no limit")
-    add("--seed", type=int, default=1, help="decides requests and faults")
-    add("--nodes", type=_some, default=3, help="servers to start")
-    add("--agents", type=_count, default=0, help="agents to start; 2 when something needs them")
-    add("--reads", choices=("default", "stale"), default="default", help="stale must be refuted")
-    add("--mutation", choices=("", *MUTATIONS), default="", help="break the servers on purpose")
+    add("--concurrency", type=_some, default=9, metavar="N", help="number of workers (default: 9)")
+    add("--rate", type=_rate, default=0.0, help="total requests per second (default: 0, unlimited)")
+    add("--seed", type=int, default=1, help="random seed for requests and faults (default: 1)")
+    add("--nodes", type=_some, default=3, help="number of servers (default: 3)")
+    add(
+        "--agents",
+        type=_count,
+        default=0,
+        help="number of client nodes (default: 2 if the run needs any)",
+    )
+    add(
+        "--reads",
+        choices=("default", "stale"),
+        default="default",
+        help="read consistency; stale reads should make the run invalid",
+    )
+    add(
+        "--mutation",
+        choices=("", *MUTATIONS),
+        default="",
+        help="inject a deliberate bug to test the checkers",
+    )
     add(
         "--address",
         default="",
-        help="host:port,... or https://host:port,... of nodes that run already",
+        help="use an existing cluster: comma-separated [https://]HOST:PORT",
     )
-    add("--out", type=Path, default=Path("store"), help="where runs are kept")
+    add("--out", type=Path, default=Path("store"), help="results directory (default: store)")
     return parser
 
 
 def available() -> Iterator[str]:
-    """Lines that name all workloads, faults and mutations, and what is not possible here."""
+    """Yield the lines of --list, marking what is unavailable on this machine."""
     yield "workloads"
     for name, workload in WORKLOADS.items():
         yield f"  {name:22} {workload.about}{_off(workload.needs)}"
     yield "nemeses"
-    yield f"  {COMBINED:22} with others or alone: faults of different families overlap"
+    yield f"  {COMBINED:22} overlap the other requested faults, or all compatible faults if used alone"
     for name, kind in NEMESES.items():
         yield f"  {name:22} {kind.about}{_off(kind.needs)}"
     yield "mutations"
@@ -120,4 +140,4 @@ def available() -> Iterator[str]:
 
 def _off(needs: Iterable[str]) -> str:
     missing = all_missing(needs)
-    return f"   (not here: {missing})" if missing else ""
+    return f"   (unavailable: {missing})" if missing else ""

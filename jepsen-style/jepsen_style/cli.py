@@ -1,6 +1,6 @@
-"""The command line: run, run everything, judge again, show, simulate, heal.
+"""The kit's commands: run, test-all, analyze, serve, sim and heal.
 
-Exit codes: 0 valid, 1 invalid, 2 unknown, 3 no verdict: the kit failed or was interrupted.
+Exit codes: 0 valid, 1 invalid, 2 unknown, 3 no verdict because the kit failed or was interrupted.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         return _command(words)
     except KeyboardInterrupt:
-        _say("interrupted; everything that was started has been ended")
+        _say("interrupted; all processes were stopped and cleaned up")
         return FAILED
     except ValueError as error:
         sys.stderr.write(f"{error}\n")
@@ -85,7 +85,7 @@ _INTERRUPTS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def _interrupted(_signal: int, _frame: FrameType | None) -> None:
-    # Only once: a second one would stop the cleaning up.
+    # A second signal would interrupt the cleanup.
     for number in _INTERRUPTS:
         signal.signal(number, signal.SIG_IGN)
     raise KeyboardInterrupt
@@ -113,9 +113,9 @@ def _command(words: list[str]) -> int:
 
 
 def _check(chosen: argparse.Namespace, workload: str, mutation: str) -> None:
-    """Raise ValueError for what cannot be asked for, before any run begins."""
+    """Raise ValueError for invalid options before any run starts."""
     if workload not in WORKLOADS:
-        raise ValueError(f"there is no workload {workload!r}; see --list")
+        raise ValueError(f"unknown workload {workload!r}; see --list")
     check_mutation(mutation, given=bool(chosen.address))
 
 
@@ -124,12 +124,12 @@ def _heal(words: list[str]) -> int:
     healed = undo.heal(told=_say, remove_written=_remove_written)
     for entry in healed:
         _say(f"{entry.kind} {entry.name}")
-    _say(f"{len(healed)} things undone")
+    _say(f"cleaned up {len(healed)} resources")
     return VALID
 
 
 def _remove_written(name: str) -> bool:
-    """Remove what a killed run wrote into a cluster that is not the kit's; when that fails, say how to do it."""
+    """Remove a killed run's data from an external cluster, or print instructions if that fails."""
     workload, run_id, addresses = name.split(" ", 2)
     written = workload_of(workload, run_id)
     try:
@@ -139,7 +139,7 @@ def _remove_written(name: str) -> bool:
             f"variables and jobs named {written.prefix}... are still in the cluster at {addresses}: {error}"
         )
         _say(
-            "  set NOMAD_CACERT, NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY as for the run and call heal again, "
+            "  set NOMAD_CACERT, NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY as for the original run and rerun heal, "
             "or remove them with `nomadpy var purge` and `nomadpy job stop -purge`"
         )
         return False
@@ -153,12 +153,12 @@ def _analyze(words: list[str]) -> int:
 
 
 def _serve(words: list[str]) -> int:
-    parser = Parser(prog="run.py serve", description="The folder of runs, on loopback.")
-    parser.add_argument("--port", type=int, default=8080, help="0 for any")
-    parser.add_argument("--out", type=Path, default=Path("store"), help="where runs are kept")
+    parser = Parser(prog="run.py serve", description="Serve run results on the loopback interface.")
+    parser.add_argument("--port", type=int, default=8080, help="port to listen on, or 0 for any")
+    parser.add_argument("--out", type=Path, default=Path("store"), help="results directory")
     chosen = parser.parse_args(words)
     if not chosen.out.is_dir():
-        raise ValueError(f"there are no runs in {chosen.out}: it is no folder; see --out")
+        raise ValueError(f"no runs found: {chosen.out} is not a directory; see --out")
     report.write_index(chosen.out)
     with Store(chosen.out, chosen.port) as store:
         _say(store.address)
@@ -167,7 +167,7 @@ def _serve(words: list[str]) -> int:
 
 
 def _simulate(words: list[str]) -> int:
-    """Seeds of the simulated cluster; whatever options its simulator has are handed on."""
+    """Run the simulator, passing all options through."""
     command = [sys.executable, "-m", "nomadpy.simulator", *words]
     failing: list[str] = []
     environment = {**os.environ, "PYTHONHASHSEED": "0"}
@@ -198,7 +198,9 @@ def _gravity(code: int) -> int:
 
 def _test_all(words: list[str]) -> int:
     parser = run_parser()
-    parser.add_argument("--suite", choices=list(SUITES), default="ci", help="which list of runs")
+    parser.add_argument(
+        "--suite", choices=list(SUITES), default="ci", help="the suite to run (default: ci)"
+    )
     chosen = parser.parse_args(words)
     limit, concurrency = chosen.time_limit, chosen.concurrency
     reads, mutation, liveness = chosen.reads, chosen.mutation, chosen.liveness
@@ -216,29 +218,29 @@ def _test_all(words: list[str]) -> int:
             code, folder = run_one(chosen, plan.workload, plan.nemeses)
             outcomes.append(Outcome(plan, code, folder))
     finally:
-        # Also of a suite that was interrupted.
+        # Print the table even if the suite was interrupted.
         _say("")
         for line in table(outcomes):
             _say(line)
         if len(outcomes) < len(plans):
-            _say(f"{len(plans) - len(outcomes)} of {len(plans)} runs did not end")
+            _say(f"{len(plans) - len(outcomes)} of {len(plans)} runs did not finish")
     return max((o.code for o in outcomes), key=_gravity)
 
 
 class Done(NamedTuple):
-    """A run's exit code and folder."""
+    """A run's exit code and directory."""
 
     code: int
     folder: Path | None = None
 
 
 def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
-    """One run from the beginning to the report; a failure of the kit does not stop other runs."""
+    """Execute one run and write its report. A failure in the kit does not stop other runs."""
     missing = all_missing(WORKLOADS[workload].needs)
     if not missing and chosen.address and WORKLOADS[workload].needs:
-        missing = "the nodes are not this kit's"
+        missing = "not supported with --address"
     if missing:
-        _say(f"off here ({missing}): {workload}")
+        _say(f"unavailable ({missing}): {workload}")
         return Done(UNKNOWN)
     named = [n for n in nemesis.split(",") if n != COMBINED]
     combined = COMBINED in nemesis.split(",")
@@ -248,7 +250,7 @@ def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
     every = expand(named, agents=agents)
     off = _impossible(every, given=bool(chosen.address), combined=combined)
     for reason in sorted(set(off.values())):
-        _say(f"off here ({reason}): {', '.join(n for n in off if off[n] == reason)}")
+        _say(f"unavailable ({reason}): {', '.join(n for n in off if off[n] == reason)}")
     nemeses = [n for n in every if n not in off]
     managed = [n for n in nemeses if ManagedCa.need in NEMESES[n].needs]
     if chosen.mutation and managed:
@@ -281,7 +283,7 @@ def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
     if (enough := enough_s(options)) > options.time_limit_s:
         _say(
             f"--time-limit {options.time_limit_s:g} is too short for all requested faults, so the run cannot be valid; "
-            f"--time-limit {enough} is enough"
+            f"use --time-limit {enough} or more"
         )
     try:
         if given is not None:
@@ -294,7 +296,7 @@ def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
     except KeyboardInterrupt:
         if (folder / "history.jsonl").exists():
             _say(
-                f"the history was kept; to judge it: ./run jepsen analyze {shlex.quote(str(folder))}"
+                f"the history was saved; to check it, run: ./run jepsen analyze {shlex.quote(str(folder))}"
             )
         raise
     except (OSError, RuntimeError, ExceptionGroup):
@@ -309,12 +311,12 @@ def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
 
 
 def _impossible(nemeses: list[str], *, given: bool, combined: bool) -> dict[str, str]:
-    """What cannot strike in this run, with the reason."""
+    """Return the faults that are unavailable in this run, with the reason."""
     reasons: dict[str, str] = {}
     for nemesis in nemeses:
-        reason = "the nodes are not this kit's" if given else all_missing(NEMESES[nemesis].needs)
+        reason = "not supported with --address" if given else all_missing(NEMESES[nemesis].needs)
         if not reason and combined and not may_overlap(nemesis):
-            reason = "it strikes only alone"
+            reason = "cannot overlap with other faults"
         if reason:
             reasons[nemesis] = reason
     possible = [nemesis for nemesis in nemeses if nemesis not in reasons]
@@ -339,9 +341,9 @@ def _command_of(chosen: argparse.Namespace, workload: str, nemesis: str) -> str:
 
 
 def _given(text: str) -> GivenCluster:
-    """host:port of every node; TLS by the environment, as the command line has it, unless it says http://.
+    """Parse --address. TLS settings come from the environment unless it starts with http://.
 
-    Raises ValueError when one of them is no address or does not answer.
+    Raises ValueError if an address is invalid or unreachable.
     """
     plain = text.startswith("http://")
     addresses = [a.removeprefix("http://").removeprefix("https://") for a in text.split(",")]
@@ -361,7 +363,7 @@ def _run_on(
     run_id: str,
     notes: undo.UndoList | None = None,
 ) -> None:
-    """notes: of what is written into a cluster that goes on, which is removed at the end."""
+    """`notes` tracks the data written to an external cluster, which is removed at the end."""
     run = Run(
         options=options,
         nodes=cluster.names,
@@ -375,12 +377,12 @@ def _run_on(
         runner.run(_say)
     finally:
         if notes is not None:
-            _say("removing what this run wrote")
+            _say("removing this run's data")
             try:
                 runner.clean()
                 notes.forget()
             except TimeoutError as error:
-                _say(f"not all could be removed: {error}; `./run jepsen heal` tries again")
+                _say(f"cleanup is incomplete: {error}; run `./run jepsen heal` to retry")
 
 
 def _commit() -> str:
@@ -410,7 +412,7 @@ def _say(line: str) -> None:
         sys.stdout.write(f"{line}\n")
         sys.stdout.flush()
     except BrokenPipeError:
-        # Whoever read has gone, as `head` does. The run goes on: what it finds is in its folder.
+        # The reader exited, as `head` does. The run continues and saves its results.
         nowhere = os.open(os.devnull, os.O_WRONLY)
         os.dup2(nowhere, sys.stdout.fileno())
         os.close(nowhere)

@@ -1,4 +1,4 @@
-"""The cluster under test: servers and agents that this kit starts with certificates of its own, or nodes whose addresses it is given."""
+"""The cluster under test: either nodes that the kit starts, or existing nodes given by address."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from nomadpy.pki.ca import write_ca, write_certificate
 
 
 class Cluster(Protocol):
-    """What clients and reports need."""
+    """The interface that workers and reports use."""
 
     @property
     def names(self) -> list[str]:
@@ -66,7 +66,7 @@ def _rpc_of(agent: Any) -> str:
 
 
 class GivenCluster:
-    """Nodes that somebody else runs: workloads, but no faults."""
+    """An existing cluster. It supports workloads, but not faults."""
 
     def __init__(self, addresses: Sequence[str], tls: ssl.SSLContext | None) -> None:
         """addresses: host:port of their APIs."""
@@ -94,7 +94,7 @@ class GivenCluster:
                     self._names_by_rpc[rpc] = name
             except (NotDoneError, OutcomeUnknownError) as error:
                 raise ValueError(
-                    f"--address: {address} does not answer: {error}{self._advice(str(error))}"
+                    f"--address: cannot reach {address}: {error}{self._advice(str(error))}"
                 ) from error
             finally:
                 client.close()
@@ -102,13 +102,15 @@ class GivenCluster:
     def _advice(self, error: str) -> str:
         """What to set when a connection is refused for its certificates."""
         if "self-signed" in error or "issuer certificate" in error:
-            return "; set NOMAD_CACERT to the file of the CA that signed the node's certificate"
+            return "; set NOMAD_CACERT to the CA certificate that signed the node's certificate"
         if "RemoteDisconnected" in error or "CERTIFICATE_REQUIRED" in error:
             if self._tls is None:
-                return "; does it want https://?"
-            return "; it may want a certificate: set NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY"
+                return "; try https://"
+            return (
+                "; it may require a client certificate: set NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY"
+            )
         if "WRONG_VERSION_NUMBER" in error:
-            return "; without TLS, write http:// before the address"
+            return "; if it does not use TLS, prefix the address with http://"
         return ""
 
     def leader_seen_by(self, name: str) -> str:
@@ -119,7 +121,10 @@ class GivenCluster:
 
 
 class HostDaemon(Daemon):
-    """A daemon that may live in a host of its own. address, data, extra: equipment may change them before the start."""
+    """A node's process, optionally in its own network namespace.
+
+    Equipment may change `address`, `data` and `extra` before the first start.
+    """
 
     def __init__(self, name: str, role: str, folder: Path, http: int, rpc: int) -> None:
         super().__init__(name, role, folder, http, rpc)
@@ -163,9 +168,10 @@ class HostDaemon(Daemon):
 
 
 class OwnCluster(LocalCluster):
-    """Servers, and agents where there are any, of this kit's own, each a process, with the equipment it is given.
+    """Servers and client nodes that the kit runs as child processes.
 
-    names: the servers; agent_names: the agents; all_names: both. Whatever takes a name takes either's.
+    `names` lists the servers, `agent_names` the client nodes, and `all_names` both. Methods accept any of these
+    names.
     """
 
     def __init__(
@@ -355,7 +361,7 @@ class OwnCluster(LocalCluster):
     def node_id(self, name: str) -> str:
         """An agent's node id, from any server that knows it. Raises TimeoutError when none does."""
         if name not in self._node_ids:
-            until(lambda: self._learn_node_ids(name), seconds=30, what=f"{name}'s registration")
+            until(lambda: self._learn_node_ids(name), seconds=30, what=f"{name} to register")
         return self._node_ids[name]
 
     def _learn_node_ids(self, name: str) -> bool:
@@ -389,7 +395,7 @@ class OwnCluster(LocalCluster):
         return max(votes, key=lambda n: votes[n]) if votes else None
 
     def await_leader(self, *, seconds: float = 40.0) -> str:
-        """Wait until one leads. Raises RuntimeError when a node ended by itself, TimeoutError."""
+        """Wait for a leader. Raises RuntimeError if a node exited unexpectedly, or TimeoutError."""
 
         def look() -> str | None:
             for host in self.hosts.values():
@@ -405,11 +411,11 @@ class OwnCluster(LocalCluster):
             until(
                 lambda n=name: self.leader_seen_by(n) not in ("", "?"),  # type: ignore[misc]
                 seconds=seconds,
-                what=f"{name}'s answer",
+                what=f"{name} to report a leader",
             )
 
     def await_agents(self, *, seconds: float = 40.0) -> None:
-        """Wait until every agent is ready. Raises RuntimeError when one ended by itself, TimeoutError."""
+        """Wait until all client nodes are ready. Raises RuntimeError if one exited unexpectedly, or TimeoutError."""
 
         def look() -> bool:
             for host in self.hosts.values():
@@ -418,7 +424,7 @@ class OwnCluster(LocalCluster):
             return ready.issuperset(self.agent_names)
 
         if self.agent_names:
-            until(look, seconds=seconds, what="ready agents")
+            until(look, seconds=seconds, what="all client nodes to be ready")
 
     def heal(self) -> list[str]:
         """Undo every fault; return the nodes that had to be started."""
@@ -432,7 +438,7 @@ class OwnCluster(LocalCluster):
         """End every node, agents first, then take the equipment away."""
         try:
             for name in self.all_names:
-                # A paused one cannot end by itself.
+                # A paused process cannot handle SIGTERM.
                 self.resume(name)
             super().stop()
         finally:

@@ -1,7 +1,7 @@
-"""A Docker daemon of the kit's own, for the agents of a cluster, and what can be done behind their backs.
+"""A private Docker daemon for the cluster's client nodes, and operations that disrupt it.
 
-Its containerd is the kit's own too: one that the Docker daemon starts for itself would be in the way when it is killed and started again.
-Its containers have no network and no firewall rules, so that the machine's own are not touched.
+The kit also runs containerd, because one that dockerd manages interferes with killing and restarting dockerd.
+Containers have no network or firewall rules, so the host's are unaffected.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ disabled_plugins = ["io.containerd.grpc.v1.cri"]
 
 
 class PrivateDaemon(Equipment):
-    """One daemon for all agents, with an image made of the machine's busybox."""
+    """One daemon shared by all client nodes, with an image built from the host's busybox."""
 
     need: ClassVar[str] = "docker"
-    about: ClassVar[str] = "a Docker daemon of the kit's own"
+    about: ClassVar[str] = "a private Docker daemon"
 
     def __init__(self, folder: Path, undo: UndoList) -> None:
         super().__init__(folder, undo)
@@ -136,7 +136,7 @@ class PrivateDaemon(Equipment):
         )
         if started.poll() is not None:
             lines = (self.folder / "dockerd.log").read_text(errors="replace").strip().splitlines()
-            raise RuntimeError(f"dockerd does not start: {lines[-1][:300] if lines else ''}")
+            raise RuntimeError(f"dockerd failed to start: {lines[-1][:300] if lines else ''}")
 
     def _run(
         self, program: str, *arguments: str, within: tuple[str, ...] = ()

@@ -1,7 +1,7 @@
-"""What a run needs besides processes: hosts of their own, a faulty disk, a clock that jumps. Each kind can say why it cannot be had.
+"""The base class for resources that faults require, such as network namespaces, faulty disks and skewed clocks.
 
-A nemesis or a workload names its needs; the cluster brings the equipment up before any node is configured, asks it for
-what a node's process needs, and takes it down at the end. The list of all is equipment_registry.py.
+Nemeses and workloads declare what they need. The cluster sets up that equipment before it configures any node, and
+tears it down at the end. equipment_registry.py lists every kind.
 """
 
 from __future__ import annotations
@@ -17,11 +17,12 @@ if TYPE_CHECKING:
 
 
 class Equipment(ABC):
-    """One kind. In order: up, then for every node configure, data_dir; for every start of its process before_start,
-    environment, inside, after_start; after_stop whenever the process has ended; heal as often as one likes; down.
+    """One kind of equipment. Subclasses must implement `missing` and `up`.
 
-    Only `missing` and `up` must be written. `down` and `heal` may be called though `up` failed half way. What would
-    outlive a killed kit is noted in `undo` before it is made.
+    The cluster calls `up`, then `configure` and `data_dir` for each node. Each process start calls `before_start`,
+    `environment`, `inside` and `after_start`, and each exit calls `after_stop`. `heal` can be called at any time, and
+    `down` comes last. Both must work after a partial `up`. Record anything that could outlive the kit in `undo`
+    before creating it.
     """
 
     need: ClassVar[str]

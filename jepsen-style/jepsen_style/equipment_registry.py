@@ -1,4 +1,4 @@
-"""All equipment by the need it serves, and what of it cannot be had here."""
+"""All equipment by name, and whether this machine supports it."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ EQUIPMENT: dict[str, type[Equipment]] = {
     )
 }
 
-# Needs that are no equipment: the cluster itself has agents, and who may do it is no thing.
+# Requirements that have no Equipment class.
 AGENTS = "agents"
 ROOT = "root"
 
@@ -46,7 +46,7 @@ def missing(need: str) -> str:
     if need == ROOT:
         return "" if os.geteuid() == 0 else "needs root"
     if need not in EQUIPMENT:
-        return f"there is no equipment {need!r}"
+        return f"unknown equipment {need!r}"
     return EQUIPMENT[need].missing()
 
 

@@ -1,4 +1,4 @@
-"""Measure what a daemon holds of its machine."""
+"""Measure an agent's resource usage."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import psutil
 
 
 def footprint(pid: int, data_dir: Path) -> dict[str, float]:
-    """The figures of checker/growth.py. Raises psutil.Error when the process has ended."""
+    """Return the metrics for checker/growth.py. Raises psutil.Error if the process has exited."""
     process = psutil.Process(pid)
     sizes = _sizes(data_dir)
     log = sum(size for path, size in sizes.items() if path.match("log/segment-*.log"))
@@ -29,7 +29,7 @@ def _sizes(folder: Path) -> dict[Path, int]:
     for parent, folders, files in os.walk(folder):
         for name in (*folders, *files):
             path = Path(parent, name)
-            # The daemon deletes files meanwhile.
+            # The agent may delete files during the scan.
             with contextlib.suppress(OSError):
                 sizes[path] = path.lstat().st_size
     return sizes

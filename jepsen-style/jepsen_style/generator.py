@@ -1,6 +1,7 @@
-"""What is done when, decided by the seed alone: the phases of a run, faults that overlap.
+"""The phases of a run and the schedule of overlapping faults. Pure.
 
-Pure: the same seed gives the same requests and the same faults. Who leads when a fault strikes is not in the seed. Faults one after another are in nomadpy/chaos/schedule.py.
+The same seed produces the same requests and faults, but it does not determine which server is the leader. Sequential
+schedules are in nomadpy/chaos/schedule.py.
 """
 
 from __future__ import annotations
@@ -29,8 +30,11 @@ CALM_EVERY = 4
 
 
 class Phase(msgspec.Struct, frozen=True):
-    """safety: clients work while faults strike. heal: every fault is undone. liveness: all nodes must answer again.
-    final: the state is read once at every node."""
+    """One phase of a run.
+
+    safety: the workload runs under faults. heal: all faults are reverted. liveness: every node must respond again.
+    final: the state is read once from every node.
+    """
 
     name: PhaseName
     seconds: float

@@ -1,6 +1,6 @@
-"""What agents make on their host beside processes and directories: control groups, namespaces, interfaces, rules, mounts.
+"""Find the cgroups, namespaces, interfaces, firewall rules and mounts that client nodes create.
 
-Found without asking the agents. Each entry is a text that an operator can search for.
+They are read from the host, not from the agents. Each entry is a string that an operator can search for.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _ONE_ADDRESS = re.compile(r" (\d+\.){3}\d+/32 | [0-9a-f:]+/128 ")
 
 
 class HostObjects(msgspec.Struct, frozen=True, kw_only=True):
-    """What is there of some allocations, by kind."""
+    """The host objects of a set of allocations, by kind."""
 
     groups: list[str] = []
     namespaces: list[str] = []

@@ -1,4 +1,4 @@
-"""A run's folder judged: verdicts, results.json and the report, from nothing but the files."""
+"""Produce verdicts, results.json and the report from the files in a run directory."""
 
 from __future__ import annotations
 
@@ -48,14 +48,14 @@ def _not_found(mutation: str) -> Result:
     return Result(
         checker="mutation",
         valid=None,
-        summary=f"the nodes were broken by {mutation}, and no checker found it; --workload {proof.workload} "
-        f"with --nemesis {proof.nemeses} does",
+        summary=f"no checker detected the mutation {mutation}; try --workload {proof.workload} "
+        f"--nemesis {proof.nemeses}",
     )
 
 
 def _too_short(run: Run) -> str:
     enough = enough_s(run.options)
-    return f"{TOO_SHORT}; {enough} s are enough" if enough > run.options.time_limit_s else TOO_SHORT
+    return f"{TOO_SHORT}; it needs {enough} s" if enough > run.options.time_limit_s else TOO_SHORT
 
 
 def _requested(run: Run) -> list[str]:
@@ -69,18 +69,18 @@ def _requested(run: Run) -> list[str]:
 def analyze(folder: Path, say: Say) -> list[Result]:
     """Judge a run's folder; write results.json and report.html into it and nothing elsewhere; say the verdicts.
 
-    Raises ValueError when the folder does not hold a run.
+    Raises ValueError if the directory does not contain a run.
     """
     for name in ("run.json", "history.jsonl"):
         if not (folder / name).is_file():
             raise ValueError(
-                f"{folder} is not a run's folder: it has no {name}; runs are in store/WORKLOAD/TIME"
+                f"{folder} is not a run directory: {name} is missing; runs are stored in store/WORKLOAD/TIME"
             )
     folder = folder.resolve()
     try:
         run = msgspec.json.decode((folder / "run.json").read_bytes(), type=Run)
     except msgspec.MsgspecError as cause:
-        raise ValueError(f"{folder / 'run.json'} does not describe a run: {cause}") from cause
+        raise ValueError(f"{folder / 'run.json'} is not a valid run file: {cause}") from cause
     history = read_history(folder / "history.jsonl")
     logs = {f.stem: f.read_text(encoding="utf-8") for f in sorted(folder.glob("*.log"))}
     results = judge(run, history, logs)

@@ -1,6 +1,6 @@
-"""Start a node that is broken on purpose: python -m jepsen_style.launch MUTATION CONFIG-FILE
+"""Start a deliberately broken node: python -m jepsen_style.launch MUTATION CONFIG-FILE
 
-The node is built by the product's own code. This module changes a part of it before it runs.
+The product's own code builds the node, and this module patches it before it runs.
 """
 
 from __future__ import annotations

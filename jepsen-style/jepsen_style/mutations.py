@@ -1,8 +1,7 @@
-"""Deliberate faults of a node, which prove that the checkers find such faults.
+"""Deliberate bugs that prove the checkers can detect them.
 
-Input:   the parts of a node that is built and does not run yet (see launch.py).
-Output:  the same parts, one of them broken.
-Only a node whose CA was made by this kit can be broken: nobody relies on such a node.
+Each one patches a node after it is built and before it runs (see launch.py). As a safeguard, only nodes that use the
+kit's own CA can be patched.
 """
 
 from __future__ import annotations
@@ -39,28 +38,28 @@ from nomadpy.server.server import Server
 KIT_CA = "nomadpy fault-injection kit CA"
 
 SERVER_MUTATIONS = {
-    "stale-reads": "answer every read from what is here, without asking the leader",
-    "drop-acknowledged-write": "acknowledge every 40th write of a variable without making it",
-    "ignore-check-and-set": "write variables whatever index was demanded",
-    "double-lock": "give the lock of a variable to who asks, though another holds it",
-    "no-fence": "write variables whatever lock is shown",
-    "lose-job": "forget every 10th job a moment after it was acknowledged",
-    "lost-wake": "let every 4th blocking query sleep through the change that it waits for",
-    "index-goes-back": "answer every 10th blocking query with an index that is too small",
+    "stale-reads": "serve every read from local state without contacting the leader",
+    "drop-acknowledged-write": "acknowledge every 40th variable write without applying it",
+    "ignore-check-and-set": "ignore the check-and-set index on variable writes",
+    "double-lock": "grant a variable lock that is already held",
+    "no-fence": "ignore the lock ID on variable writes",
+    "lose-job": "drop every 10th job shortly after acknowledging it",
+    "lost-wake": "make every 4th blocking query miss its change",
+    "index-goes-back": "return an outdated index for every 10th blocking query",
     "place-twice": "place every allocation on a second node as well",
     "overcommit": "put every allocation on the first node, whether it fits or not",
-    "skip-fsync": "make nothing durable before it is acknowledged; a power cut shows it",
-    "bless-deployment": "call every failed deployment successful",
+    "skip-fsync": "acknowledge writes without fsync; a power failure exposes it",
+    "bless-deployment": "report every failed deployment as successful",
 }
 AGENT_MUTATIONS = {
-    "forget-task": "find no task again after a restart of the agent",
-    "leak-process": "leave a process behind with every task",
-    "leak-dir": "leave the directories of allocations behind",
-    "leak-group": "leave a control group behind with every allocation",
-    "leak-namespace": "leave a network namespace behind with every allocation",
-    "leak-interface": "leave an interface behind with every allocation",
-    "leak-rule": "leave a rule of the firewall behind with every allocation",
-    "leak-mount": "leave a mount behind with every allocation",
+    "forget-task": "fail to recover tasks after an agent restart",
+    "leak-process": "leak a process for every task",
+    "leak-dir": "leak allocation directories",
+    "leak-group": "leak a cgroup for every allocation",
+    "leak-namespace": "leak a network namespace for every allocation",
+    "leak-interface": "leak an interface for every allocation",
+    "leak-rule": "leak a firewall rule for every allocation",
+    "leak-mount": "leak a mount for every allocation",
     "print-secret": "log the environment of every task",
 }
 MUTATIONS = SERVER_MUTATIONS | AGENT_MUTATIONS
@@ -78,10 +77,10 @@ log = logs.get(__name__)
 def check(name: str, ca_pem: str) -> None:
     """Raise ConfigError when there is no such fault, or when `ca_pem` is not the CA of this kit alone."""
     if name not in MUTATIONS:
-        raise ConfigError(f"there is no mutation {name!r}, only {', '.join(MUTATIONS)}")
+        raise ConfigError(f"unknown mutation {name!r}; choose from: {', '.join(MUTATIONS)}")
     if not _is_kits(ca_pem):
         raise ConfigError(
-            f"the mutation {name} breaks a node on purpose, and the CA of this node is not the fault-injection kit's"
+            f"the mutation {name} deliberately breaks a node, so it requires the fault-injection kit's CA, which this node does not use"
         )
 
 
@@ -289,7 +288,7 @@ def _bless(_: Server, propose: Propose) -> Propose:
 
 
 async def _find_nothing(handle: TaskHandle, _: TaskConfig) -> None:
-    raise TaskNotFoundError(f"task {handle.task_id} is forgotten on purpose")
+    raise TaskNotFoundError(f"task {handle.task_id} was deliberately not recovered")
 
 
 async def _keep(_self: HostDirectories, _alloc_id: str) -> None:

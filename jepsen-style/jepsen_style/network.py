@@ -1,7 +1,7 @@
-"""A host for every node: network namespaces on one switch, and packet filters that cut it apart. Needs root.
+"""A network namespace for each node, connected by a bridge and partitioned with iptables. Requires root.
 
-The switch has a namespace of its own, so that neither the machine's firewall nor Docker's rules reach it. The kit itself
-is joined to it by a link of its own and can always reach every node.
+The bridge has its own namespace, so the host's firewall and Docker's rules do not affect it. The kit has a separate
+link to the bridge and can always reach every node.
 """
 
 from __future__ import annotations
@@ -41,12 +41,11 @@ def free_subnet(prefix: str) -> str:
         subnet = f"{prefix}.{(os.getpid() + step) % 250}"
         if subnet not in used:
             return subnet
-    raise RuntimeError(f"every subnet of {prefix}.0.0/16 is in use: try ./run jepsen heal")
+    raise RuntimeError(f"every subnet of {prefix}.0.0/16 is in use; run ./run jepsen heal")
 
 
 class Network(Equipment):
-    """Hosts with addresses, and links between them that can be cut. Whatever kind it is, the cluster has it as
-    `cluster.network`."""
+    """Hosts connected by links that can be cut. Available as `cluster.network`."""
 
     @abstractmethod
     def address(self, name: str) -> str:

@@ -1,4 +1,4 @@
-"""The first lines of a report: what was promised, what was kept, and how many requests failed during which fault."""
+"""The top of a report: which guarantees held, and how many requests failed during each fault."""
 
 from __future__ import annotations
 
@@ -9,31 +9,31 @@ from jepsen_style.checker.perf import Failures
 from nomadpy.chaos.checker.result import Result
 
 PROMISES = {
-    "register": "Reads and check-and-set writes are linearizable, key by key",
-    "monotonic": "Reads at one node never go back to an older version",
-    "counter": "Acknowledged additions count once",
-    "append": "Acknowledged elements are neither lost, nor doubled, nor out of order",
+    "register": "Reads and check-and-set writes are linearizable per key",
+    "monotonic": "Reads from one node never return an older version",
+    "counter": "Each acknowledged increment counts exactly once",
+    "append": "Acknowledged elements are never lost, duplicated or reordered",
     "set": "Acknowledged jobs are not lost, and purged ones do not come back",
     "lock": "A lock has one holder at a time, and no former holder can write",
-    "blocking": "Blocking queries miss no change, and never go back",
-    "placement": "Every wanted task runs once, and no other",
-    "capacity": "No node promises more than it has, and no port twice",
-    "survive": "Tasks outlive their agent, with exit codes and logs",
-    "deploy": "Every deployment ends, in time and as it deserves",
-    "leaks": "Nothing is left when all jobs are purged",
-    "job-writes": "No acknowledged change of a job is lost",
-    "converged": "After the faults every job has the tasks that it asks for",
-    "rows": "Collection leaves no row of a purged job",
-    "trend": "Daemons do not grow under steady work",
-    "stalls": "No work holds an event loop for half a second",
-    "faults": "The requested faults struck",
+    "blocking": "Blocking queries never miss a change or return an older index",
+    "placement": "Exactly the desired tasks run, once each",
+    "capacity": "No node is overcommitted, and no port is assigned twice",
+    "survive": "Tasks keep their processes, exit codes and logs",
+    "deploy": "Every deployment finishes on time with the correct status",
+    "leaks": "No resources remain after all jobs are purged",
+    "job-writes": "No acknowledged job update is lost",
+    "converged": "Every job reaches its desired state after the faults",
+    "rows": "Garbage collection removes every row of a purged job",
+    "trend": "Agents do not grow under steady load",
+    "stalls": "Nothing blocks an event loop for 500 ms",
+    "faults": "The requested faults took effect",
     "liveness": "Every server accepts writes after the faults",
-    "recovery": "The cluster comes back after the faults",
-    "perf": "Requests are answered",
-    "logs": "No log shows a broken program or a secret",
-    "mutation": "The deliberate fault was found",
+    "recovery": "The cluster recovers after the faults",
+    "perf": "Requests succeed",
+    "logs": "Logs contain no internal errors or secrets",
+    "mutation": "The deliberate bug was detected",
 }
-WORDS = {True: "kept", False: "BROKEN", None: "not known"}
+WORDS = {True: "passed", False: "FAILED", None: "inconclusive"}
 CLASSES = {True: "valid", False: "invalid", None: "unknown"}
 
 
@@ -41,11 +41,11 @@ def sentence(results: Sequence[Result], failures: Sequence[Failures]) -> str:
     """The whole run in one or two sentences."""
     broken = [_promise(r) for r in results if r.valid is False]
     open_ones = [_promise(r) for r in results if r.valid is None]
-    parts = [f"{sum(r.valid is True for r in results)} of {len(results)} promises were kept."]
+    parts = [f"{sum(r.valid is True for r in results)} of {len(results)} checks passed."]
     if broken:
-        parts.append(f"Broken: {'; '.join(broken)}.")
+        parts.append(f"Violated: {'; '.join(broken)}.")
     if open_ones:
-        parts.append(f"Not known: {'; '.join(open_ones)}.")
+        parts.append(f"Inconclusive: {'; '.join(open_ones)}.")
     parts.append(f"Failed requests: {_by_fault((row.fault, row.failed) for row in failures)}.")
     parts.append(f"Unknown outcome: {_by_fault((row.fault, row.unknown) for row in failures)}.")
     return " ".join(parts)
@@ -58,7 +58,7 @@ def _by_fault(counts: Iterable[tuple[str, int]]) -> str:
 
 def promises(results: Sequence[Result], picture: Callable[[Result], str]) -> str:
     """A table of all promises, with what shows that one was broken. picture: of the operations that a verdict names."""
-    rows = ["<h2>What was promised, and what was kept</h2><table>"]
+    rows = ["<h2>Checks</h2><table>"]
     # What is broken comes first, then what is not known.
     for result in sorted(results, key=lambda r: (r.valid is not False, r.valid is not None)):
         rows.append(
@@ -77,9 +77,9 @@ def failed_requests(failures: Sequence[Failures]) -> str:
     """A table of the requests that each kind of fault met."""
     rows = [
         "<h2>Failed requests, by fault</h2>",
-        "<p>Failed: surely not done, as without a connection. Unknown: it may have happened. Conflicts that a request "
-        "provides for, such as a check-and-set at another version, are not failures. A fault lasts until the servers that it "
-        "silenced answer again. A request that met several faults counts for each.</p>",
+        "<p>A failed request had no effect, and an unknown one may have taken effect. Expected conflicts, such as a "
+        "check-and-set mismatch, are not failures. A fault lasts until the affected servers respond again. A request that "
+        "overlaps several faults counts toward each.</p>",
         "<table><tr><th>during<th class=n>requests<th class=n>failed<th class=n>unknown</tr>",
     ]
     rows += [

@@ -1,6 +1,6 @@
-"""What only a run on a cluster has in pictures: who led, what clients did and nodes took, the moments of an offence.
+"""Charts specific to cluster runs: leadership, operations, resource usage and violations.
 
-Those of any run are in nomadpy/chaos/pictures.py.
+Shared charts are in nomadpy/chaos/pictures.py.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from nomadpy.chaos.pictures import (
 )
 
 MOST_NEAR = 400
-"""Operations beside those that a verdict depends on."""
+"""How many operations to show in addition to those that a verdict depends on."""
 
 _GAINED = re.compile(r"^(\S+Z) .*leadership gained: .*\bterm=(\d+)")
 _LOST = re.compile(r"^(\S+Z) .*leadership lost: .*\bterm=(\d+)")
@@ -49,7 +49,14 @@ def leader_lanes(
     shapes = [label(17, "term")]
     for start, end, node, term in _terms(logs, began_ns, axis.end_ns):
         shapes.append(
-            axis.bar(start, end, 6, 14, colours.get(node, "nobody"), f"term {term}: {node} led")
+            axis.bar(
+                start,
+                end,
+                6,
+                14,
+                colours.get(node, "nobody"),
+                f"term {term}: {node} was the leader",
+            )
         )
         if axis.x(end) - axis.x(start) > CHARACTER * (len(term) + 1):
             shapes.append(f"<text x={axis.x(start) + 3:.1f} y=17 class=on>{escape(term)}</text>")
@@ -60,11 +67,11 @@ def leader_lanes(
         ends = [*(op.time for op in said[1:]), axis.end_ns]
         for op, end in zip(said, ends, strict=False):
             who = str(op.value)
-            words = {"": "no leader", "?": "no answer"}.get(who, f"{who} leads")
+            words = {"": "no leader", "?": "no response"}.get(who, f"{who} leads")
             kind = colours.get(who, "silent" if who == "?" else "nobody")
             shapes.append(axis.bar(op.time, end, y, 14, kind, f"{node}: {words}"))
     marks = [(kind, f"{node} leads") for node, kind in colours.items()]
-    return key([*marks, ("nobody", "no leader"), ("silent", "no answer")]) + axis.svg(
+    return key([*marks, ("nobody", "no leader"), ("silent", "no response")]) + axis.svg(
         8 + ROW * (len(nodes) + 1), shapes
     )
 
@@ -85,7 +92,7 @@ def _terms(logs: Mapping[str, str], began_ns: int, end_ns: int) -> list[tuple[in
         following = gained[place + 1][0] if place + 1 < len(gained) else end_ns
         until = min(lost.get((node, term), following), following)
         if until < start:
-            # The node's clock jumped meanwhile.
+            # The node's clock jumped during the term.
             until = following
         if until > 0:
             spans.append((max(0, start), until, node, term))
@@ -99,13 +106,13 @@ def _since(stamp: str, began_ns: int) -> int:
 
 
 def load_lanes(history: History, known: Sequence[str], axis: Axis) -> str:
-    """What every node's process took of a processor, and of memory."""
+    """Chart the CPU and memory usage of each node."""
     samples: dict[str, list[tuple[int, dict[str, Any]]]] = {}
     for op in history.events(SCALES):
         if op.f == "load":
             samples.setdefault(op.node, []).append((op.time, op.value))
     if not samples:
-        return "<p>Nobody measured the nodes.</p>"
+        return "<p>Resource usage was not measured.</p>"
     # In the colours that they have as leaders.
     nodes = [*known, *sorted(samples.keys() - set(known))]
     parts = [lines_key((f"line node{i % 7}", "", node) for i, node in enumerate(nodes))]
@@ -167,9 +174,9 @@ def operations(calls: Sequence[Call], axis: Axis, results: Sequence[Result]) -> 
     height = 8 + 11 * max(1, len(rows))
     shapes += _moments(axis, height, results)
     shapes += [label(12 + row * 11, f"{row}") for row in range(len(rows))]
-    note = f" One in {every} of the successful operations is drawn." if every > 1 else ""
-    text = f"<p>A row is a client, by the kit's count.{note}</p>"
-    marks = [*TYPES, ("fault", "fault"), ("offence", "what a checker found")]
+    note = f" One in every {every} successful operations is shown." if every > 1 else ""
+    text = f"<p>Each row is one worker.{note}</p>"
+    marks = [*TYPES, ("fault", "fault"), ("offence", "violation")]
     return key(marks) + text + axis.svg(height, shapes)
 
 
@@ -207,8 +214,8 @@ def offence(history: History, calls: Sequence[Call], result: Result) -> str:
         shapes.append(axis.bar(call.start_ns, call.done.time, y, 11, kind, call.told()))
     shapes += [label(13 + 14 * row, f"process {process}") for process, row in rows.items()]
     height = 8 + 14 * max(1, len(rows))
-    what = f" of {escape(', '.join(sorted(keys - {''})))}" if keys - {""} else ""
-    return f"<p>About these moments, the operations{what}:</p>" + axis.svg(
+    what = f" on {escape(', '.join(sorted(keys - {''})))}" if keys - {""} else ""
+    return f"<p>Operations{what} around the violation:</p>" + axis.svg(
         height, [*shapes, *_moments(axis, height, [result])]
     )
 
@@ -227,7 +234,7 @@ def rate(calls: Sequence[Call], axis: Axis) -> str:
     seconds = range(axis.end_ns // S + 1)
     writes = {c.invoke.f for c in calls if is_write(c)}
     functions = sorted({f for f, _ in counts}, key=lambda f: (f in writes, f))
-    shapes = [label(12, f"{top} a second"), label(152, "0"), *rules((8, 150))]
+    shapes = [label(12, f"{top} per second"), label(152, "0"), *rules((8, 150))]
     marks = []
     for (f, kind), series in sorted(counts.items()):
         points = " ".join(
@@ -241,7 +248,7 @@ def rate(calls: Sequence[Call], axis: Axis) -> str:
             f"<title>{escape(f)} {kind}</title></polyline>"
         )
     start, end = longest_outage([c for c in calls if c.invoke.phase in ("", "safety")])
-    told = f"longest time without a write: {(end - start) / S:.2f} s"
+    told = f"longest write outage: {(end - start) / S:.2f} s"
     if end:
         shapes.append(axis.bar(start, end, 153, 6, "offence", told))
-    return lines_key(marks) + f"<p>The bar below: {told}.</p>" + axis.svg(162, shapes)
+    return lines_key(marks) + f"<p>The bar below marks the {told}.</p>" + axis.svg(162, shapes)

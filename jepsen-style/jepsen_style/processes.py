@@ -1,4 +1,4 @@
-"""What tasks really run on this machine, found without asking the nodes: by what stands in the processes' environments."""
+"""Find running tasks by their environment variables in /proc, without relying on the nodes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _WANTED = (b"NOMAD_ALLOC_ID", b"NOMAD_JOB_ID", b"NOMAD_TASK_NAME", b"NOMAD_ALLOC
 
 
 class Live(msgspec.Struct, frozen=True, kw_only=True):
-    """The first process of a task. started: its start in clock ticks, so that a number that is used again is another."""
+    """A task's root process. `started` is its start time in clock ticks, which detects PID reuse."""
 
     alloc: str
     name: str
@@ -91,7 +91,7 @@ def mounts_below(folder: Path) -> list[str]:
 
 
 def control_groups(names: Iterable[str]) -> list[str]:
-    """Control groups whose name begins with one of `names`, in every hierarchy."""
+    """Return the cgroups in any hierarchy whose name starts with one of `names`."""
     wanted = tuple(names)
     if not wanted:
         return []

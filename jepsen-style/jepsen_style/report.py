@@ -1,7 +1,4 @@
-"""One HTML file a run, that needs nothing else, and an index of all runs in a folder.
-
-Not here: the pictures (pictures.py).
-"""
+"""Write a self-contained HTML report for each run, and an index of all runs. The charts are in pictures.py."""
 
 from __future__ import annotations
 
@@ -28,7 +25,7 @@ MOST_LINES = 300
 
 
 class Verdicts(msgspec.Struct, frozen=True):
-    """results.json."""
+    """The contents of results.json."""
 
     valid: bool | None
     results: list[Result]
@@ -62,9 +59,9 @@ def write_report(
         latency(calls, axis, is_write),
         "<h2>Latency percentiles per second</h2>",
         quantiles(calls, axis),
-        "<h2>Answers a second</h2>",
+        "<h2>Responses per second</h2>",
         pictures.rate(calls, axis),
-        "<h2>What the nodes took</h2>",
+        "<h2>Resource usage</h2>",
         pictures.load_lanes(history, [*run.nodes, *run.agents], axis),
         _faults(history),
         _logs(began_ns, history, logs),
@@ -83,15 +80,15 @@ def _title(run: Run) -> str:
     asked = [name for name in run.options.requested or [] if name != COMBINED]
     words = ", ".join(asked or run.options.nemeses) or "no faults"
     if len(words) > 70:
-        words = f"{len(run.options.nemeses)} kinds of fault"
+        words = f"{len(run.options.nemeses)} fault types"
     return f"{run.options.workload}, {'combined: ' if run.options.combined else ''}{words}{_broken(run)}"
 
 
 def _broken(run: Run) -> str:
     """What was broken on purpose, for a proof of the checkers."""
     if run.options.mutation:
-        return f", broken on purpose: {run.options.mutation}"
-    return ", stale reads on purpose" if run.options.reads == "stale" else ""
+        return f", mutation: {run.options.mutation}"
+    return ", stale reads" if run.options.reads == "stale" else ""
 
 
 def _began_ns(run: Run, history: History) -> int:
@@ -124,7 +121,7 @@ def write_index(store: Path) -> Path:
         )
     head = (
         "<tr><th>run<th>workload<th>faults<th class=n>seed<th class=n>time<th>verdict"
-        "<th class=n>answers/s<th class=n>no write</tr>"
+        "<th class=n>ok/s<th class=n>write outage</tr>"
     )
     body = f"<h1>Runs</h1><table>{head}{''.join(rows)}</table>"
     index = store / "index.html"
@@ -151,16 +148,16 @@ def _about(run: Run) -> str:
     rows = {
         "command": f"<code>{escape(o.command)}</code>",
         "seed": str(o.seed),
-        "began": when,
-        "cluster": f"{len(run.nodes)} servers, {len(run.agents)} agents, {o.concurrency} clients",
+        "started": when,
+        "cluster": f"{len(run.nodes)} servers, {len(run.agents)} client nodes, {o.concurrency} workers",
         "faults": escape(", ".join(o.nemeses) or "none") + (", overlapping" if o.combined else ""),
-        "time": f"{o.time_limit_s:g} s under faults, {o.liveness_s:g} s after them; reads {o.reads}",
+        "time": f"{o.time_limit_s:g} s under faults, {o.liveness_s:g} s after healing; {o.reads} reads",
         "version": escape(run.version),
     }
     if o.mutation:
-        rows["mutation"] = f"<b>{escape(o.mutation)}</b>: the servers were broken on purpose"
+        rows["mutation"] = f"<b>{escape(o.mutation)}</b>: the nodes ran with a deliberate bug"
     cells = "".join(f"<tr><th>{k}<td>{v}</tr>" for k, v in rows.items())
-    return f"<h2>The run</h2><table>{cells}</table>"
+    return f"<h2>Run details</h2><table>{cells}</table>"
 
 
 def _figures(results: Sequence[Result]) -> str:
@@ -190,10 +187,10 @@ def _outages(rows: Sequence[Longest]) -> str:
     if not rows:
         return ""
     parts = [
-        "<h2>Longest time without a write, by fault</h2>",
-        "<p>From the fault's beginning until the next fault; and from when all servers answer again. Faults that "
-        "overlapped others, or began while nobody could write, are left out.</p>",
-        "<table><tr><th>fault<th class=n>times<th class=n>no write<th class=n>after all answer<th>promised</tr>",
+        "<h2>Longest write outage, by fault</h2>",
+        "<p>Measured from the start of a fault until the next one, and again from when all servers respond. Faults "
+        "that overlapped others or started during an outage are excluded.</p>",
+        "<table><tr><th>fault<th class=n>count<th class=n>write outage<th class=n>after restart<th>target</tr>",
     ]
     for row in rows:
         after = "-" if row.after_up_s is None else f"{row.after_up_s:.2f} s"
@@ -211,21 +208,21 @@ def _faults(history: History) -> str:
         f"<tr><td>{start / 1e9:.2f} s<td>{end / 1e9:.2f} s<td>{escape(what)}</tr>"
         for start, end, what in faults(history)
     )
-    return f"<h2>Faults, one by one</h2><table><tr><th>from<th>to<th>what</tr>{rows}</table>"
+    return f"<h2>Fault log</h2><table><tr><th>start<th>end<th>fault</tr>{rows}</table>"
 
 
 def _logs(began_ns: int, history: History, logs: dict[str, str]) -> str:
     end_ns = began_ns + (history.ops[-1].time if history.ops else 0) + 1_000_000_000
     first, last = _stamp(began_ns), _stamp(end_ns)
-    parts = ["<h2>Logs of the nodes, in the run's time</h2>"]
+    parts = ["<h2>Node logs during the run</h2>"]
     for node, text in sorted(logs.items()):
         lines = _between(text, first, last)
         cut = len(lines) - MOST_LINES
         if cut > 0:
-            # What is loud comes first; the whole is beside this file.
+            # Prefer warnings and errors. The full log is next to the report.
             loud = [line for line in lines if "[INFO]" not in line and "[DEBUG]" not in line]
             lines = loud[:MOST_LINES] or lines[-MOST_LINES:]
-        note = f" ({cut} lines more in {escape(node)}.log)" if cut > 0 else ""
+        note = f" ({cut} more lines in {escape(node)}.log)" if cut > 0 else ""
         body = escape("\n".join(lines))
         parts.append(f"<details><summary>{escape(node)}{note}</summary><pre>{body}</pre></details>")
     return "".join(parts)

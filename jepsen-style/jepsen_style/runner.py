@@ -1,4 +1,4 @@
-"""One run: the cluster up, clients and faults against the clock, everything healed, the history on disk."""
+"""Execute one run: start the cluster, apply the workload and faults, heal, and record the history."""
 
 from __future__ import annotations
 
@@ -40,10 +40,11 @@ Say = Callable[[str], None]
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run is to be. combined: faults of different families overlap. rate: requests a second of all clients together, 0 for as fast as they can.
+    """The parameters of a run.
 
-    requested: the faults as they were asked for, `kill` for any of its targets; None in runs of earlier versions. off: those that
-    are switched off here, with the reason. nemeses: what remains, each with its target.
+    combined: faults of different families overlap. rate: total requests per second, or 0 for unlimited. requested:
+    the faults as the user named them, or None in runs recorded by earlier versions. off: unavailable faults, with the
+    reason. nemeses: the remaining faults, each with its target.
     """
 
     workload: str = "register"
@@ -65,7 +66,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Run(msgspec.Struct, frozen=True, kw_only=True):
-    """What is kept about a run beside its history. nodes: the servers."""
+    """The metadata stored with a run's history. `nodes` lists the servers."""
 
     options: Options
     nodes: list[str]
@@ -154,7 +155,7 @@ def own_cluster(options: Options, say: Say, logs: Path) -> Iterator[OwnCluster]:
                 cluster.equip()
                 cluster.prepare()
                 cluster.start()
-                say(f"{cluster.await_leader(seconds=READY_S)} leads")
+                say(f"{cluster.await_leader(seconds=READY_S)} is the leader")
                 cluster.await_agents(seconds=READY_S)
                 yield cluster
             finally:
@@ -233,7 +234,7 @@ class Runner:
                 thread.join()
             self._recorder.close()
         if self._failure is not None:
-            raise RuntimeError("a part of the kit failed") from self._failure
+            raise RuntimeError("a thread of the kit failed") from self._failure
 
     def clean(self) -> None:
         """Remove what this run wrote. Raises TimeoutError when something stays."""
@@ -273,7 +274,7 @@ class Runner:
                 thread.join()
 
     def _wait_until(self, moment_s: float) -> bool:
-        """Wait for a moment of the run; False when a part of the kit has failed meanwhile."""
+        """Wait until a time in the run. Returns False if one of the kit's threads has failed."""
         self._over.wait(max(0.0, moment_s - self._time.seconds()))
         return not self._over.is_set()
 
@@ -286,8 +287,8 @@ class Runner:
             self._record(NEMESIS, "info", what, key=step.nemesis, value=words or None, time=at)
             told = {
                 "start": f": {words}",
-                "stop": " undone",
-                "missed": f" could not strike: {words}",
+                "stop": " ended",
+                "missed": f" was skipped: {words}",
                 UNVERIFIED: f" failed verification: {words}",
             }[what]
             say(f"{self._time.seconds():6.1f} s  {step.nemesis}{told}")

@@ -1,4 +1,4 @@
-"""The folder of runs on a web server of one's own machine: read only, one folder, a few requests at a time."""
+"""A read-only web server for run results, bound to loopback."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
 
 
 class Store(http.server.ThreadingHTTPServer):
-    """Serves one folder. Requests beyond MOST_AT_ONCE are closed at once."""
+    """Serves one directory. Connections beyond MOST_AT_ONCE are closed immediately."""
 
     daemon_threads = True
 

@@ -1,4 +1,4 @@
-"""Lists of runs that belong together, and the table of their verdicts."""
+"""Named lists of runs, and the summary table of their verdicts."""
 
 from __future__ import annotations
 
@@ -17,10 +17,11 @@ WORDS = {VALID: "valid", INVALID: "INVALID", UNKNOWN: "unknown", FAILED: "FAILED
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """One run of a suite. nemeses: as --nemesis takes them. seconds: of work under faults. clients: 0 for the usual number.
+    """One run in a suite.
 
-    mutation, reads: what is broken on purpose. found_by: the checker that must find the run invalid; "" when it must be valid.
-    liveness_s: the least time of work after the faults.
+    nemeses: as for --nemesis. seconds: the time under faults. clients: the number of workers, or 0 for the default.
+    mutation, reads: the deliberate bug. found_by: the checker that must detect it, or "" if the run must be valid.
+    liveness_s: the minimum length of the liveness phase.
     """
 
     workload: str
@@ -66,7 +67,7 @@ LIFECYCLE = ("rotate-ca", "revoke", "address", "upgrade-downgrade")
 _SOAK = "kill,kill-agent,stop-agent,restart-rolling,pause,partition"
 
 SUITES: dict[str, tuple[Plan, ...]] = {
-    # Is everything in its place?
+    # A quick check that the kit works.
     "smoke": (
         Plan("register", "kill-leader,partition-leader", 20.0),
         Plan("jobs-set", "restart-all", 15.0),
@@ -129,9 +130,9 @@ SUITES: dict[str, tuple[Plan, ...]] = {
         Plan("register", "restart", 120.0),
         Plan("register", "combined", 300.0),
         *(
-            Plan(workload, nemeses, 45.0)
+            Plan(workload, nemeses, 45.0, clients=clients)
             for nemeses in LIFECYCLE
-            for workload in ("register", "survive")
+            for workload, clients in (("register", 0), ("survive", 4))
         ),
         Plan("counter", "kill-majority,pause-one,power-all", 120.0),
         Plan("counter", "partition-halves,partition-ring"),
@@ -168,7 +169,7 @@ def check_reads(reads: Reads, workload: str) -> None:
     """Raise ValueError when a workload would ignore --reads."""
     if reads == "stale" and workload not in _READ_AS_ASKED:
         raise ValueError(
-            f"workload {workload} has no reads that can be stale: --reads stale needs one of {', '.join(_READ_AS_ASKED)}"
+            f"workload {workload} does not support --reads stale; use one of {', '.join(_READ_AS_ASKED)}"
         )
 
 
@@ -181,12 +182,12 @@ def check_mutation(mutation: str, *, given: bool) -> None:
     """Raise ValueError when the nodes run already (`given`), so that nobody can break them."""
     if mutation and given:
         raise ValueError(
-            f"--mutation {mutation} needs a cluster that the kit starts itself: leave out --address"
+            f"--mutation {mutation} requires a cluster that the kit starts; omit --address"
         )
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """What came of one plan. verdict: the run's. folder: None when there was no run."""
+    """The result of one plan. `folder` is None if it did not run."""
 
     plan: Plan
     verdict: int
@@ -213,7 +214,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
 def table(outcomes: Sequence[Outcome]) -> Iterator[str]:
     """The lines to print at the end: a verdict for each run, then for each fault the longest outage of writes."""
-    rows = [("verdict", "workload", "answers/s", "no write", "faults")]
+    rows = [("verdict", "workload", "ok/s", "write outage", "faults")]
     outages: dict[str, list[Longest]] = {}
     for outcome in outcomes:
         rate = silence = ""
@@ -231,7 +232,7 @@ def table(outcomes: Sequence[Outcome]) -> Iterator[str]:
         yield ""
         yield from _aligned(
             [
-                ("fault", "times", "no write", "after all answer", "promised"),
+                ("fault", "count", "write outage", "after restart", "target"),
                 *(_outage_row(name, found) for name, found in sorted(outages.items())),
             ]
         )

@@ -1,8 +1,8 @@
-"""What must be undone when the kit dies: noted on disk before it is done, so that `run.py heal` finds it.
+"""A cleanup journal, written before each resource is created, so that `run.py heal` can clean up after a crash.
 
-Each run has one file, named after its process and the time when that began. What is undone twice does no harm.
-`heal` undoes only what is certainly a run's: the names that the kit gives, the user's own folders, and processes that began
-after the run.
+Each run has one file, named after its PID and start time. Cleanup is idempotent. `heal` touches only what certainly
+belongs to a run: names that the kit generates, directories that the user owns, and processes that started after the
+run.
 """
 
 from __future__ import annotations
@@ -28,11 +28,12 @@ Kind = Literal["folder", "netns", "link", "mount", "cgroup", "written"]
 
 
 class Undo(msgspec.Struct, frozen=True):
-    """folder: end its processes, stopped ones too, and the containers whose files are in it, and remove it.
+    """One resource to clean up.
 
-    netns, link: remove it, by name. mount: unmount it, by path, though it be busy. cgroup: by its folder: end what is in
-    it, frozen or not, and remove it with those below. written: what a run wrote into a cluster that is not the kit's, as
-    "WORKLOAD RUN ADDRESSES"; only who has that cluster's certificates can remove it.
+    folder: kill its processes (including stopped ones) and containers, then delete it. netns, link: delete it by
+    name. mount: unmount it, even if it is busy. cgroup: kill its processes, even if frozen, and delete it
+    recursively. written: data in an external cluster, as "WORKLOAD RUN ADDRESSES". Removing it requires that
+    cluster's certificates.
     """
 
     kind: Kind
@@ -40,7 +41,7 @@ class Undo(msgspec.Struct, frozen=True):
 
 
 class Run(msgspec.Struct, frozen=True):
-    """A run's notes. started: its process' start in clock ticks, so that a number that is used again is another's."""
+    """A run's journal file. `started` is its process start time in clock ticks, which detects PID reuse."""
 
     pid: int
     started: int
@@ -49,7 +50,7 @@ class Run(msgspec.Struct, frozen=True):
 
 END_S = 10.0
 FOLDER = "nomadpy-jepsen-"
-"""How the names of the kit's folders and control groups begin."""
+"""The name prefix of the kit's directories and cgroups."""
 
 
 def started(pid: int) -> int:
@@ -67,7 +68,7 @@ def undo_folder() -> Path:
 
 
 class UndoList:
-    """One run's notes."""
+    """Records and cleans up the resources of one run."""
 
     def __init__(self, folder: Path | None = None, run_id: str = "") -> None:
         """run_id: for notes that may outlive their run, so that the next one of this process has another file."""
@@ -115,7 +116,7 @@ def _folder(name: str, since: int) -> None:
                 os.kill(pid, signal.SIGKILL)
         return not pids
 
-    until(ended, seconds=END_S, what=f"the processes of {folder} to end")
+    until(ended, seconds=END_S, what=f"the processes of {folder} to exit")
     _end_containers(folder)
     if folder.exists():
         remove_folder(folder)
@@ -205,7 +206,7 @@ def heal(
     if not home.is_dir():
         return healed
     if home.stat().st_uid != os.geteuid():
-        told(f"{home} belongs to another user and is left alone")
+        told(f"skipped {home}: it belongs to another user")
         return healed
     for file in sorted(home.glob("*.json")):
         run = _read(file)
@@ -219,7 +220,7 @@ def heal(
                 continue
             reason = _foreign(entry, run.pid)
             if reason:
-                told(f"{entry.kind} {entry.name} is left alone: {reason}")
+                told(f"skipped {entry.kind} {entry.name}: {reason}")
             else:
                 entries.append(entry)
         undo(entries, run.started)
@@ -248,17 +249,17 @@ def _foreign(entry: Undo, pid: int) -> str:
     path = Path(entry.name)
     if entry.kind in ("netns", "link"):
         ours = re.fullmatch(rf"nj{pid % 100000}[a-z]\d*", entry.name)
-        return "" if ours else "the kit gives no such name"
+        return "" if ours else "the kit does not generate this name"
     if entry.kind == "mount":
         mounts = Path("/proc/self/mounts").read_text(encoding="utf-8").splitlines()
         sources = {line.split(" ")[0] for line in mounts if line.split(" ")[1] == entry.name}
         return "" if sources <= {"faultfs"} else "something else is mounted there"
     if not path.name.startswith(FOLDER) or ".." in path.parts:
-        return "the kit gives no such name"
+        return "the kit does not generate this name"
     if entry.kind == "cgroup":
-        return "" if path.is_relative_to("/sys/fs/cgroup") else "it is no control group"
+        return "" if path.is_relative_to("/sys/fs/cgroup") else "it is not a cgroup"
     if path.is_symlink():
-        return "it is a link"
+        return "it is a symlink"
     if path.exists() and path.stat().st_uid != os.geteuid():
         return "it belongs to another user"
     return ""

@@ -64,10 +64,10 @@ def test_the_new_form_is_used_where_it_hands_all_controllers_down(tmp_path: Path
 def test_what_is_lacking_is_named(tmp_path: Path) -> None:
     (tmp_path / "cgroup.controllers").write_text("cpuset cpu\n")
     trees = Trees(f"cgroup2 {tmp_path} cgroup2 rw 0 0\n")
-    assert trees.missing() == "needs the control group controllers memory, pids"
-    assert Trees("").missing() == "needs control groups with cpu, memory, pids"
+    assert trees.missing() == "needs the cgroup controllers memory, pids"
+    assert Trees("").missing() == "needs cgroups with cpu, memory, pids"
     half = Trees("\n".join(OLD.splitlines()[:2]))
-    assert half.missing() == "needs control groups with cpu, memory, pids"
+    assert half.missing() == "needs cgroups with cpu, memory, pids"
 
 
 def test_limits_in_the_new_form(tmp_path: Path) -> None:
@@ -112,7 +112,7 @@ def test_limits_in_the_old_form(tmp_path: Path) -> None:
     group.hold_memory()
     assert text(rest, "memory.limit_in_bytes") == "5000000"
     assert text(rest, "memory.oom_control") == "1"
-    with pytest.raises(RuntimeError, match="does not tell oom_kill"):
+    with pytest.raises(RuntimeError, match="does not contain oom_kill"):
         group.killed_for_memory()
 
 

@@ -106,7 +106,7 @@ def test_a_task_must_end_when_its_agent_knows(
     result = check_placement(history(run(0, 1), *seen, REPLACED))
     assert result.valid is valid, result
     if not valid:
-        assert "went on" in result.summary
+        assert "kept running" in result.summary
 
 
 def test_time_without_a_look_is_not_held_against_an_agent() -> None:
@@ -172,7 +172,7 @@ def test_a_node_may_be_full_and_not_more() -> None:
     [
         ((takes("a"), takes("b", 601)), "1001 of 1000 MHz"),
         ((takes("a"), takes("b", 1, 401)), "501 of 500 MiB"),
-        ((takes("a", ports=("ip:80",)), takes("b", ports=("ip:80",))), "given twice"),
+        ((takes("a", ports=("ip:80",)), takes("b", ports=("ip:80",))), "assigned twice"),
     ],
 )
 def test_more_than_a_node_has_is_invalid(allocs: tuple[Takes, ...], reason: str) -> None:
@@ -225,12 +225,12 @@ def test_tasks_that_went_on_and_tasks_that_ended_are_valid() -> None:
 @pytest.mark.parametrize(
     ("fields", "reason"),
     [
-        ({"exit_code": 0}, "ended with 7, and 0 is known"),
-        ({"exit_code": None}, "ended with 7, and None is known"),
-        ({"client": "running"}, "should have ended"),
+        ({"exit_code": 0}, "exited with 7, but the servers report 0"),
+        ({"exit_code": None}, "exited with 7, but the servers report None"),
+        ({"client": "running"}, "should have exited"),
         ({"lines": [*LINES[:2], LAST]}, "line 3 of its log"),
         ({"lines": ["1", "2", "2", "3", LAST]}, "line 3 of its log"),
-        ({"lines": LINES}, "has 3 lines and not 4"),
+        ({"lines": LINES}, "has 3 lines, expected 4"),
         ({"restarts": 1}, "restarted"),
         ({"allocs": 2}, "2 allocations"),
     ],
@@ -278,16 +278,16 @@ def test_a_log_may_be_cut_only_of_a_task_that_ended_while_its_daemon_was_dead(
 def test_a_task_in_a_new_process_is_invalid() -> None:
     anew = (*SOUND, ticking(45_000, 101))
     result = check_survive(history(*anew, lasting(), end("e", client="failed", exit_code=7)))
-    assert "started anew" in result.summary
+    assert "restarted in a new process" in result.summary
 
 
 @pytest.mark.parametrize(
     ("fields", "reason"),
     [
-        ({"client": "failed", "exit_code": 1}, "should run"),
+        ({"client": "failed", "exit_code": 1}, "should be running"),
         ({"lines": []}, "empty"),
         ({"lines": ["1", "3"]}, "line 2 of its log"),
-        ({"alloc": "u"}, "does not run"),
+        ({"alloc": "u"}, "is not running"),
     ],
 )
 def test_a_lasting_task_that_did_not_last_is_invalid(fields: dict[str, Any], reason: str) -> None:
@@ -343,7 +343,7 @@ def test_anything_left_is_invalid_and_named(fields: dict[str, Any]) -> None:
 
 def test_many_leaks_of_one_kind_hide_no_other_kind() -> None:
     result = check_leaks(drained(processes=[f"{n}: sleep" for n in range(100)], namespaces=["/n"]))
-    assert result.summary.startswith("101 things")
+    assert result.summary.startswith("101 resources")
     assert "network namespaces: /n" in result.offending
 
 
@@ -379,13 +379,16 @@ def test_deployments_that_end_as_they_deserve_are_valid() -> None:
 @pytest.mark.parametrize(
     ("parts", "reason"),
     [
-        ((shown(9_000, ("x", 5, "running"), f="settle"),), "is running 3 s after"),
-        ((shown(100, ("x", 5, "failed")), shown(200, ("x", 5, "running"))), "had ended changed"),
+        ((shown(9_000, ("x", 5, "running"), f="settle"),), "is still running 3 s after"),
+        (
+            (shown(100, ("x", 5, "failed")), shown(200, ("x", 5, "running"))),
+            "finished deployment changed",
+        ),
         (
             (shown(100, ("x", 5, "failed")), shown(100, ("x", 5, "successful"), process=3)),
             "changed",
         ),
-        ((version(50, 6, good=False), shown(100, ("x", 6, "successful"))), "cannot run"),
+        ((version(50, 6, good=False), shown(100, ("x", 6, "successful"))), "broken version"),
         (
             (version(50, 6, phase="liveness"), shown(9_000, ("x", 6, "failed"), f="settle")),
             "without a fault",

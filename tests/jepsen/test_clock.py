@@ -93,7 +93,7 @@ def test_a_clock_that_drifts_is_wrong_by_more_and_more(shown: Shown) -> None:
     fast = shown.skews()[0]
     while shown.skews()[0] > fast - 0.5:
         pass
-    with pytest.raises(ValueError, match="a clock cannot run at 0"):
+    with pytest.raises(ValueError, match="invalid clock rate 0"):
         shown.clock.run_at(0)
 
 

@@ -20,28 +20,28 @@ def test_what_cannot_be_asked_for_is_a_failure_of_the_kit_not_a_verdict(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert main(["--workload", "nothing"]) == FAILED
-    assert "there is no workload 'nothing'" in capsys.readouterr().err
+    assert "unknown workload 'nothing'" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
     ("words", "told"),
     [
-        (["--time-limit", "-1"], "-1 is not a number from 0 on"),
-        (["--time-limit", "nan"], "nan is not a number from 0 on"),
-        (["--liveness", "-0.5"], "-0.5 is not"),
-        (["--rate", "-3"], "-3 is not"),
-        (["--concurrency", "0"], "at least 1 is needed"),
-        (["--nodes", "-3"], "-3 is negative"),
-        (["--agents", "-1"], "-1 is negative"),
-        (["--time-limit", "abc"], "--time-limit must be seconds, not 'abc'"),
-        (["--rate", "abc"], "--rate must be requests a second"),
+        (["--time-limit", "-1"], "must be finite and not negative, got -1"),
+        (["--time-limit", "nan"], "must be finite and not negative, got nan"),
+        (["--liveness", "-0.5"], "not negative, got -0.5"),
+        (["--rate", "-3"], "not negative, got -3"),
+        (["--concurrency", "0"], "--concurrency must be at least 1"),
+        (["--nodes", "-3"], "--nodes must not be negative, got -3"),
+        (["--agents", "-1"], "--agents must not be negative, got -1"),
+        (["--time-limit", "abc"], "--time-limit must be a number of seconds, not 'abc'"),
+        (["--rate", "abc"], "--rate must be a number of requests per second"),
         (["--nodes", "abc"], "--nodes must be a whole number"),
         (["--no-such-thing"], "unrecognized arguments"),
-        (["serve"], "there are no runs in "),
+        (["serve"], "no runs found: "),
         (["--address", "nowhere"], "'nowhere' is not host:port"),
-        (["--address", "nowhere", "--mutation", "stale-reads"], "leave out --address"),
-        (["test-all", "--suite", "proofs", "--address", "nowhere"], "leave out --address"),
-        (["--workload", "lock", "--reads", "stale"], "lock has no reads that can be stale"),
+        (["--address", "nowhere", "--mutation", "stale-reads"], "omit --address"),
+        (["test-all", "--suite", "proofs", "--address", "nowhere"], "omit --address"),
+        (["--workload", "lock", "--reads", "stale"], "lock does not support --reads stale"),
     ],
 )
 def test_a_wrong_option_is_a_sentence_and_no_verdict(
@@ -73,7 +73,7 @@ def test_an_address_without_a_node_fails_at_once(
         unused.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{unused.getsockname()[1]}"
         assert main(["--address", f"http://{address}", "--out", str(tmp_path / "store")]) == FAILED
-    assert f"--address: {address} does not answer" in capsys.readouterr().err
+    assert f"--address: cannot reach {address}" in capsys.readouterr().err
     assert not (tmp_path / "store").exists()
 
 
@@ -118,7 +118,7 @@ def test_analyzing_a_run_writes_into_its_folder_alone(
     assert main(["analyze", str(folder)]) == 0
     verdict, promises = capsys.readouterr().out.splitlines()[-2:]
     assert verdict == "register, no faults: valid"
-    assert "promises were kept. Failed requests: none." in promises
+    assert "checks passed. Failed requests: none." in promises
     written = sorted(str(f.relative_to(tmp_path)) for f in tmp_path.rglob("*") if f.is_file())
     names = ("history.jsonl", "report.html", "results.json", "run.json")
     assert written == [f"store/register/one/{name}" for name in names]
@@ -129,12 +129,12 @@ def test_a_folder_without_a_run_is_refused_in_a_sentence(
 ) -> None:
     for folder in (tmp_path, tmp_path / "nothing"):
         assert main(["analyze", str(folder)]) == FAILED
-        told = f"{folder} is not a run's folder: it has no run.json; runs are in store/"
+        told = f"{folder} is not a run directory: run.json is missing; runs are stored in store/"
         assert capsys.readouterr().err.startswith(told)
     (tmp_path / "run.json").write_text("{}")
     (tmp_path / "history.jsonl").write_text("")
     assert main(["analyze", str(tmp_path)]) == FAILED
-    assert "run.json does not describe a run: " in capsys.readouterr().err
+    assert "run.json is not a valid run file: " in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("seeds", ["5-1", "1-", "a"])
@@ -158,7 +158,7 @@ def test_an_interrupted_suite_ends_with_its_table(
     assert main(["test-all", "--suite", "smoke"]) == FAILED
     out = capsys.readouterr().out
     assert "valid    register" in out
-    assert "1 of 2 runs did not end" in out
+    assert "1 of 2 runs did not finish" in out
 
 
 def test_the_list_names_everything(capsys: pytest.CaptureFixture[str]) -> None:

@@ -134,7 +134,7 @@ def test_a_server_with_a_shortened_log_refuses_and_joins_as_a_new_one(folder: Pa
         before = {p["ID"] for p in Voters(cluster).peers().values()}
         nemesis.begin(SeededEntropy(3))
         nemesis.end()
-        assert "emptied, as it said" in [what for what, _ in notes]
+        assert "wiped as instructed" in [what for what, _ in notes]
         after = {p["ID"] for p in Voters(cluster).peers().values()}
         assert len(before & after) == 2
         assert len(after) == 3

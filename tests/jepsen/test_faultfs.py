@@ -397,7 +397,7 @@ def test_rules_choose_by_operation_path_and_chance() -> None:
 
 @pytest.mark.parametrize("rule", [{"operations": ["wash"]}, {"operations": [], "error": "EPERM"}])
 def test_a_rule_that_makes_no_sense_is_refused(rule) -> None:
-    with pytest.raises(ValueError, match="no such operation or error"):
+    with pytest.raises(ValueError, match="unknown operation or error"):
         Rules(SeededEntropy(1)).add(Rule(**rule))
 
 
@@ -509,7 +509,7 @@ def test_errors_by_operation_and_path_reach_the_process_and_go_away(mount: Mount
     mount.ask("clear")
     log.write_bytes(b"again")
     assert log.read_bytes() == b"again"
-    with pytest.raises(RuntimeError, match="no such operation"):
+    with pytest.raises(RuntimeError, match="unknown operation"):
         mount.ask("fault", operations=["wash"])
 
 

@@ -74,7 +74,7 @@ def test_a_fault_without_target_means_all_of_its_targets() -> None:
     assert expand(["kill"]) == ["kill-leader", "kill-one", "kill-majority", "kill-all"]
     assert expand(["none"]) == []
     assert expand(["restart-all", "restart-all"]) == ["restart-all"]
-    with pytest.raises(ValueError, match="there is no nemesis 'earthquake'"):
+    with pytest.raises(ValueError, match="unknown nemesis 'earthquake'"):
         expand(["earthquake"])
 
 
@@ -242,12 +242,18 @@ def test_every_requested_fault_has_its_turn_before_others_of_its_kind_come_again
 @pytest.mark.parametrize(
     ("requested", "struck", "off", "valid", "told"),
     [
-        ([], [], {}, True, "none was requested"),
-        (["kill-leader"], [], {}, None, "kill-leader never struck (the run was too short)"),
+        ([], [], {}, True, "no faults were requested"),
+        (["kill-leader"], [], {}, None, "kill-leader was never injected (the run was too short)"),
         (["kill-leader"], ["kill-leader"], {}, True, "kill-leader 1x"),
-        (["kill", "pause"], ["kill-one"], {}, None, "pause never struck"),
+        (["kill", "pause"], ["kill-one"], {}, None, "pause was never injected"),
         (["combined"], ["kill-one"], {}, True, "kill-one 1x"),
-        (["disk"], [], {"disk-eio-one": "needs root"}, None, "disk never struck (needs root)"),
+        (
+            ["disk"],
+            [],
+            {"disk-eio-one": "needs root"},
+            None,
+            "disk was never injected (needs root)",
+        ),
     ],
 )
 def test_a_run_whose_requested_faults_did_not_strike_is_unknown(
@@ -287,7 +293,7 @@ def test_equipment_that_gives_more_takes_the_place_of_what_gives_less(
     assert equipment_for({"stand"}) == [Stand]
     assert equipment_for({"stand", "better"}) == [Better]
     assert equipment_for({"agents", "root"}) == []
-    assert all_missing({"nothing-like-it"}) == "there is no equipment 'nothing-like-it'"
+    assert all_missing({"nothing-like-it"}) == "unknown equipment 'nothing-like-it'"
     assert all_missing({"stand", "agents"}) == ""
 
 

@@ -55,7 +55,7 @@ def refute(store: Path, mutation: str, workload: str, *words: str, seconds: int 
         pytest.param("lose-job", "jobs-set", "set", "is lost", marks=real),
         pytest.param("place-twice", "placement", "placement", "twice", marks=real),
         # Cpu or a port: what runs out first is told.
-        pytest.param("overcommit", "capacity", "capacity", "promised|given twice", marks=real),
+        pytest.param("overcommit", "capacity", "capacity", "allocated|assigned twice", marks=real),
     ],
 )
 def test_a_broken_server_is_found_out(
@@ -73,7 +73,7 @@ def test_a_broken_server_is_found_out(
     [
         pytest.param("leak-process", "/bin/sleep 3600", marks=real),
         pytest.param("leak-dir", "allocation directories", marks=real),
-        pytest.param("leak-group", "control groups", marks=long),
+        pytest.param("leak-group", "cgroups", marks=long),
         pytest.param("leak-namespace", "network namespaces", marks=real),
         pytest.param("leak-interface", "interfaces", marks=long),
         pytest.param("leak-rule", "firewall rules", marks=long),
@@ -92,7 +92,7 @@ def test_what_an_agent_leaves_behind_is_found(tmp_path: Path, mutation: str, kin
 def test_an_agent_that_starts_its_tasks_anew_is_found_out(tmp_path: Path) -> None:
     found = refute(tmp_path, "forget-task", "survive", "--nemesis", "kill-agent", seconds=8)
     assert found["survive"].valid is False
-    assert "anew" in found["survive"].summary or "restarted" in found["survive"].summary
+    assert "restarted" in found["survive"].summary
 
 
 @pytest.mark.real_time
@@ -101,7 +101,7 @@ def test_an_agent_that_starts_its_tasks_anew_is_found_out(tmp_path: Path) -> Non
 def test_a_deployment_that_is_called_successful_without_right_is_found_out(tmp_path: Path) -> None:
     found = refute(tmp_path, "bless-deployment", "deployments", seconds=8)["deploy"]
     assert found.valid is False
-    assert "cannot run" in found.summary
+    assert "broken version" in found.summary
 
 
 @pytest.mark.real_time
@@ -121,16 +121,16 @@ def test_only_a_node_with_the_kits_own_ca_can_be_broken() -> None:
     theirs = create_ca(now_ns=NOW_NS)[0].decode()
     kits = create_ca(mutations.KIT_CA, now_ns=NOW_NS)[0].decode()
     for ca in ("", "no certificate", theirs, kits + theirs):
-        with pytest.raises(ConfigError, match="is not the fault-injection kit's"):
+        with pytest.raises(ConfigError, match="requires the fault-injection kit's CA"):
             mutations.check("stale-reads", ca)
-    with pytest.raises(ConfigError, match="there is no mutation 'typo'"):
+    with pytest.raises(ConfigError, match="unknown mutation 'typo'"):
         mutations.check("typo", kits)
     mutations.check("stale-reads", kits)
 
 
 def test_the_launcher_refuses_a_foreign_node_before_it_is_built(tmp_path: Path) -> None:
     config = load_text(f'data_dir = "{tmp_path}/data"\nserver {{ enabled = true }}\n')
-    with pytest.raises(ConfigError, match="is not the fault-injection kit's"):
+    with pytest.raises(ConfigError, match="requires the fault-injection kit's CA"):
         launch.build_broken("skip-fsync", config)
     assert not (tmp_path / "data").exists()
 

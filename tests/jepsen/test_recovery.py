@@ -40,16 +40,16 @@ def test_an_outage_begins_with_its_fault_and_ends_with_the_next_write() -> None:
     assert pause.silence_ns == 1899 * MS
     assert pause.up_ns == 0
     [told] = [r for r in by_nemesis([kill]) if r.nemesis == "kill-leader"]
-    assert told.promised == "at most 3 s: kept"
+    assert told.promised == "at most 3 s: met"
 
 
 @pytest.mark.parametrize(
     ("every_ms", "outage_ms", "verdict"),
     [
-        (100, 2000, "kept"),
-        (100, 4000, "NOT kept"),
-        (8000, 2000, "not known, as clients rest for 8 s"),
-        (8000, 20_000, "NOT kept"),
+        (100, 2000, "met"),
+        (100, 4000, "NOT met"),
+        (8000, 2000, "inconclusive, because workers idle for 8 s"),
+        (8000, 20_000, "NOT met"),
     ],
 )
 def test_the_rest_of_clients_does_not_break_a_promise(

@@ -97,7 +97,7 @@ def test_a_report_begins_with_promises_and_with_the_requests_that_failed_under_e
     assert "slowest (ms)" in text
     (folder / "run.json").write_bytes(msgspec.json.encode(run))
     (folder / "results.json").write_bytes(msgspec.json.encode({"valid": True, "results": results}))
-    assert "broken on purpose: stale-reads" in write_index(tmp_path).read_text()
+    assert "mutation: stale-reads" in write_index(tmp_path).read_text()
 
 
 def _led(at: int, node: str, leader: str) -> list[Op]:
@@ -143,9 +143,9 @@ def test_the_index_names_the_reason_of_unknown(tmp_path: Path) -> None:
     folder.mkdir(parents=True)
     run = Run(options=Options(), nodes=["n1"], began_ns=0, version="1")
     (folder / "run.json").write_bytes(msgspec.json.encode(run))
-    result = Result(checker="faults", valid=None, summary="kill never struck")
+    result = Result(checker="faults", valid=None, summary="kill was never injected")
     (folder / "results.json").write_bytes(msgspec.json.encode({"valid": None, "results": [result]}))
-    assert "unknown</span> kill never struck" in write_index(tmp_path).read_text()
+    assert "unknown</span> kill was never injected" in write_index(tmp_path).read_text()
 
 
 def test_a_leader_that_is_none_of_the_nodes_is_shown_by_its_address() -> None:

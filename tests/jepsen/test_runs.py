@@ -117,7 +117,7 @@ def test_a_server_that_answers_reads_without_asking_the_leader_is_found_out(kit:
     assert kit.results()["register"] is False
     assert "was returned to a request that began after" in done.stdout
     assert "BROKEN ON PURPOSE" in (kit.store / "latest" / "server-1.log").read_text()
-    assert "About these moments" in (kit.store / "latest" / "report.html").read_text()
+    assert "around the violation" in (kit.store / "latest" / "report.html").read_text()
 
 
 def _until_a_fault(output: IO[str]) -> None:
@@ -157,7 +157,7 @@ def test_what_a_killed_kit_leaves_is_undone_by_heal(kit: Kit) -> None:
         assert [pid for pid in pids if is_alive(pid)] == []
         assert not any(Path(f"/run/netns/{name}").exists() for name in namespaces)
         assert kit.left() == []
-        assert kit.heal() == "0 things undone\n"
+        assert kit.heal() == "cleaned up 0 resources\n"
 
 
 @pytest.mark.rotating(12)
@@ -226,7 +226,7 @@ def test_lifecycle_operations_keep_histories_linearizable_and_tasks_running(kit,
     # The schedule has room for one fault of each kind, and the run lasts until they finish.
     limit = "22" if "," in nemeses else "10"
     faults = ("--workload", workload, "--nemesis", nemeses, "--time-limit", limit)
-    done = kit.run(*faults, "--rate", "40", timeout_s=900)
+    done = kit.run(*faults, "--rate", "40", "--concurrency", "4", timeout_s=900)
     assert done.returncode == 0, done.stdout
     verdicts = msgspec.json.decode((kit.store / "latest" / "results.json").read_bytes())
     facts = {result["checker"]: result["facts"] for result in verdicts["results"]}

@@ -66,14 +66,14 @@ def test_a_read_must_show_what_was_acknowledged(
     ("job", "cluster", "told"),
     [
         ({}, {}, ""),
-        ({"count": 2}, {}, "wants 2"),
+        ({"count": 2}, {}, "should run 2"),
         ({"version": 4}, {}, "version 4"),
-        ({"kind": "system"}, {}, "wants 2"),
-        ({"kind": "stopped"}, {}, "wants 0"),
+        ({"kind": "system"}, {}, "should run 2"),
+        ({"kind": "stopped"}, {}, "should run 0"),
         ({"kind": "batch", "running": {}, "completed": 1}, {"tasks": []}, ""),
         ({"kind": "sysbatch", "running": {}, "completed": 1}, {"tasks": []}, "1 of 2"),
-        ({}, {"tasks": []}, "without a task"),
-        ({}, {"tasks": ["a", "a"]}, "too many"),
+        ({}, {"tasks": []}, "has no task"),
+        ({}, {"tasks": ["a", "a"]}, "an extra task"),
         ({}, {"unfinished": ["evaluation e is blocked"]}, "blocked"),
     ],
 )
@@ -141,7 +141,7 @@ def test_stalls_are_listed_by_cause_and_judged_by_processor_time(
     result = check_stalls({"server-1": f"{TextFormatter().format(record)}\n" * 2})
     assert result.valid is valid
     assert result.offending == [
-        f"{word}: 2x, {cpu_ms} ms of processor time in 5000 ms on server-1: a.py:1 f"
+        f"{word}: 2x, {cpu_ms} ms of CPU time in 5000 ms on server-1: a.py:1 f"
     ]
 
 
@@ -152,7 +152,7 @@ def test_servers_whose_states_differ_make_a_run_invalid() -> None:
 def test_a_spared_node_is_not_killed(tmp_path: Path) -> None:
     cluster = OwnCluster(tmp_path, 3, spared=["server-1"])
     assert killable(cluster, cluster.names) == ["server-2", "server-3"]
-    with pytest.raises(NothingToStrikeError, match="spares server-1"):
+    with pytest.raises(NothingToStrikeError, match="protects server-1"):
         killable(cluster, ["server-1"])
 
 

@@ -83,7 +83,7 @@ def test_a_suite_ends_with_a_verdict_for_each_run_and_the_longest_outage_for_eac
     tmp_path: Path,
 ) -> None:
     outage = Longest(
-        nemesis="kill-leader", count=2, silence_s=4.25, after_up_s=None, promised="NOT kept"
+        nemesis="kill-leader", count=2, silence_s=4.25, after_up_s=None, promised="NOT met"
     )
     results = [
         Result(checker="perf", valid=True, summary="", facts={"ok_per_s": 512.5}),
@@ -114,4 +114,4 @@ def test_a_suite_ends_with_a_verdict_for_each_run_and_the_longest_outage_for_eac
     lines = list(suites.table([ran, failed]))
     assert lines[1].split() == ["valid", "register", "512.5", "s", "kill-leader"]
     assert lines[2].split() == ["FAILED", "append", "none"]
-    assert lines[-1].split() == ["kill-leader", "2", "4.25", "s", "-", "NOT", "kept"]
+    assert lines[-1].split() == ["kill-leader", "2", "4.25", "s", "-", "NOT", "met"]

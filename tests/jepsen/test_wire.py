@@ -283,7 +283,7 @@ def test_nothing_stays_when_the_wire_goes_down(tmp_path: Path) -> None:
         assert kit.exists()
     assert not host.exists()
     assert not kit.exists()
-    with pytest.raises(RuntimeError, match="the wire is not up"):
+    with pytest.raises(RuntimeError, match="the packet forwarder is not running"):
         made.counters()
 
 

@@ -1,6 +1,6 @@
-"""No node ever promises more than it has, and no port twice: at every state that a poller saw, not only at the end.
+"""Check that no node is overcommitted and no port is assigned twice, in every observed state.
 
-An index has one state, and no later read shows an older one.
+Each index must also have exactly one state, and a later read must never return an older one.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from nomadpy.chaos.history import Call, History
 
 
 class Has(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node has for allocations: MHz and MiB, what it reserves for itself taken off."""
+    """A node's allocatable CPU and memory in MHz and MiB, excluding reserved resources."""
 
     cpu: int
     memory_mb: int
 
 
 class Takes(msgspec.Struct, frozen=True, kw_only=True):
-    """What a live allocation takes from its node; ports as address and number."""
+    """The resources of a live allocation. Each port includes its address."""
 
     id: str
     name: str
@@ -35,7 +35,7 @@ class Takes(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class State(msgspec.Struct, frozen=True, kw_only=True):
-    """The completion's value: all live allocations at one index."""
+    """The result of a read: all live allocations at one index."""
 
     index: int
     nodes: dict[str, Has]
@@ -52,7 +52,7 @@ def check_capacity(history: History) -> Result:
         state = msgspec.convert(call.done.value, State)
         known, other = indexes.setdefault(state.index, (state, call))
         if known.allocs != state.allocs:
-            fault = f"index {state.index} had two states", [other, call]
+            fault = f"index {state.index} had two different states", [other, call]
             return refuted("capacity", "", fault)
         placed.update(alloc.id for alloc in state.allocs)
         crowded, full = _judge(state)
@@ -69,7 +69,7 @@ def check_capacity(history: History) -> Result:
     wrong = timeline.contradiction(timeline.state(index, call) for index, call in _indexed(seen))
     if wrong is not None:
         earlier, later = (one.call for one in wrong)
-        return refuted("capacity", "", ("an older state was read later", [earlier, later]))
+        return refuted("capacity", "", ("a later read returned an older state", [earlier, later]))
     facts: dict[str, Any] = {
         "states": len(indexes),
         "allocations": len(placed),
@@ -98,20 +98,20 @@ def _judge(state: State) -> tuple[tuple[str, list[Takes]] | None, float]:
     for node, allocs in by_node.items():
         has = state.nodes.get(node)
         if has is None:
-            return (f"node {node[:8]} does not exist and has allocations", allocs), fullest
+            return (f"node {node[:8]} does not exist but has allocations", allocs), fullest
         cpu = sum(a.cpu for a in allocs)
         memory = sum(a.memory_mb for a in allocs)
         if cpu > has.cpu:
-            return (f"node {node[:8]} promised {cpu} of {has.cpu} MHz", allocs), fullest
+            return (f"node {node[:8]} allocated {cpu} of {has.cpu} MHz", allocs), fullest
         if memory > has.memory_mb:
-            return (f"node {node[:8]} promised {memory} of {has.memory_mb} MiB", allocs), fullest
+            return (f"node {node[:8]} allocated {memory} of {has.memory_mb} MiB", allocs), fullest
         fullest = max(fullest, cpu / has.cpu, memory / has.memory_mb)
         owners: dict[str, Takes] = {}
         for alloc in allocs:
             for port in alloc.ports:
                 other = owners.setdefault(port, alloc)
                 if other is not alloc:
-                    reason = f"port {port} of node {node[:8]} was given twice"
+                    reason = f"port {port} on node {node[:8]} was assigned twice"
                     return (reason, [other, alloc]), fullest
     return None, fullest
 

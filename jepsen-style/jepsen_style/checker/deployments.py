@@ -1,4 +1,4 @@
-"""Every deployment ends in time, ends once, and as it deserves: what cannot run is never called successful."""
+"""Check that every deployment finishes on time, exactly once, and that a broken version never succeeds."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Fault = tuple[str, list[str], list[int]]
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
-    """A deployment. version: the job's JobModifyIndex that it is for."""
+    """A deployment. `version` is the JobModifyIndex that it deploys."""
 
     id: str
     job: str
@@ -23,7 +23,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Deployments(msgspec.Struct, frozen=True, kw_only=True):
-    """All of them. seconds: waited for their ends."""
+    """All deployments. `seconds` is the time spent waiting for them to finish."""
 
     rows: list[Row]
     seconds: float = 0.0
@@ -58,7 +58,10 @@ def check_deployments(history: History) -> Result:
         )
     told = ", ".join(f"{count} {status}" for status, count in facts.items())
     return Result(
-        checker="deploy", valid=True, summary=f"every deployment ended, once: {told}", facts=facts
+        checker="deploy",
+        valid=True,
+        summary=f"every deployment finished exactly once: {told}",
+        facts=facts,
     )
 
 
@@ -78,7 +81,7 @@ def _end(
         and (known[1].end_ns < call.start_ns or row.status in ENDED)
     ):
         told = [_told(*known), _told(row, call)]
-        return "a deployment that had ended changed", told, [known[1].start_ns, call.start_ns]
+        return "a finished deployment changed its status", told, [known[1].start_ns, call.start_ns]
     if row.status not in ENDED:
         return None
     if known is None or call.end_ns < known[1].end_ns:
@@ -86,7 +89,7 @@ def _end(
     run = runs.get(row.version)
     if row.status == "successful" and run is not None and not run.invoke.value["good"]:
         told = [run.told(), _told(row, call)]
-        return "a deployment of what cannot run was successful", told, [run.start_ns, call.start_ns]
+        return "a deployment of a broken version succeeded", told, [run.start_ns, call.start_ns]
     return None
 
 
@@ -94,12 +97,12 @@ def _open(settle: Call, runs: dict[int, Call]) -> Fault | None:
     found = msgspec.convert(settle.done.value, Deployments)
     for row in found.rows:
         if row.status not in ENDED:
-            reason = f"a deployment is {row.status} {found.seconds:.0f} s after the end"
+            reason = f"a deployment is still {row.status} {found.seconds:.0f} s after the run"
             return reason, [_told(row, settle)], [settle.start_ns]
         run = runs.get(row.version)
         # Only what began when all faults were over must go well.
         calm = run is not None and run.invoke.phase == "liveness"
         if run is not None and calm and run.invoke.value["good"] and row.status == "failed":
             told = [run.told(), _told(row, settle)]
-            return "a deployment of sound tasks failed without a fault", told, [run.start_ns]
+            return "a deployment of healthy tasks failed without a fault", told, [run.start_ns]
     return None

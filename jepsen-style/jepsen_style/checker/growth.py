@@ -1,7 +1,7 @@
-"""Check that daemons do not grow under steady work, and that collection empties the servers' tables.
+"""Check that agents do not grow under steady load, and that garbage collection empties the servers' tables.
 
-The first third of a run fills caches and pools. So the last third is compared with the second, each by its lower
-quartile: a leak raises the floor, and a burst of work or a term as the leader does not.
+The first third of a run warms up caches and pools, so the last third is compared with the second. The comparison uses
+the lower quartile, because a leak raises the floor while a burst of work or a term as leader does not.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ LASTING_TABLES = frozenset(
 
 
 def check_trend(history: History, daemons: Sequence[str]) -> Result:
-    """The value of `sample` has for each of the daemons its pid and the figures of ALLOWED."""
+    """The value of each `sample` maps an agent to its PID and the metrics in ALLOWED."""
     samples = [call.done.value for call in history.calls("sample") if call.done.type == "ok"]
     lines, grown = [], []
     for daemon in daemons:
@@ -55,7 +55,7 @@ def check_trend(history: History, daemons: Sequence[str]) -> Result:
     return Result(
         checker="trend",
         valid=not grown,
-        summary=f"{'; '.join(grown) or 'no figure grew beyond its limit'}; by thirds of the run:",
+        summary=f"{'; '.join(grown) or 'no metric grew beyond its limit'}; by thirds of the run:",
         offending=lines,
     )
 
@@ -83,7 +83,7 @@ def check_rows(history: History) -> Result:
     return Result(
         checker="rows",
         valid=not left,
-        summary=f"{len(left)} tables have rows left after collection",
+        summary=f"{len(left)} tables have rows left after garbage collection",
         offending=left,
         facts=counted[-1],
     )

@@ -1,7 +1,7 @@
-"""Check that every read of a job shows the writes that were acknowledged before it.
+"""Check that every read of a job reflects all previously acknowledged writes.
 
-One client owns a job, so its requests are in order. A write of unknown outcome may take effect at any later time.
-Servers collect finished jobs, so such a job may be absent KEPT_S after its registration.
+Each job has one worker, so its requests are ordered. A write with an unknown outcome may take effect at any later
+time. A finished job may be garbage collected KEPT_S after its registration.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def check_job_writes(history: History) -> Result:
     return Result(
         checker="job-writes",
         valid=True if facts["run"] and facts["read"] else None,
-        summary=f"{facts['read']} reads showed what was acknowledged: {told}",
+        summary=f"{facts['read']} reads reflected all acknowledged writes: {told}",
         facts=facts,
     )
 
@@ -47,10 +47,10 @@ def _fault(writes: Sequence[Call], read: Call) -> Fault | None:
         last = _acknowledged(setters, *WRITES)[-1:]
         possible = [*last, *(write for write in setters if write.done.type == "info")]
         if found[field] not in [_effect(write)[field] for write in possible]:
-            return f"{field} is {found[field]}, which is not what was written last", [*last, read]
+            return f"{field} is {found[field]}, which does not match the last write", [*last, read]
     for dispatch in _acknowledged(writes, "dispatch"):
         if dispatch.done.value not in found["children"] and not _is_old(dispatch, read):
-            return "a dispatched job is lost", [dispatch, read]
+            return "a dispatched job was lost", [dispatch, read]
     return None
 
 
@@ -63,7 +63,7 @@ def _lost_job(writes: Sequence[Call], read: Call) -> Fault | None:
     finishes = "stop" in since or run.invoke.value["kind"] in FINISHING
     if "purge" in since or (finishes and _is_old(run, read)):
         return None
-    return "the job is lost", [run, read]
+    return "the job was lost", [run, read]
 
 
 def _effect(write: Call) -> dict[str, Any]:

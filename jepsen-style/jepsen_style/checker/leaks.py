@@ -1,4 +1,4 @@
-"""After everything was stopped and collected, agents hold no more than at the beginning."""
+"""Check that client nodes hold no extra resources after all jobs are stopped and garbage collected."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SHOWN = 30
 
 
 class Remains(msgspec.Struct, frozen=True, kw_only=True):
-    """What belongs to tasks and is there. files: how many each agent has open. seconds: waited for the rest to go."""
+    """Task resources that still exist. files: open files per agent. seconds: the time spent waiting for cleanup."""
 
     processes: list[str] = []
     directories: list[str] = []
@@ -34,7 +34,7 @@ class Remains(msgspec.Struct, frozen=True, kw_only=True):
             "processes": self.processes,
             "allocation directories": self.directories,
             "mounts": self.mounts,
-            "control groups": self.groups,
+            "cgroups": self.groups,
             "network namespaces": self.namespaces,
             "interfaces": self.interfaces,
             "firewall rules": self.rules,
@@ -55,7 +55,10 @@ def check_leaks(history: History) -> Result:
     facts: dict[str, object] = {"jobs": jobs}
     if not (started and drained and jobs):
         return Result(
-            checker="leaks", valid=None, summary="nothing ran, or it was not ended", facts=facts
+            checker="leaks",
+            valid=None,
+            summary="no jobs ran, or they were not stopped",
+            facts=facts,
         )
     last = drained[0]
     moments = [last.start_ns]
@@ -63,7 +66,7 @@ def check_leaks(history: History) -> Result:
         return Result(
             checker="leaks",
             valid=None,
-            summary="what is left could not be read",
+            summary="the remaining resources could not be read",
             offending=[last.told()],
             moments=moments,
             facts=facts,
@@ -73,7 +76,7 @@ def check_leaks(history: History) -> Result:
     facts |= {"files_before": before.files, "files_after": after.files}
     by_kind = [[f"{kind}: {one}" for one in all_of] for kind, all_of in after.kinds.items()]
     files = [
-        f"{agent} has {count} files open, {before.files.get(agent, 0)} at the start"
+        f"{agent} has {count} open files, up from {before.files.get(agent, 0)} at the start"
         for agent, count in after.files.items()
         if count > before.files.get(agent, 0) + MORE_FILES
     ]
@@ -82,7 +85,7 @@ def check_leaks(history: History) -> Result:
         return Result(
             checker="leaks",
             valid=False,
-            summary=f"{left} things were left {after.seconds:.0f} s after all jobs had been purged",
+            summary=f"{left} resources remained {after.seconds:.0f} s after all jobs were purged",
             offending=[line for lines in by_kind for line in lines[:SHOWN]],
             moments=moments,
             facts=facts,
@@ -90,6 +93,6 @@ def check_leaks(history: History) -> Result:
     return Result(
         checker="leaks",
         valid=True,
-        summary=f"nothing was left of {jobs} jobs {after.seconds:.1f} s after the last was purged",
+        summary=f"all resources of {jobs} jobs were released {after.seconds:.1f} s after the last purge",
         facts=facts,
     )

@@ -1,4 +1,4 @@
-"""Node logs hold no sign of a broken program, and no secret."""
+"""Check that node logs contain no internal errors or secrets."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def check_logs(texts: Mapping[str, str], *, starved: bool = False) -> Result:
                 return Result(
                     checker="logs",
                     valid=False,
-                    summary=f"{node} logged what a sound program never does",
+                    summary=f"{node} logged an internal error",
                     offending=[
                         f"{node}: {text}" for text in lines[max(0, number - 1) : number + 30]
                     ],
@@ -44,12 +44,12 @@ def check_logs(texts: Mapping[str, str], *, starved: bool = False) -> Result:
                     valid=False,
                     summary=f"{node} logged a secret",
                     # The report is no place for it either.
-                    offending=[f"{node}: {line.replace(CANARY, '(the secret)')}"],
+                    offending=[f"{node}: {line.replace(CANARY, '(redacted)')}"],
                 )
     return Result(
         checker="logs",
         valid=True if texts else None,
-        summary=f"{len(texts)} logs without a sign of a broken program and without a secret",
+        summary=f"{len(texts)} logs contain no internal errors or secrets",
     )
 
 

@@ -1,4 +1,4 @@
-"""Figures of a run, and whether the cluster came back to life: latency, rate, the longest time without a write."""
+"""Compute latency, throughput and write outages, and check liveness after the faults."""
 
 from __future__ import annotations
 
@@ -77,14 +77,14 @@ def check_perf(history: History) -> Result:
     return Result(
         checker="perf",
         valid=True if answered else None,
-        summary=f"{facts['ok_per_s']} answers/s; longest time without a write {facts['longest_write_outage_s']} s",
+        summary=f"{facts['ok_per_s']} ok/s; longest write outage {facts['longest_write_outage_s']} s",
         moments=[start, end] if answered else [],
         facts=facts,
     )
 
 
 class Failures(msgspec.Struct, frozen=True, kw_only=True):
-    """Requests while one kind of fault was at work. fault: "" for the time without any."""
+    """Request counts during one kind of fault. `fault` is "" for periods without one."""
 
     fault: str
     requests: int = 0
@@ -126,7 +126,9 @@ def check_liveness(history: History, nodes: Sequence[str]) -> Result:
     """After all faults are undone every node must answer a write."""
     calls = [c for c in history.calls() if c.invoke.phase == "liveness" and is_write(c)]
     if not calls:
-        return Result(checker="liveness", valid=None, summary="the run ended before its last phase")
+        return Result(
+            checker="liveness", valid=None, summary="the run ended before the liveness phase"
+        )
     silent = [
         node for node in nodes if not any(_reached(c) for c in calls if c.invoke.node == node)
     ]
@@ -138,19 +140,19 @@ def check_liveness(history: History, nodes: Sequence[str]) -> Result:
         return Result(
             checker="liveness",
             valid=True,
-            summary=f"every node accepts writes again, the first {(first - began) / 1e9:.2f} s after the end of all faults",
+            summary=f"every node accepts writes again, starting {(first - began) / 1e9:.2f} s after healing",
         )
     if not asked.issuperset(silent):
         return Result(
             checker="liveness",
             valid=None,
-            summary=f"too few clients: nobody asked {', '.join(sorted(set(silent) - asked))}",
+            summary=f"too few workers: no requests were sent to {', '.join(sorted(set(silent) - asked))}",
         )
     last = [max((c for c in calls if c.invoke.node == n), key=lambda c: c.start_ns) for n in silent]
     return Result(
         checker="liveness",
         valid=False,
-        summary=f"no write through {', '.join(silent)} after the end of all faults",
+        summary=f"no write succeeded through {', '.join(silent)} after healing",
         offending=[c.told() for c in last],
         moments=[c.start_ns for c in last],
     )

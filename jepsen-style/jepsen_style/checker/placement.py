@@ -1,10 +1,10 @@
-"""What runs is what was asked for: no task twice, none that goes on after its end was learned, in the end all of them.
+"""Check that every desired task eventually runs, none runs twice, and none outlives its stop.
 
-A look is what servers say and, right after it, what the machine shows. Desired statuses only ever go from run to stop, so what a
-later look still calls wanted was wanted when the earlier one saw it run.
+A `Look` is the servers' view followed immediately by a scan of the machine. A desired status only changes from run to
+stop, so an allocation that is desired in a later look was also desired in an earlier one.
 
-Overlap that is no fault: a node that was given up goes on with its tasks until it hears of it, and a task that is told to
-stop has its time to do so.
+Two overlaps are allowed: a node that was marked down keeps its tasks until it finds out, and a stopping task has a
+grace period.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ Fault = tuple[str, list[str], list[int]]
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
-    """An allocation as servers have it."""
+    """An allocation as the servers report it."""
 
     id: str
     name: str
@@ -45,7 +45,11 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Look(msgspec.Struct, frozen=True, kw_only=True):
-    """nodes: status by id. counts: of each job, by its id, as servers have it; only at the end. seconds: waited for it."""
+    """One observation.
+
+    nodes: status by ID. counts: the servers' count by job ID, in the final observation only. seconds: the time spent
+    waiting.
+    """
 
     nodes: dict[str, str]
     allocs: list[Row]
@@ -55,7 +59,7 @@ class Look(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Seen(msgspec.Struct, frozen=True):
-    """A look and when it was."""
+    """An observation and the call that made it."""
 
     call: Call
     look: Look
@@ -96,13 +100,16 @@ def check_placement(history: History) -> Result:
     settled = [one for one in seen if one.call.invoke.f == "settle"]
     if not settled or not most:
         return Result(
-            checker="placement", valid=None, summary="nothing ran to the end", facts=facts
+            checker="placement",
+            valid=None,
+            summary="no task ran until the end of the run",
+            facts=facts,
         )
     return Result(
         checker="placement",
         valid=True,
-        summary=f"{len(seen)} looks at up to {most} tasks: none twice, none too long; all that was acknowledged ran "
-        f"{settled[0].look.seconds:.1f} s after the end",
+        summary=f"{len(seen)} observations of up to {most} tasks: none ran twice or outlived its stop; all acknowledged jobs were running "
+        f"{settled[0].look.seconds:.1f} s after the run",
         facts=facts,
     )
 
@@ -179,7 +186,7 @@ def _wanted_again(seen: list[Seen]) -> Fault | None:
             elif before is not None and before.call.end_ns < one.call.start_ns:
                 told = [at(before, _told(before.rows[row.id])), at(one, _told(row))]
                 moments = [before.call.start_ns, one.call.start_ns]
-                return f"allocation {row.id[:8]} was stopped and is wanted again", told, moments
+                return f"allocation {row.id[:8]} went from stopped back to desired", told, moments
     return None
 
 
@@ -213,7 +220,7 @@ def _goes_on(seen: list[Seen]) -> Fault | None:
                     for s in (first, one)
                 ]
                 return (
-                    f"a task of {alloc[:8]} went on after its end",
+                    f"a task of {alloc[:8]} kept running after it was stopped",
                     told,
                     [first.call.start_ns, one.call.start_ns],
                 )
@@ -253,6 +260,6 @@ def _unsettled(history: History, seen: list[Seen]) -> Fault | None:
         if len(running) != count or not good:
             told = [at(last, _told(r)) for r in last.look.allocs if r.job == job]
             told += [at(last, f"process {one.pid} runs {one.alloc[:8]}") for one in running]
-            what = f"{len(running)} of {count} tasks of {job} ran {last.look.seconds:.0f} s after the end of all faults"
-            return what, told or [at(last, "no allocation of it")], moments
+            what = f"{len(running)} of {count} tasks of {job} were running {last.look.seconds:.0f} s after healing"
+            return what, told or [at(last, "no matching allocation")], moments
     return None

@@ -1,4 +1,4 @@
-"""How soon writes go on after each fault, and whether everything came back when all faults were undone."""
+"""Measure the write outage after each fault, and check that the cluster recovers after healing."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ PROMISED_UP_S = {"restart-all": 3.0, "kill-all": 3.0}
 
 
 class Outage(msgspec.Struct, frozen=True, kw_only=True):
-    """What one fault did to writes.
+    """The effect of one fault on writes.
 
-    begin_ns, end_ns: the fault's. silence_ns: the longest time without an acknowledged write from the fault's beginning
-    until the next fault, or the end of the faults. up_ns: when the last node that had not answered did so again, 0 when
-    every node answered all the time. after_up_ns: from then to the next acknowledged write, or the next fault.
-    rest_ns: how much of either time may be the clients' own rest between two writes.
+    begin_ns, end_ns: when the fault was active. silence_ns: the longest gap between acknowledged writes, from its
+    start until the next fault or the heal phase. up_ns: when the last unresponsive node responded again, or 0 if all
+    stayed up. after_up_ns: the time from then until the next acknowledged write or fault. rest_ns: how much of either
+    duration may be the workers' own idle time.
     """
 
     nemesis: str
@@ -148,7 +148,7 @@ def _all_up(history: History, begin: int, until: int) -> int:
 
 
 class Longest(msgspec.Struct, frozen=True, kw_only=True):
-    """All faults of one kind together, in seconds; after_up_s is None when every node answered all the time."""
+    """The worst outage for one kind of fault, in seconds. `after_up_s` is None if all nodes stayed up."""
 
     nemesis: str
     count: int
@@ -185,24 +185,26 @@ def _promise(nemesis: str, silence: float, after: float | None, rest: float) -> 
         return f"at most {limit:g} s: {_kept(silence, limit, rest)}"
     if nemesis in PROMISED_UP_S and after is not None:
         limit = PROMISED_UP_S[nemesis]
-        return f"at most {limit:g} s once all answer: {_kept(after, limit, rest)}"
+        return f"at most {limit:g} s after restart: {_kept(after, limit, rest)}"
     return ""
 
 
 def _kept(took: float, limit: float, rest: float) -> str:
     if took <= limit:
-        return "kept"
-    return "NOT kept" if took > limit + rest else f"not known, as clients rest for {rest:.0f} s"
+        return "met"
+    return (
+        "NOT met" if took > limit + rest else f"inconclusive, because workers idle for {rest:.0f} s"
+    )
 
 
 def check_recovery(history: History) -> Result:
-    """Invalid when the cluster did not come back after all faults were undone; the figures do not decide anything."""
+    """Return invalid if the cluster did not recover after healing. Outage lengths do not affect the verdict."""
     broken = [op for op in history.events(NEMESIS) if op.f == UNHEALED]
     if broken:
         return Result(
             checker="recovery",
             valid=False,
-            summary="the cluster did not come back after all faults were undone",
+            summary="the cluster did not recover after healing",
             offending=[f"{op.time / 1e9:.2f} s: {op.error}" for op in broken],
             moments=[op.time for op in broken],
         )
@@ -211,6 +213,6 @@ def check_recovery(history: History) -> Result:
     return Result(
         checker="recovery",
         valid=True,
-        summary=f"longest time without a write, by fault: {told or 'none struck alone'}",
+        summary=f"longest write outage by fault: {told or 'no fault ran in isolation'}",
         facts={r.nemesis: msgspec.to_builtins(r) for r in rows},
     )

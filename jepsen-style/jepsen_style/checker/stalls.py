@@ -1,6 +1,6 @@
-"""List the stalls that the nodes' watchdogs logged, by their causes.
+"""Group the event loop stalls in the node logs by cause.
 
-A paused process and a busy machine stall the event loop too. So only processor time decides the verdict.
+A paused process or a busy machine also stalls the event loop, so only CPU time affects the verdict.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _LINE = re.compile(
 
 
 class Stall(NamedTuple):
-    """One line of a log. not_logged: the stalls since the line before."""
+    """One logged stall. `not_logged` counts the stalls suppressed since the previous one."""
 
     cpu_ms: int
     stalled_ms: int
@@ -46,7 +46,7 @@ def check_stalls(logs: Mapping[str, str]) -> Result:
     return Result(
         checker="stalls",
         valid=most_ms <= MOST_CPU_MS,
-        summary=f"{len(working)} while working, with at most {most_ms} ms of processor time; {len(waiting)} while "
+        summary=f"{len(working)} while working, with at most {most_ms} ms of CPU time; {len(waiting)} while "
         f"paused or waiting; {sum(stall.not_logged for stall in stalls)} more were not logged",
         offending=[
             *(f"working: {_told(same)}" for same in worked[:SHOWN]),
@@ -64,4 +64,4 @@ def _by_cause(stalls: list[Stall]) -> list[list[Stall]]:
 
 def _told(same: list[Stall]) -> str:
     worst = max(same)
-    return f"{len(same)}x, {worst.cpu_ms} ms of processor time in {worst.stalled_ms} ms on {worst.node}: {worst.cause}"
+    return f"{len(same)}x, {worst.cpu_ms} ms of CPU time in {worst.stalled_ms} ms on {worst.node}: {worst.cause}"

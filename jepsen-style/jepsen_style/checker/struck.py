@@ -1,4 +1,4 @@
-"""Did the requested faults strike? A run without them proves nothing about them."""
+"""Check that every requested fault was injected and took effect."""
 
 from __future__ import annotations
 
@@ -45,16 +45,16 @@ def check_struck(
     absent = [r for r in requested if not any(meets(r, nemesis) for nemesis in struck)]
     if absent:
         reasons = [
-            f"{request} never struck ({_reason(request, off, missed) or too_short})"
+            f"{request} was never injected ({_reason(request, off, missed) or too_short})"
             for request in absent
         ]
         return Result(checker="faults", valid=None, summary="; ".join(reasons), facts=facts)
     told = ", ".join(f"{nemesis} {count}x" for nemesis, count in sorted(struck.items()))
-    without = f"; off here: {', '.join(sorted(off))}" if off else ""
+    without = f"; unavailable: {', '.join(sorted(off))}" if off else ""
     return Result(
         checker="faults",
         valid=True,
-        summary=f"struck: {told}{without}" if requested else "none was requested",
+        summary=f"injected: {told}{without}" if requested else "no faults were requested",
         facts=facts,
     )
 

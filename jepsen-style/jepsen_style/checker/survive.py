@@ -1,7 +1,7 @@
-"""Tasks outlive their agent: the same process before and after, no exit code lost, no line of a log lost or doubled.
+"""Check that tasks survive agent failures with the same process, their exit code, and complete logs.
 
-Two kinds of jobs: one ticks for ever, one ticks for a while and ends with a code that the history knows beforehand. Both number
-their lines. At the end, everything that servers and the machine know of each is read.
+Some jobs print numbered lines forever. Others print a fixed number of lines and exit with a known code. The final
+phase reads each job's state from the servers and from the machine.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from nomadpy.chaos.figures import faults
 from nomadpy.chaos.history import Call, History, by_key
 
 LAST = "the end"
-"""What a task that ends by itself says last."""
+"""The last line that a finite task prints."""
 
 Fault = tuple[str, list[str], list[int]]
 
 
 class End(msgspec.Struct, frozen=True, kw_only=True):
-    """What is known of a job at the end. allocs: how many it had; exit_code None while the task runs; lines of its stdout.
+    """A job's final state. allocs: how many it had. exit_code: None while the task runs. lines: its stdout.
 
-    refused: a Docker daemon that was struck did not start the task, and it may not be tried again.
+    refused: a faulted Docker daemon failed to start the task, and its policy forbids a retry.
     """
 
     alloc: str
@@ -69,11 +69,16 @@ def check_survive(history: History) -> Result:
             checker="survive", valid=False, summary=reason, offending=offending, moments=moments, facts=facts
         )  # fmt: skip
     if not (ended and lasting):
-        return Result(checker="survive", valid=None, summary="no task of each kind", facts=facts)
+        return Result(
+            checker="survive",
+            valid=None,
+            summary="the run needs both a long-running task and one that exits",
+            facts=facts,
+        )
     return Result(
         checker="survive",
         valid=True,
-        summary=f"{lasting} tasks went on in their first process, {ended} ended with their code; all logs whole",
+        summary=f"{lasting} tasks kept their PIDs, {ended} exited with the expected code; all logs are complete",
         facts=facts,
     )
 
@@ -91,7 +96,7 @@ def _changed(seen: list[Seen]) -> Fault | None:
                     at(one, f"process {live.pid} runs {live.name}"),
                 ]
                 moments = [known[0].call.start_ns, one.call.start_ns]
-                return f"the task of {live.alloc[:8]} was started anew", told, moments
+                return f"the task of {live.alloc[:8]} was restarted in a new process", told, moments
     return None
 
 
@@ -121,7 +126,7 @@ def _judge(
         return f"{call.invoke.key}: {reason}", [began.told(), call.told(), *lines], moments
 
     if call.done.type != "ok":
-        return fault("its end could not be read")
+        return fault("its final state could not be read")
     end = msgspec.convert(call.done.value, End)
     if end.alloc in lost_by or (end.allocs > 1 and lost_by):
         # Its node was given up; replacing it was right, and placement judges that.
@@ -138,18 +143,18 @@ def _judge(
         return fault(f"was restarted {end.restarts} times")
     if asked["ticks"]:
         if end.client not in ("complete", "failed"):
-            return fault(f"is {end.client}, and should have ended")
+            return fault(f"is {end.client}, but should have exited")
         if end.exit_code != asked["code"]:
-            return fault(f"ended with {asked['code']}, and {end.exit_code} is known")
+            return fault(f"exited with {asked['code']}, but the servers report {end.exit_code}")
         wanted = [*(str(n) for n in range(1, asked["ticks"] + 1)), LAST]
         if _ended_without(end.alloc, began, seen, without_daemon):
             wanted = wanted[: len(end.lines)]
         return _compared(fault, wanted, end.lines)
     if end.client != "running" or end.exit_code is not None:
-        return fault(f"is {end.client}, and should run")
+        return fault(f"is {end.client}, but should be running")
     last = seen[-1] if seen else None
     if last is not None and all(live.alloc != end.alloc for live in last.look.live):
-        return fault("does not run", at(last, "no process of it"))
+        return fault("is not running", at(last, "no process found"))
     if not end.lines:
         return fault("its log is empty")
     return _compared(fault, [str(n) for n in range(1, len(end.lines) + 1)], end.lines)
@@ -158,9 +163,9 @@ def _judge(
 def _compared(fault: Any, wanted: list[str], lines: list[str]) -> Fault | None:
     for number, (want, line) in enumerate(zip(wanted, lines, strict=False), 1):
         if want != line:
-            found: Fault = fault(f"line {number} of its log is {line!r} and not {want!r}")
+            found: Fault = fault(f"line {number} of its log is {line!r}, expected {want!r}")
             return found
     if len(wanted) != len(lines):
-        short: Fault = fault(f"its log has {len(lines)} lines and not {len(wanted)}")
+        short: Fault = fault(f"its log has {len(lines)} lines, expected {len(wanted)}")
         return short
     return None

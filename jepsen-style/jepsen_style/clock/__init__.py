@@ -1,1 +1,1 @@
-"""Wall clocks in the hands of the kit."""
+"""Wall clock fault injection."""

@@ -1,4 +1,4 @@
-"""The equipment for faults of clocks: every node lives by a wall clock of its own."""
+"""Equipment that gives each node its own wall clock."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 
 
 class Clocks(Equipment):
-    """A clock for each node, right at first. What a node starts, such as tasks, lives by its clock too."""
+    """One clock per node, initially correct. Child processes, such as tasks, inherit it."""
 
     need: ClassVar[str] = "skew"
-    about: ClassVar[str] = "a wall clock of its own for every node"
+    about: ClassVar[str] = "a separate wall clock for every node"
 
     def __init__(self, folder: Path, undo: UndoList) -> None:
         super().__init__(folder, undo)

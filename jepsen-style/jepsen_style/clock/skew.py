@@ -1,6 +1,6 @@
-"""A wall clock for each node: a small library, built when needed and preloaded, and the file it reads the time's faults from.
+"""Skew a process's wall clock with a preloaded library, which is built on demand and controlled through a file.
 
-Only the wall clock of the node's own process changes, at once and without a restart; the monotonic clock does not.
+Changes apply immediately, without a restart. The monotonic clock is unaffected.
 """
 
 from __future__ import annotations
@@ -35,15 +35,15 @@ def build(folder: Path) -> Path:
         [*words, "-o", str(library), str(SOURCE), "-ldl"], capture_output=True, text=True
     )
     if done.returncode:
-        raise RuntimeError(f"{SOURCE.name} cannot be built: {done.stderr.strip()}")
+        raise RuntimeError(f"cannot build {SOURCE.name}: {done.stderr.strip()}")
     return library
 
 
 class FaultyClock:
-    """What time one node sees; shared with its process through a file that stays the same over restarts."""
+    """One node's wall clock, shared with its process through a file that persists across restarts."""
 
     def __init__(self, file: Path, clock: Clock | None = None) -> None:
-        """The file is made anew: at first the clock is right."""
+        """Create or reset the file, so that the clock starts out correct."""
         self.file = file
         self._clock = clock or SystemClock()
         file.write_bytes(bytes(_SIZE))
@@ -65,7 +65,7 @@ class FaultyClock:
     def run_at(self, rate: float) -> None:
         """Let it run faster or slower from now on; 1 is right. The rate must be above 0."""
         if rate <= 0:
-            raise ValueError(f"a clock cannot run at {rate}")
+            raise ValueError(f"invalid clock rate {rate}")
         self._set(self.shown_ns(), rate)
 
     def heal(self) -> None:
@@ -77,7 +77,7 @@ class FaultyClock:
         self._memory.close()
 
     def _set(self, shown_ns: int, rate: float, *, exact: bool = False) -> None:
-        # Anchor and base equal: the machine's own clock, also when that is set anew.
+        # With equal anchor and base, the node follows the machine's clock, even if that is changed.
         anchor_ns = shown_ns if exact else self._clock.now_ns()
         self._setting = (anchor_ns, shown_ns, rate)
         # The setting that nobody reads is written, then chosen: a reader never sees half of one.

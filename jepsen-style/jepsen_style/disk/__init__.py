@@ -1,1 +1,1 @@
-"""Disks that fail, forget and lie: a file system of the kit's own, and damage to files that lie still."""
+"""Disk fault injection: a FUSE file system that fails on command and loses unsynced data."""

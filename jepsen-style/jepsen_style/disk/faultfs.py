@@ -1,17 +1,17 @@
 """A file system that fails on command: python -m jepsen_style.disk.faultfs BACKING MOUNT SOCKET [--seed N] [--map].
 
-It passes everything through to BACKING/tree. Over the unix socket it takes one JSON object a line and answers one:
+Operations pass through to BACKING/tree. The Unix socket accepts one JSON command per line and replies to each:
 
     {"do": "fault", "operations": ["write", "fsync"], "error": "EIO", "pattern": "segment", "probability": 0.1}
     {"do": "fault", "operations": ["fsync"], "delay_s": 0.5}        a slow disk
-    {"do": "fault", "operations": ["fsync", "fsyncdir"], "lie": true}      a disk that says yes and forgets
-    {"do": "space", "free": 4096}                                   a disk that is nearly full; null: as it is
-    {"do": "clear"}                                                 no faults any more; what was lied about is written now
-    {"do": "cut", "torn": 0.5}                                      the power goes: see unsynced.py; all operations fail from then on
-    {"do": "state"}                                                 what is not durable, and counts
+    {"do": "fault", "operations": ["fsync", "fsyncdir"], "lie": true}      a disk that ignores syncs
+    {"do": "space", "free": 4096}                                   a nearly full disk; null removes the limit
+    {"do": "clear"}                                                 remove all faults and perform the ignored syncs
+    {"do": "cut", "torn": 0.5}                                      cut the power (see unsynced.py); later operations fail
+    {"do": "state"}                                                 report unsynced changes and counters
 
-The kernel caches nothing (direct_io), so that what a process wrote is here. A process that maps files to share them
-(SQLite's index of its log) needs --map; then kill it before the power is cut.
+direct_io bypasses the page cache, so every write reaches this process. Shared memory mappings, such as SQLite's WAL
+index, require --map. In that case, kill the process before cutting the power.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _SPACE = (
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True):
-    """What comes over the socket."""
+    """A request on the control socket."""
 
     do: Literal["fault", "space", "clear", "cut", "state"]
     operations: list[str] = []
@@ -55,7 +55,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FaultFS(mfusepy.Operations):  # type: ignore[misc]
-    """The operations; file handles are those of the backing files. Called by many threads."""
+    """The FUSE operations, called from many threads. File handles are those of the backing files."""
 
     use_ns = True
 
@@ -311,7 +311,7 @@ def main() -> None:
     parser.add_argument("mount", type=Path)
     parser.add_argument("socket", type=Path)
     parser.add_argument("--seed", default="1")
-    parser.add_argument("--map", action="store_true", help="let processes map files to share them")
+    parser.add_argument("--map", action="store_true", help="allow shared memory mappings")
     chosen = parser.parse_args()
     files = FaultFS(chosen.backing.resolve(), chosen.seed)
     chosen.socket.unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""Disks of the kit's own: a mounted faultfs for every server, commanded over its socket."""
+"""Mount a faultfs for each server and control it through its socket."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ANSWER_S = 30.0
 
 
 class Mount:
-    """One faultfs: a process, a folder where it is mounted, and a folder behind it that outlives both."""
+    """One faultfs: its process, its mount point, and a backing directory that outlives both."""
 
     def __init__(self, folder: Path, undo: UndoList, seed: str = "1") -> None:
         self.folder = folder
@@ -64,7 +64,7 @@ class Mount:
 
         def ready() -> bool:
             if not self.up:
-                raise RuntimeError(f"faultfs ended: {log_file.read_text(encoding='utf-8')}")
+                raise RuntimeError(f"faultfs exited: {log_file.read_text(encoding='utf-8')}")
             return self._mounted()
 
         until(ready, seconds=READY_S, what=f"{self.mounted_at} to be mounted")
@@ -106,7 +106,7 @@ class Mount:
         return answer
 
     def cut(self, torn: float) -> dict[str, Any]:
-        """The power goes and comes back: what was not durable is gone, and it is mounted anew. Its user must be dead."""
+        """Discard unsynced data and remount. The process that uses the disk must already be dead."""
         lost = self.ask("cut", torn=torn)
         self.unmount()
         self.mount()
@@ -114,7 +114,7 @@ class Mount:
 
 
 class Disks(Equipment):
-    """Every server's data directory lies on a faultfs of its own."""
+    """Puts each server's data directory on its own faultfs."""
 
     need: ClassVar[str] = "disk"
     about: ClassVar[str] = "each server's data on a file system that fails on command"

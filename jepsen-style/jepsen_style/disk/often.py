@@ -1,4 +1,4 @@
-"""Servers that write a snapshot every few hundred entries, so that a short run has some."""
+"""Make servers take frequent Raft snapshots, so that even a short run produces some."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ LINES = "server {\n  raft_snapshot_threshold = 150\n  raft_trailing_logs = 50\n}
 
 
 class OftenSnapshots(Equipment):
-    """No tool but a setting."""
+    """Lowers the snapshot threshold in the server configuration."""
 
     need: ClassVar[str] = "snapshots"
     about: ClassVar[str] = "servers that write a snapshot every 150 entries"

@@ -1,4 +1,4 @@
-"""Which operation of a disk fails, waits or lies: rules by operation, path and chance, and a limit of space."""
+"""Rules that make disk operations fail, stall or skip syncing, and a limit on free space."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ OPERATIONS = (
 
 
 class Rule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """operations: which, "*" for all. pattern: a regular expression that the path holds. error: a name of ERRORS.
+    """One fault. operations: their names, or "*" for all. pattern: a regular expression for the path. error: a key of ERRORS.
 
-    lie: fsync and fsyncdir say yes and make nothing durable. delay_s: the operation waits first.
+    lie: fsync and fsyncdir succeed without making anything durable. delay_s: a delay before the operation.
     """
 
     operations: list[str]
@@ -33,7 +33,7 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Rules:
-    """The rules in force; for many threads at once."""
+    """The active rules. Thread-safe."""
 
     def __init__(self, source: Entropy) -> None:
         self._source = source
@@ -46,13 +46,13 @@ class Rules:
         """Put a rule in force. Raises ValueError when it makes no sense."""
         unknown = [o for o in rule.operations if o not in (*OPERATIONS, "*")]
         if unknown or (rule.error and rule.error not in ERRORS):
-            raise ValueError(f"no such operation or error: {unknown or rule.error}")
+            raise ValueError(f"unknown operation or error: {unknown or rule.error}")
         re.compile(rule.pattern)
         with self._lock:
             self._rules.append(rule)
 
     def clear(self) -> bool:
-        """No rule any more; operations that wait go on. Returns whether one of the rules had been to lie."""
+        """Remove all rules and release delayed operations. Returns whether any rule was ignoring syncs."""
         with self._lock:
             lied = any(rule.lie for rule in self._rules)
             self._rules = []
@@ -82,7 +82,7 @@ class Rules:
 
 
 class Space:
-    """Bytes that are left on the disk; None for no limit but the real one."""
+    """The remaining free bytes, or None for no artificial limit."""
 
     def __init__(self) -> None:
         self.free: int | None = None

@@ -1,12 +1,12 @@
-"""What a power cut would take from a folder: every byte and every name that no fsync has made durable.
+"""Track the data and directory entries that a power failure would lose because they were never synced.
 
-In:      each change of a file's bytes before it is made, each change of a name in order to make it.
-Out:     `cut` puts the folder back to what is durable, or, torn, to something between that and the present.
-Not here: FUSE (faultfs.py), who fails and when (rules.py).
+Callers report each write before it happens and make directory changes through this module. `cut` rolls the tree back
+to its durable state or, for a torn write, to a state in between. FUSE is in faultfs.py, and fault rules are in
+rules.py.
 
-Bytes count by sectors of 512: a sector is durable as a whole or not at all, in no order. fsync of a file makes its bytes and
-its size durable, and not its name; fsync of a directory makes the names in it durable, and not the directory's own name. What
-happened in two directories at once, such as a rename from one to the other, is durable in both or in none.
+Each 512-byte sector becomes durable atomically, in any order. Syncing a file persists its data and size, but not its
+name. Syncing a directory persists its entries, but not its own name. A change to two directories, such as a rename,
+is durable in both or neither.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ Kind = Literal["made", "mkdir", "removed", "rename"]
 
 @dataclass
 class _Bytes:
-    """A file with bytes that are not durable. handle: kept open, so that the file can be put back whatever it is called.
+    """A file with unsynced data. `handle` stays open so that the file can be restored after a rename.
 
-    old: what durable sectors held before they were first touched; written: the sectors that were written to.
+    old: the durable contents of modified sectors. written: the modified sectors.
     """
 
     handle: int
@@ -41,9 +41,9 @@ class _Bytes:
 
 @dataclass
 class _Change:
-    """A change of names. directory, source: inode numbers. kept: where a file lies that lost its name by this.
+    """A change to directory entries. directory, source: inode numbers. kept: where an unlinked file is preserved.
 
-    directories: all that it is a change of, one that was removed included.
+    directories: every affected directory, including one that was removed.
     """
 
     kind: Kind
@@ -57,7 +57,7 @@ class _Change:
 
 @dataclass(frozen=True)
 class Lost:
-    """What a cut took: files of which bytes were put back, sectors put back, names put back."""
+    """The numbers of files, sectors and directory entries that a power failure rolled back."""
 
     files: int
     sectors: int
@@ -65,7 +65,7 @@ class Lost:
 
 
 class Unsynced:
-    """Changes of the files below `tree` that are not durable. `spare` is a folder beside it, for files without a name."""
+    """The unsynced changes under `tree`. `spare` is a sibling directory that holds unlinked files."""
 
     def __init__(self, tree: Path, spare: Path) -> None:
         self.tree = tree

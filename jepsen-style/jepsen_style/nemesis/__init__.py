@@ -1,1 +1,1 @@
-"""Nemeses: faults, each with its undoing."""
+"""Nemeses, each of which injects and reverts one fault."""

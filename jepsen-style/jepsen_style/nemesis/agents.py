@@ -1,4 +1,4 @@
-"""Faults of agents: one is killed, stopped as an operator stops it, paused, or cut off from all servers. Tasks are left alone."""
+"""Kill, stop, pause or partition client nodes. Their tasks keep running."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from nomadpy.entropy import Entropy
 
 
 class _OneAgent(Nemesis):
-    """Strikes one agent, whichever chance names."""
+    """A fault on one random client node."""
 
     def __init__(self, cluster: OwnCluster, note: Note) -> None:
         super().__init__(cluster, note)
@@ -39,14 +39,14 @@ class _OneAgent(Nemesis):
 
 
 class KillAgent(_OneAgent):
-    """SIGKILL; started again at the end."""
+    """Sends SIGKILL, and restarts the agent when the fault ends."""
 
     def _strike(self, name: str) -> None:
         self.cluster.kill(name)
 
 
 class StopAgent(_OneAgent):
-    """SIGTERM, as for an upgrade; started again at the end."""
+    """Sends SIGTERM, and restarts the agent when the fault ends."""
 
     def _strike(self, name: str) -> None:
         self.cluster.stop_node(name)
@@ -66,7 +66,7 @@ class PauseAgent(_OneAgent):
 
 
 class PartitionAgents(Nemesis):
-    """No packet passes between some agents and the servers: one agent, or all of them."""
+    """Drops all packets between the servers and one or all client nodes."""
 
     def begin(self, source: Entropy) -> str:
         agents = list(self.cluster.agent_names)

@@ -1,4 +1,4 @@
-"""What every nemesis has: a beginning and an end, and whom it strikes."""
+"""The nemesis base class and target selection."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Note = Callable[[str, str], None]
 
 
 class NothingToStrikeError(Exception):
-    """A fault found no target, such as a container when none runs. It did not strike."""
+    """The fault was not injected because it had no target, such as a running container."""
 
 
 class VerificationError(Exception):
@@ -25,7 +25,7 @@ class VerificationError(Exception):
 
 
 class Nemesis(ABC):
-    """One fault. `end` may be called though `begin` failed half way, and undoes whatever was done."""
+    """One fault. `end` reverts it, and must also work after `begin` failed partway."""
 
     def __init__(self, cluster: OwnCluster, note: Note) -> None:
         self.cluster = cluster
@@ -54,5 +54,5 @@ def killable(cluster: OwnCluster, names: list[str]) -> list[str]:
     """Those of the nodes that the workload does not spare. Raises NothingToStrikeError when it spares all."""
     found = [name for name in names if name not in cluster.spared]
     if not found:
-        raise NothingToStrikeError(f"the workload spares {', '.join(names)}")
+        raise NothingToStrikeError(f"the workload protects {', '.join(names)}")
     return found

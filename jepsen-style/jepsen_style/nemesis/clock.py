@@ -1,4 +1,4 @@
-"""Faults of wall clocks: they jump, jump back and forth, or run too fast or too slow. The monotonic clocks stay right."""
+"""Make wall clocks jump, oscillate or drift. Monotonic clocks are unaffected."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DRIFT = (0.5, 2.0)
 
 
 class _ClockFault(Nemesis):
-    """Each of the nodes that are meant has a fault of its own."""
+    """Applies an independent clock fault to each target."""
 
     def __init__(self, cluster: OwnCluster, note: Note, target: Target) -> None:
         super().__init__(cluster, note)
@@ -47,7 +47,7 @@ class _ClockFault(Nemesis):
 
 
 class Bump(_ClockFault):
-    """The clock jumps by seconds or hours, forth or back, and back to the right time at the end."""
+    """Moves the clock forward or backward by seconds to hours, and resets it when the fault ends."""
 
     def _strike(self, clock: FaultyClock, source: Entropy) -> str:
         by_s = _jump(source, *BUMP_S)
@@ -56,7 +56,7 @@ class Bump(_ClockFault):
 
 
 class Strobe(_ClockFault):
-    """The clock jumps to a wrong time and back, again and again."""
+    """Switches the clock repeatedly between a wrong time and the correct one."""
 
     def __init__(self, cluster: OwnCluster, note: Note, target: Target) -> None:
         super().__init__(cluster, note, target)
@@ -69,7 +69,7 @@ class Strobe(_ClockFault):
         self._over.clear()
         self._thread = threading.Thread(target=self._flicker, name="strobe")
         self._thread.start()
-        return f"{words}, forth and back every {STROBE_EVERY_S * 1000:.0f} ms"
+        return f"{words}, toggled every {STROBE_EVERY_S * 1000:.0f} ms"
 
     def _strike(self, clock: FaultyClock, source: Entropy) -> str:
         by_s = _jump(source, *STROBE_S)
@@ -97,7 +97,7 @@ class Drift(_ClockFault):
     def _strike(self, clock: FaultyClock, source: Entropy) -> str:
         rate = math.exp(source.uniform(math.log(DRIFT[0]), math.log(DRIFT[1])))
         clock.run_at(rate)
-        return f"at {rate:.2f} of its speed"
+        return f"at {rate:.2f}x speed"
 
 
 def _jump(source: Entropy, low_s: float, high_s: float) -> float:

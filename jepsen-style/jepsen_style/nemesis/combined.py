@@ -1,4 +1,4 @@
-"""A schedule of faults carried out, one after another or overlapping: each begins, each is undone, whatever happens to the others."""
+"""Execute a schedule of sequential or overlapping faults, and revert each one even if others fail."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Tell = Callable[[str, Step, str, int], None]
 
 
 class Strikes:
-    """Begins and ends the faults of a schedule in the order of their times, in one thread."""
+    """Starts and ends scheduled faults in time order, on one thread."""
 
     def __init__(
         self, seed: int, make: Callable[[str], Nemesis], now_ns: Callable[[], int], tell: Tell

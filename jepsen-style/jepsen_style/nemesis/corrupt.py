@@ -1,7 +1,7 @@
-"""Damage to the files of a node that is stopped: flipped bits, zeros, cut ends. It must be found, said, and got over.
+"""Corrupt a stopped node's files with bit flips, zeros or truncation.
 
-A server either goes on with what is sound or refuses to start and says what to do, and then that is done: its raft
-directory is emptied, and it joins as a new server.
+A server must either recover from its intact data, or exit with instructions. The kit then follows them: it empties
+the Raft directory and rejoins the server.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def truncate(file: Path, source: Entropy) -> str:
     left = _place(size, source)
     with file.open("r+b") as opened:
         opened.truncate(left)
-    return f"{file.name} cut from {size} to {left} bytes"
+    return f"{file.name} truncated from {size} to {left} bytes"
 
 
 def zero(file: Path, source: Entropy) -> str:
@@ -60,7 +60,7 @@ DAMAGES: dict[str, Damage] = {"flip": flip, "truncate": truncate, "zero": zero}
 
 
 class CorruptServer(Nemesis):
-    """One server's files are damaged while it is off."""
+    """Corrupts the files of one stopped server."""
 
     def __init__(
         self, cluster: OwnCluster, note: Note, files: str, damages: tuple[str, ...], target: Target
@@ -99,12 +99,12 @@ class CorruptServer(Nemesis):
         if not self._serves(name):
             said = self.cluster.hosts[name].log_text()[self._said :]
             if not any(words in said for words in SAYS_WHAT_TO_DO):
-                raise RuntimeError(f"{name} ended and did not say what to do: {said[-2000:]}")
+                raise RuntimeError(f"{name} exited without recovery instructions: {said[-2000:]}")
             self._voters.empty(name)
-            self.note("emptied, as it said", name)
+            self.note("wiped as instructed", name)
             self.cluster.start_node(name)
         else:
-            self.note("went on with what it has", name)
+            self.note("recovered from its own data", name)
         self._voters.await_all()
 
     def _serves(self, name: str) -> bool:
@@ -115,11 +115,11 @@ class CorruptServer(Nemesis):
                 return "ended"
             return "serves" if self.cluster.leader_seen_by(name) != "?" else ""
 
-        return bool(until(look, seconds=JOIN_S, what=f"{name} to start or refuse to") == "serves")
+        return bool(until(look, seconds=JOIN_S, what=f"{name} to start or exit") == "serves")
 
 
 class CorruptAgent(Nemesis):
-    """One agent's local state is damaged while it is off; it must come up again, perhaps as a new node."""
+    """Corrupts a stopped client node's state. It must start again, possibly as a new node."""
 
     def __init__(self, cluster: OwnCluster, note: Note) -> None:
         super().__init__(cluster, note)
@@ -131,7 +131,7 @@ class CorruptAgent(Nemesis):
         self.cluster.kill(name)
         files = sorted((self.cluster.hosts[name].data / "client").glob("client.db*"))
         files = [f for f in files if f.stat().st_size and not f.name.endswith("-shm")]
-        words = "nothing there yet"
+        words = "no state to corrupt yet"
         if files:
             damage = source.choice(sorted(DAMAGES))
             words = DAMAGES[damage](source.choice(files), source)

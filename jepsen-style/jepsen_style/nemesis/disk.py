@@ -1,4 +1,4 @@
-"""Faults of disks: errors, no room, slowness, lies. A server whose disk fails stops; it is started again when the disk is well."""
+"""Disk faults: I/O errors, a full disk, slow syncs and ignored syncs. Servers that exit are restarted afterward."""
 
 from __future__ import annotations
 
@@ -25,37 +25,37 @@ def disks(cluster: OwnCluster) -> Disks:
 
 
 def eio(mount: Mount, source: Entropy) -> str:
-    """Input and output errors, now and then or always."""
+    """Intermittent or constant I/O errors."""
     operations = source.choice((["write"], SYNCS, ["write", "create", "rename", *SYNCS]))
     probability = source.choice((1.0, 0.1))
     mount.ask("fault", operations=operations, probability=probability, error="EIO")
-    return f"EIO of {' '.join(operations)}, probability {probability:g}"
+    return f"EIO on {' '.join(operations)}, probability {probability:g}"
 
 
 def enospc(mount: Mount, source: Entropy) -> str:
-    """No room but for a few kilobytes."""
+    """Only a few kilobytes of free space."""
     free = int(source.uniform(0, 32768))
     mount.ask("space", free=free)
     return f"{free} bytes left"
 
 
 def readonly(mount: Mount, source: Entropy) -> str:  # noqa: ARG001
-    """Read-only, as after an error that the kernel found."""
+    """A read-only file system, as after a disk error."""
     mount.ask("fault", operations=CHANGES, error="EROFS")
     return "read-only"
 
 
 def slow(mount: Mount, source: Entropy) -> str:
-    """Every fsync takes its time."""
+    """Slow fsync calls."""
     delay_s = round(source.uniform(0.05, 1.5), 2)
     mount.ask("fault", operations=SYNCS, delay_s=delay_s)
     return f"fsync takes {delay_s:g} s"
 
 
 def lie(mount: Mount, source: Entropy) -> str:  # noqa: ARG001
-    """fsync says yes and does nothing; harmless as long as the power stays."""
+    """fsync succeeds without syncing. This is harmless until the power fails."""
     mount.ask("fault", operations=SYNCS, lie=True)
-    return "fsync lies"
+    return "fsync is ignored"
 
 
 FAULTS: dict[str, Fault] = {
@@ -68,7 +68,7 @@ FAULTS: dict[str, Fault] = {
 
 
 class DiskFault(Nemesis):
-    """Some servers' disks do not do what they should."""
+    """Applies a disk fault to the target servers."""
 
     def __init__(self, cluster: OwnCluster, note: Note, target: Target, fault: Fault) -> None:
         super().__init__(cluster, note)

@@ -1,4 +1,4 @@
-"""Faults of the agents' Docker daemon, and of what it holds behind their backs. It is always the kit's own."""
+"""Disrupt the kit's private Docker daemon, its containers and its image."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class _DockerFault(Nemesis):
 
 
 class KillDaemon(_DockerFault):
-    """SIGKILL of the Docker daemon, started again later; containers live on."""
+    """Kills the Docker daemon and restarts it later. Containers keep running."""
 
     def begin(self, source: Entropy) -> str:  # noqa: ARG002
         self._daemon.kill_daemon()
@@ -34,7 +34,7 @@ class KillDaemon(_DockerFault):
 
 
 class StopDaemon(_DockerFault):
-    """SIGSTOP of the Docker daemon, SIGCONT later; it takes connections and answers none."""
+    """Pauses the Docker daemon, so that it accepts connections but never responds."""
 
     def begin(self, source: Entropy) -> str:  # noqa: ARG002
         self._daemon.pause_daemon()
@@ -45,7 +45,7 @@ class StopDaemon(_DockerFault):
 
 
 class KillContainers(_DockerFault):
-    """Containers' first processes die."""
+    """Kills the main process of some containers."""
 
     def begin(self, source: Entropy) -> str:
         struck = self._some_containers(source)
@@ -71,7 +71,7 @@ class RemoveContainers(_DockerFault):
 
 
 class RemoveImage(_DockerFault):
-    """The image is removed, though containers use it; some of them are killed, so that it is missed."""
+    """Removes the image while it is in use, and kills some containers so that they need it again."""
 
     def begin(self, source: Entropy) -> str:
         self._daemon.remove_image()
@@ -86,5 +86,5 @@ class RemoveImage(_DockerFault):
 
 def _names(containers: list[str]) -> str:
     if not containers:
-        raise NothingToStrikeError("no container runs")
+        raise NothingToStrikeError("no containers are running")
     return f"containers {', '.join(c[:12] for c in containers)}"

@@ -99,7 +99,7 @@ def _verified() -> Iterator[None]:
 
 
 class ChangeAddress(Operation):
-    """Moves a host to a new IP address for good, while its agent is either running or stopped."""
+    """Permanently moves a host to a new IP address, while its agent is either running or stopped."""
 
     def __init__(
         self, cluster: OwnCluster, note: Note, target: Literal["leader", "one", "agent"]

@@ -1,4 +1,4 @@
-"""Changes of membership while clients work: servers come, go, are replaced, hand over; at the end the first ones vote again."""
+"""Add, remove and replace servers and transfer leadership under load."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PAUSE_S = 0.7
 
 
 class _Membership(Nemesis):
-    """What they share: at the end the cluster's own servers vote, and nobody else."""
+    """A membership change. When it ends, the original servers are the only voters."""
 
     def __init__(self, cluster: OwnCluster, note: Note) -> None:
         super().__init__(cluster, note)
@@ -56,16 +56,16 @@ class _Membership(Nemesis):
 
 
 class Replace(_Membership):
-    """A server loses its disk and comes back empty: a new server in the old one's place."""
+    """Restarts a server with an empty disk, so that it joins as a new server."""
 
     def _strike(self, source: Entropy) -> str:
         (name,) = targets(self.cluster, "one", source)
         self._join_anew(name)
-        return f"{name} comes back with an empty disk"
+        return f"{name} restarts with an empty disk"
 
 
 class Remove(_Membership):
-    """A server is taken out, the leader or another; at the end it joins as a new one."""
+    """Removes the leader or a follower, and rejoins it as a new server when the fault ends."""
 
     def __init__(self, cluster: OwnCluster, note: Note, *, leader: bool) -> None:
         super().__init__(cluster, note)
@@ -78,7 +78,7 @@ class Remove(_Membership):
         name = leads if self._leader and leads else source.choice(others)
         self._out = name
         accepted = self.voters.remove(name)
-        return f"{name}{'' if accepted else ', refused'}"
+        return f"{name}{'' if accepted else ', rejected'}"
 
     def _restore(self) -> None:
         if self._out and self.voters.peer(self._out) is None:
@@ -86,7 +86,7 @@ class Remove(_Membership):
 
 
 class GrowShrink(_Membership):
-    """Further servers join, and are taken out again at the end."""
+    """Adds servers, and removes them when the fault ends."""
 
     def __init__(self, cluster: OwnCluster, note: Note) -> None:
         super().__init__(cluster, note)
@@ -124,14 +124,18 @@ class GrowShrink(_Membership):
     def _restore(self) -> None:
         wanted = {spare.rpc for spare in self._spares.values()}
         try:
-            until(lambda: self._vote(wanted), seconds=JOIN_S, what="the further servers to vote")
+            until(
+                lambda: self._vote(wanted),
+                seconds=JOIN_S,
+                what="the added servers to become voters",
+            )
             for name in self._spares:
                 self.note("votes", name)
             for name, spare in self._spares.items():
                 until(
                     lambda s=spare: self._taken_out(s.rpc),  # type: ignore[misc]
                     seconds=JOIN_S,
-                    what=f"{name} to be out",
+                    what=f"{name} to be removed",
                 )
         finally:
             for spare in self._spares.values():
@@ -150,7 +154,7 @@ class GrowShrink(_Membership):
 
 
 class Transfer(_Membership):
-    """Leadership is handed on all the time."""
+    """Transfers leadership continuously."""
 
     def __init__(self, cluster: OwnCluster, note: Note) -> None:
         super().__init__(cluster, note)
@@ -179,17 +183,17 @@ class Transfer(_Membership):
 
 
 class RecoverPeers(_Membership):
-    """The majority is lost for good with its disks; the rest goes on by peers.json, and empty servers join it.
+    """Destroys a majority and its disks, recovers the rest with peers.json, and joins empty replacements.
 
-    The one that stays leads when the others stop, and leads still when they have: so it has all that was acknowledged,
-    and nothing may be missing, which is more than the operator is promised.
+    The survivor is the leader both before and after the others stop, so it has every acknowledged write. The checkers
+    can therefore demand zero data loss, which is more than the manual guarantees.
     """
 
     def _strike(self, source: Entropy) -> str:
         names = list(self.cluster.names)
         leads = self.cluster.leader()
         if leads is None:
-            return "nobody leads"
+            return "there is no leader"
         others = [n for n in names if n != leads]
         source.shuffle(others)
         lost = others[: len(names) // 2 + 1]
@@ -198,7 +202,7 @@ class RecoverPeers(_Membership):
         if self.cluster.leader_seen_by(leads) != leads:
             for name in lost:
                 self.cluster.resume(name)
-            return f"{leads} leads no more"
+            return f"{leads} lost leadership"
         for name in names:
             self.cluster.kill(name)
         for name in lost:
@@ -217,8 +221,8 @@ class RecoverPeers(_Membership):
             file.write_text(json.dumps(peers), encoding="utf-8")
             self.cluster.start_node(name)
             self.note(RESTARTS, name)
-        until(self.cluster.leader, seconds=JOIN_S, what="a leader of those that are left")
+        until(self.cluster.leader, seconds=JOIN_S, what="the surviving servers to elect a leader")
         for name in lost:
             self.cluster.start_node(name)
             self.note(RESTARTS, name)
-        return f"{', '.join(lost)} lost for good; {', '.join(rest)} went on by peers.json"
+        return f"{', '.join(lost)} destroyed; {', '.join(rest)} recovered with peers.json"

@@ -1,4 +1,4 @@
-"""Faults of packets: late, lost, out of order, twice, changed, too slow a link."""
+"""Delay, drop, reorder, duplicate, corrupt or throttle packets."""
 
 from __future__ import annotations
 
@@ -25,33 +25,33 @@ def _between(source: Entropy, low: float, high: float) -> float:
 
 
 def slow(source: Entropy) -> Link:
-    """Packets are 20 to 100 ms late, more or less."""
+    """Delay packets by 20 to 100 ms, with jitter."""
     delay_ms = _between(source, 20, 100)
     return Link(delay_ms=delay_ms, jitter_ms=delay_ms * 0.4)
 
 
 def lossy(source: Entropy) -> Link:
-    """5 to 20 packets of a hundred are lost."""
+    """Drop 5% to 20% of packets."""
     return Link(loss=_between(source, 0.05, 0.2))
 
 
 def reorder(source: Entropy) -> Link:
-    """A tenth to a third of the packets is passed by later ones."""
+    """Reorder 10% to 33% of packets."""
     return Link(reorder=_between(source, 0.1, 0.33), hold_ms=_between(source, 5, 40))
 
 
 def duplicate(source: Entropy) -> Link:
-    """A tenth to a half of the packets comes twice, some of them late."""
+    """Duplicate 10% to 50% of packets."""
     return Link(duplicate=_between(source, 0.1, 0.5), reorder=0.05)
 
 
 def corrupt(source: Entropy) -> Link:
-    """Bits flip: some that the checksum shows to TCP, some with a checksum that fits, for TLS to notice."""
+    """Flip bits in packets. TCP detects some, and others have a valid checksum so that TLS must."""
     return Link(corrupt=_between(source, 0.01, 0.05), forge=_between(source, 0.002, 0.02))
 
 
 def rate(source: Entropy) -> Link:
-    """Links pass 64 to 1000 kilobits a second, and drop what would wait too long."""
+    """Limit bandwidth to between 64 and 1000 kbit/s. Packets that would queue too long are dropped."""
     return Link(rate_kbit=_between(source, 64, 1000))
 
 
@@ -66,7 +66,7 @@ PACKETS: dict[str, Make] = {
 
 
 class Packets(Nemesis):
-    """Links between nodes have a fault, both ways; the kit's own do not."""
+    """Applies a fault to links between nodes in both directions. The kit's own links are unaffected."""
 
     def __init__(self, cluster: OwnCluster, note: Note, fault: str, where: Where) -> None:
         super().__init__(cluster, note)

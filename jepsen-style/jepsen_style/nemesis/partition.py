@@ -1,4 +1,4 @@
-"""Faults of the network: who does not hear whom. In the words of the field, grudges."""
+"""Network partitions. As in Jepsen, a grudge defines which hosts drop each other's packets."""
 
 from __future__ import annotations
 
@@ -23,32 +23,32 @@ def _shuffled(hosts: Sequence[int], source: Entropy) -> list[int]:
 
 
 def leader(hosts: Sequence[int], leads: int, source: Entropy) -> list[tuple[int, int]]:  # noqa: ARG001
-    """The leader alone."""
+    """Isolate the leader."""
     return _apart([leads], [h for h in hosts if h != leads])
 
 
 def one(hosts: Sequence[int], leads: int, source: Entropy) -> list[tuple[int, int]]:  # noqa: ARG001
-    """Any one alone."""
+    """Isolate a random server."""
     first, *others = _shuffled(hosts, source)
     return _apart([first], others)
 
 
 def halves(hosts: Sequence[int], leads: int, source: Entropy) -> list[tuple[int, int]]:
-    """A majority and a minority, the leader in the minority."""
+    """Split the servers, with the leader in the minority."""
     others = _shuffled([h for h in hosts if h != leads], source)
     minority = (len(hosts) - 1) // 2
     return _apart([leads, *others[: minority - 1]], others[minority - 1 :])
 
 
 def bridge(hosts: Sequence[int], leads: int, source: Entropy) -> list[tuple[int, int]]:  # noqa: ARG001
-    """Two halves that only one host joins."""
+    """Split the servers into halves that one server bridges."""
     order = _shuffled(hosts, source)
     middle = len(order) // 2
     return _apart(order[:middle], order[middle + 1 :])
 
 
 def ring(hosts: Sequence[int], leads: int, source: Entropy) -> list[tuple[int, int]]:
-    """Each hears a majority, and no two the same one: those next to it in a ring. With three it is the bridge."""
+    """Give each server a different majority. It reaches its neighbors in a ring; with three servers, this is a bridge."""
     order = _shuffled(hosts, source)
     count = len(order)
     near = (count + 2) // 4
@@ -63,7 +63,7 @@ def ring(hosts: Sequence[int], leads: int, source: Entropy) -> list[tuple[int, i
 
 
 def deaf_leader(hosts: Sequence[int], leads: int, source: Entropy) -> list[tuple[int, int]]:  # noqa: ARG001
-    """The leader sends and hears nothing: packets towards it are dropped, one way."""
+    """Drop packets to the leader, but not from it."""
     return sorted((h, leads) for h in hosts if h != leads)
 
 

@@ -1,4 +1,4 @@
-"""Power cuts: the process dies, and with it every byte and every name that no fsync has made durable."""
+"""Simulate a power failure by killing the process and discarding everything that it has not synced."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ TORN = (0.0, 0.3, 0.7)
 
 
 def cut_power(cluster: OwnCluster, names: list[str], torn: float) -> str:
-    """Kill servers at once, and take back what their disks had not made durable; they stay off."""
+    """Kill the servers and discard their unsynced data. They stay stopped."""
     for name in names:
         cluster.kill(name)
     said = []
     for name in names:
         lost = disks(cluster).mounts[name].cut(torn)
-        said.append(f"{name} lost {lost['sectors']} sectors and {lost['names']} names")
+        said.append(f"{name} lost {lost['sectors']} sectors and {lost['names']} directory entries")
     return ", ".join(said)
 
 
 class PowerCut(Kill):
-    """The power of some servers goes, and comes back at the end."""
+    """Cuts power to the target servers until the fault ends."""
 
     def begin(self, source: Entropy) -> str:
         self._struck = killable(self.cluster, targets(self.cluster, self._target, source))
@@ -34,9 +34,9 @@ class PowerCut(Kill):
 
 
 class LyingDisks(Nemesis):
-    """All disks lie about fsync for a while, then the power of all goes: what no program can survive.
+    """Makes every disk ignore fsync, then cuts power to all servers.
 
-    It is no test of the servers but of the checkers, which must find what was lost.
+    No program can survive this. It tests the checkers, which must detect the lost data.
     """
 
     def __init__(self, cluster: OwnCluster, note: Note) -> None:
@@ -47,7 +47,7 @@ class LyingDisks(Nemesis):
         self._lying = True
         for mount in disks(self.cluster).mounts.values():
             mount.ask("fault", operations=SYNCS, lie=True)
-        return "all disks lie about fsync until the power goes"
+        return "all disks ignore fsync until the power fails"
 
     def end(self) -> None:
         if not self._lying:

@@ -1,4 +1,4 @@
-"""Faults of processes: killed, stopped for a while, restarted one after another or all at once."""
+"""Kill, pause or restart servers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ HURRY_S = 5.0
 
 
 class _OnTarget(Nemesis):
-    """What strikes some nodes, and forgets them at the end."""
+    """A fault on a set of target servers."""
 
     def __init__(self, cluster: OwnCluster, note: Note, target: Target) -> None:
         super().__init__(cluster, note)
@@ -24,7 +24,7 @@ class _OnTarget(Nemesis):
 
 
 class Kill(_OnTarget):
-    """SIGKILL; started again at the end."""
+    """Sends SIGKILL, and restarts the servers when the fault ends."""
 
     def begin(self, source: Entropy) -> str:
         self._struck = killable(self.cluster, targets(self.cluster, self._target, source))
@@ -40,7 +40,7 @@ class Kill(_OnTarget):
 
 
 class Pause(_OnTarget):
-    """SIGSTOP, then SIGCONT: the process does not know that time has passed."""
+    """Sends SIGSTOP, then SIGCONT when the fault ends."""
 
     def begin(self, source: Entropy) -> str:
         self._struck = targets(self.cluster, self._target, source)
@@ -55,13 +55,13 @@ class Pause(_OnTarget):
 
 
 class RestartAll(Nemesis):
-    """Every node is killed and started again at once."""
+    """Kills all servers and restarts them immediately."""
 
     def begin(self, source: Entropy) -> str:  # noqa: ARG002
         for name in killable(self.cluster, self.cluster.names):
             self.cluster.kill(name)
         self.end()
-        return "all at once"
+        return "all servers"
 
     def end(self) -> None:
         for name in self.cluster.names:
@@ -70,7 +70,7 @@ class RestartAll(Nemesis):
 
 
 class RollingRestart(Nemesis):
-    """Each node is stopped in order and started again, the next when the one before answers: an upgrade."""
+    """Gracefully restarts one server at a time, waiting for each to respond."""
 
     def __init__(self, cluster: OwnCluster, note: Note) -> None:
         super().__init__(cluster, note)

@@ -1,4 +1,4 @@
-"""All nemeses by name: fault-target."""
+"""All nemeses by name, in the form FAULT-TARGET."""
 
 from __future__ import annotations
 
@@ -34,12 +34,14 @@ Make = Callable[[OwnCluster, Note], Nemesis]
 
 
 class Kind(msgspec.Struct, frozen=True):
-    """A nemesis that may be asked for. needs: what it cannot do without, see equipment_registry.py.
+    """A nemesis that users can request.
 
-    family: of two faults of one family, the second waits for the end of the first; "" is the name's first word. Whatever
-    ends processes, or needs them to stay ended, is of the family "processes". alone: it must not overlap with others,
-    for it needs a cluster that works, or together they may do what no server survives. refuted: a run with it must be found invalid.
-    excludes: equipment that it cannot share a run with.
+    needs: the required equipment (see equipment_registry.py). excludes: equipment that it cannot share a run with.
+    refuted: a run with this nemesis must be invalid.
+
+    family: faults of one family never overlap. It defaults to the first word of the name. Faults that stop processes
+    or need them to stay stopped belong to "processes". alone: it cannot overlap with any fault, because it needs a
+    healthy cluster or the combination would be unrecoverable.
     """
 
     make: Make
@@ -63,16 +65,19 @@ MOVABLE: tuple[Literal["leader", "one", "agent"], ...] = ("leader", "one", "agen
 NEMESES: dict[str, Kind] = {
     **{
         f"kill-{t}": Kind(
-            partial(Kill, target=t), f"SIGKILL {t}, start again later", family="processes"
+            partial(Kill, target=t), f"SIGKILL, then restart later: {t}", family="processes"
         )
         for t in TARGETS
     },
     **{
-        f"pause-{t}": Kind(partial(Pause, target=t), f"SIGSTOP {t}, SIGCONT later") for t in TARGETS
+        f"pause-{t}": Kind(partial(Pause, target=t), f"SIGSTOP, then SIGCONT later: {t}")
+        for t in TARGETS
     },
-    "restart-all": Kind(RestartAll, "SIGKILL all, start all at once", family="processes"),
+    "restart-all": Kind(
+        RestartAll, "SIGKILL all servers and restart them immediately", family="processes"
+    ),
     "restart-rolling": Kind(
-        RollingRestart, "stop and start one after another, as an upgrade does", family="processes"
+        RollingRestart, "gracefully restart one server at a time", family="processes"
     ),
     **{
         f"partition-{name}": Kind(
@@ -85,7 +90,7 @@ NEMESES: dict[str, Kind] = {
     **{
         f"packet-{fault}-{where}": Kind(
             partial(Packets, fault=fault, where=where),
-            f"{(make.__doc__ or '').split('.')[0].lower()}: {'all links' if where == 'all' else 'the leader alone'}",
+            f"{(make.__doc__ or '').split('.')[0].lower()}: {'all links' if where == 'all' else 'leader links'}",
             needs=frozenset({"wire"}),
             family=f"packet-{fault}",
         )
@@ -98,7 +103,7 @@ NEMESES: dict[str, Kind] = {
         )
         for fault, clock, about in (
             ("bump", Bump, "the wall clock jumps by seconds or hours"),
-            ("strobe", Strobe, "the wall clock jumps forth and back all the time"),
+            ("strobe", Strobe, "the wall clock oscillates continuously"),
             ("drift", Drift, "the wall clock runs at half to double speed"),
         )
         for t in EACH_OR_ALL
@@ -111,10 +116,10 @@ NEMESES: dict[str, Kind] = {
             family=family,
         )
         for fault, starve, about, family, where in (
-            ("cpu", LittleCpu, "a tenth of a processor", "cgroup-cpu", EACH_OR_ALL),
-            ("memory", OutOfMemory, "killed for memory", "processes", LEADER_OR_ONE),
-            ("hang", NoMemoryYet, "no memory for a while", "processes", LEADER_OR_ONE),
-            ("pids", NoThreads, "no new threads", "processes", LEADER_OR_ONE),
+            ("cpu", LittleCpu, "limit to 10% of one CPU", "cgroup-cpu", EACH_OR_ALL),
+            ("memory", OutOfMemory, "trigger the OOM killer", "processes", LEADER_OR_ONE),
+            ("hang", NoMemoryYet, "block memory allocation", "processes", LEADER_OR_ONE),
+            ("pids", NoThreads, "block thread creation", "processes", LEADER_OR_ONE),
         )
         for t in where
     },
@@ -131,7 +136,7 @@ NEMESES: dict[str, Kind] = {
     **{
         f"power-{t}": Kind(
             partial(PowerCut, target=t),
-            f"kill {t} and take back what was not synced",
+            f"kill and discard unsynced data: {t}",
             needs=DISK,
             family="processes",
         )
@@ -139,7 +144,7 @@ NEMESES: dict[str, Kind] = {
     },
     "lying-disks": Kind(
         LyingDisks,
-        "fsync does nothing, then a power cut of all: must be found invalid",
+        "ignore fsync, then cut power to all servers; the run must be invalid",
         needs=DISK,
         family="processes",
         alone=True,
@@ -154,44 +159,52 @@ NEMESES: dict[str, Kind] = {
             alone=True,
         )
         for what, files, damages, about in (
-            ("log", "log/segment-*.log", ("flip",), "one bit of a stopped server's log"),
-            ("log-truncate", "log/segment-*.log", ("truncate",), "a stopped server's log cut off"),
-            ("log-zero", "log/segment-*.log", ("zero",), "zeros in a stopped server's log"),
-            ("vote", "log/hard-state", ("flip", "truncate", "zero"), "a stopped server's vote"),
+            ("log", "log/segment-*.log", ("flip",), "flip one bit in a stopped server's log"),
+            ("log-truncate", "log/segment-*.log", ("truncate",), "truncate a stopped server's log"),
+            ("log-zero", "log/segment-*.log", ("zero",), "zero part of a stopped server's log"),
+            (
+                "vote",
+                "log/hard-state",
+                ("flip", "truncate", "zero"),
+                "corrupt a stopped server's term and vote",
+            ),
             (
                 "snapshot",
                 "snapshots/*.snap",
                 ("flip", "truncate", "zero"),
-                "a stopped server's snapshot",
+                "corrupt a stopped server's snapshot",
             ),
         )
     },
     "corrupt-agent-state": Kind(
-        CorruptAgent, "a stopped agent's local state", AGENTS, family="agents"
+        CorruptAgent, "corrupt a stopped client node's state", AGENTS, family="agents"
     ),
     "membership-replace": Kind(
-        Replace, "a server comes back with an empty disk", family="processes", alone=True
+        Replace, "restart a server with an empty disk", family="processes", alone=True
     ),
     "membership-remove": Kind(
         partial(Remove, leader=False),
-        "a server is taken out and joins as a new one",
+        "remove a follower and rejoin it as a new server",
         family="processes",
         alone=True,
     ),
     "membership-remove-leader": Kind(
-        partial(Remove, leader=True), "the leader is taken out", family="processes", alone=True
+        partial(Remove, leader=True),
+        "remove the leader and rejoin it as a new server",
+        family="processes",
+        alone=True,
     ),
     "membership-grow-shrink": Kind(
         GrowShrink,
-        "two more servers join and are taken out",
+        "add two servers, then remove them",
         family="processes",
         alone=True,
         excludes=frozenset({"managed-ca"}),
     ),
-    "membership-transfer": Kind(Transfer, "leadership is handed on all the time", alone=True),
+    "membership-transfer": Kind(Transfer, "transfer leadership continuously", alone=True),
     "membership-recover": Kind(
         RecoverPeers,
-        "the majority is lost for good, the rest goes on by peers.json",
+        "destroy a majority and recover with peers.json",
         family="processes",
         alone=True,
     ),
@@ -230,23 +243,27 @@ NEMESES: dict[str, Kind] = {
         alone=True,
     ),
     "kill-agent": Kind(
-        KillAgent, "SIGKILL an agent, start it again later", AGENTS, family="agents"
+        KillAgent, "SIGKILL a client node, then restart it later", AGENTS, family="agents"
     ),
     "stop-agent": Kind(
-        StopAgent, "SIGTERM an agent, start it again later", AGENTS, family="agents"
+        StopAgent, "SIGTERM a client node, then restart it later", AGENTS, family="agents"
     ),
-    "pause-agent": Kind(PauseAgent, "SIGSTOP an agent, SIGCONT later", AGENTS, family="agents"),
+    "pause-agent": Kind(
+        PauseAgent, "SIGSTOP a client node, then SIGCONT later", AGENTS, family="agents"
+    ),
     "partition-agents": Kind(
-        PartitionAgents, "one agent or all cut off from the servers", needs=AGENTS | {"hosts"}
+        PartitionAgents,
+        "isolate one or all client nodes from the servers",
+        needs=AGENTS | {"hosts"},
     ),
     **{
         f"docker-{fault}": Kind(make, about, needs=AGENTS | {"docker"})
         for fault, make, about in (
-            ("kill-daemon", KillDaemon, "SIGKILL the Docker daemon, start it again later"),
-            ("stop-daemon", StopDaemon, "SIGSTOP the Docker daemon, SIGCONT later"),
-            ("kill-container", KillContainers, "containers' first processes die"),
-            ("remove-container", RemoveContainers, "containers vanish"),
-            ("remove-image", RemoveImage, "the image vanishes, some of its containers die"),
+            ("kill-daemon", KillDaemon, "SIGKILL the Docker daemon, then restart it later"),
+            ("stop-daemon", StopDaemon, "SIGSTOP the Docker daemon, then SIGCONT later"),
+            ("kill-container", KillContainers, "kill the main process of some containers"),
+            ("remove-container", RemoveContainers, "remove some containers"),
+            ("remove-image", RemoveImage, "remove the image and kill some of its containers"),
         )
     },
 }
@@ -279,7 +296,7 @@ def expand(names: list[str], *, agents: bool = False) -> list[str]:
             n for n in NEMESES if n.startswith(f"{name}-") and (agents or not of_agents(n))
         ]
         if not matches and name != "none":
-            raise ValueError(f"there is no nemesis {name!r}; see --list")
+            raise ValueError(f"unknown nemesis {name!r}; see --list")
         found += [m for m in matches if m not in found]
     return found
 

@@ -1,4 +1,4 @@
-"""Starved nodes: hardly any processor, no more memory, no more threads."""
+"""Starve nodes of CPU, memory or threads."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SETTLE_S = 5.0
 
 
 class _Starvation(Nemesis):
-    """The groups of the nodes that are meant get a limit, which is taken away at the end."""
+    """Applies a cgroup limit to the targets until the fault ends."""
 
     def __init__(self, cluster: OwnCluster, note: Note, target: Target) -> None:
         super().__init__(cluster, note)
@@ -33,7 +33,7 @@ class _Starvation(Nemesis):
             if self.cluster.alive(name):
                 self._struck.append(name)
                 self._strike(self._group(name))
-        return ", ".join(self._struck) or "nobody was running"
+        return ", ".join(self._struck) or "no target was running"
 
     def end(self) -> None:
         for name in self._struck:
@@ -43,18 +43,18 @@ class _Starvation(Nemesis):
             died = self.cluster.hosts[name].process
             if self.cluster.start_node(name):
                 code = None if died is None else died.returncode
-                self.note(f"ended with {code}", name)
+                self.note(f"exited with {code}", name)
                 self.note(RESTARTS, name)
         self._struck = []
 
     def _await_answer(self, name: str) -> None:
-        """Wait until a node answers or has ended: one whose disk refused it ends when it can go on, not at once."""
+        """Wait until a node responds or exits. After a failed disk write, it exits only once the limit is lifted."""
 
         def settled() -> bool:
             return not self.cluster.alive(name) or self.cluster.leader_seen_by(name) != "?"
 
         with contextlib.suppress(TimeoutError):
-            until(settled, seconds=SETTLE_S, what=f"an answer of {name}")
+            until(settled, seconds=SETTLE_S, what=f"{name} to respond")
 
     def _group(self, name: str) -> Group:
         groups = self.cluster.equipment[Groups.need]
@@ -71,7 +71,7 @@ class _Starvation(Nemesis):
 
 
 class LittleCpu(_Starvation):
-    """A tenth of one processor."""
+    """Limits the node to 10% of one CPU."""
 
     def _strike(self, group: Group) -> None:
         group.limit_cpu(CPU_SHARE)
@@ -81,7 +81,7 @@ class LittleCpu(_Starvation):
 
 
 class _Memory(_Starvation):
-    """A group that has what it needs now, and a process beside the node's that wants more than there is."""
+    """Caps the cgroup at its current usage, and starts a process in it that allocates more."""
 
     def __init__(self, cluster: OwnCluster, note: Note, target: Target) -> None:
         super().__init__(cluster, note, target)
@@ -115,7 +115,7 @@ class _Memory(_Starvation):
 
 
 class OutOfMemory(_Memory):
-    """No more memory: the kernel kills the node. It is started again at the end."""
+    """Lets the OOM killer kill the node, and restarts it when the fault ends."""
 
     def _strike(self, group: Group) -> None:
         group.choke_memory()
@@ -123,7 +123,7 @@ class OutOfMemory(_Memory):
 
 
 class NoMemoryYet(_Memory):
-    """No more memory: whichever thread allocates stands still until the end, and system calls fail for want of memory."""
+    """Exhausts memory without an OOM kill, so allocating threads block and system calls fail until the fault ends."""
 
     def _strike(self, group: Group) -> None:
         group.hold_memory()
@@ -131,7 +131,7 @@ class NoMemoryYet(_Memory):
 
 
 class NoThreads(_Starvation):
-    """No more processes and threads than there are."""
+    """Prevents the node from creating processes or threads."""
 
     def _strike(self, group: Group) -> None:
         group.limit_tasks(more=0)

@@ -158,4 +158,5 @@ class RevokeServer(_Revocation):
         cluster.adopt(host)
         self.note(RESTARTS, host.name)
         self.voters.await_all()
+        self.wait(lambda: self.is_connected(host), f"the replacement for {host.name} to serve")
         self.note("replaced", host.name)

@@ -1,4 +1,4 @@
-"""What an operator does with servers, as docs/how-to/operations.md has it: list, remove, hand over, empty a directory and join anew."""
+"""Raft membership operations from docs/how-to/operations.md: list, remove, transfer leadership, wipe and rejoin."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _AUTOPILOT = "/v1/operator/autopilot/configuration"
 
 
 class Voters:
-    """The raft servers of a cluster."""
+    """The Raft servers of a cluster."""
 
     def __init__(self, cluster: OwnCluster) -> None:
         self.cluster = cluster
@@ -66,7 +66,7 @@ class Voters:
             settings["ServerStabilizationTime"] = SOON
             return bool(self.ask("PUT", _AUTOPILOT, settings))
 
-        until(done, seconds=JOIN_S, what="autopilot's settings")
+        until(done, seconds=JOIN_S, what="the autopilot configuration to update")
 
     def remove(self, name: str) -> bool:
         """Take a server out of the configuration; whether that was accepted."""
@@ -94,7 +94,11 @@ class Voters:
         A server that came back empty has another id: until the old one is out, its vote counts and nobody casts it.
         """
         names = self.cluster.names
-        until(lambda: self._complete(names), seconds=JOIN_S, what=f"{' '.join(names)} to vote")
+        until(
+            lambda: self._complete(names),
+            seconds=JOIN_S,
+            what=f"{' '.join(names)} to become voters",
+        )
 
     def _complete(self, names: list[str]) -> bool:
         wanted = {self.id_of(name) for name in names}

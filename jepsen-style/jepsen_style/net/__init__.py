@@ -1,1 +1,1 @@
-"""The network in the hands of the kit: every packet between hosts passes through one process."""
+"""Packet fault injection, with one process forwarding all traffic between hosts."""

@@ -1,8 +1,8 @@
-"""The process that carries every packet: it holds the TUN device that is each host's only NIC.
+"""The packet forwarder, which owns the TUN device that is each host's only interface.
 
-A process and not a thread, because the kit's clients are threads that would take the interpreter away from it, and each packet
-would wait for them. It is told what to do on stdin, one JSON line each, and answers each on stdout; when stdin ends, also
-because the kit was killed, it ends, and the devices are gone with it.
+It is a separate process because the kit's worker threads would hold the GIL and delay every packet. It reads one JSON
+command per line on stdin and replies on stdout. It exits when stdin closes, even if the kit was killed, which also
+removes the devices.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _CLONE_NEWNET = 0x40000000
 
 
 class Port(msgspec.Struct, frozen=True):
-    """One device to make. number: the host's. namespace: its file, "" for where this process is."""
+    """A device to create. number: the host number. namespace: the namespace file, or "" for the current one."""
 
     number: int
     address: str
@@ -47,9 +47,9 @@ class Setup(msgspec.Struct, frozen=True):
 
 
 class Table(msgspec.Struct, frozen=True):
-    """Every other line: (sender, receiver, faults) of all links that have any.
+    """Each later line on stdin: (sender, receiver, faults) for every faulty link.
 
-    flush: what is under way arrives now. seed: what chance goes by from now on; "" as before.
+    flush: deliver in-flight packets now. seed: a new random seed, or "" to keep the current one.
     """
 
     links: list[tuple[int, int, Link]]
@@ -58,7 +58,7 @@ class Table(msgspec.Struct, frozen=True):
 
 
 class Forwarder:
-    """Reads packets from every device, and writes each to the one its receiver's address belongs to."""
+    """Reads packets from every device and routes them by destination address."""
 
     def __init__(self, setup: Setup) -> None:
         self._entropy = SeededEntropy("")

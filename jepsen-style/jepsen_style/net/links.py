@@ -1,6 +1,6 @@
-"""What becomes of a packet on its way from one host to another: lost, late, twice, changed, or all is well.
+"""Decide whether a packet is delivered, dropped, delayed, duplicated or corrupted. Pure.
 
-Pure: the time and the chance come in. A link has a direction; the way back is another link.
+Time and randomness are inputs. Links are unidirectional.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ QUEUE_S = 0.5
 
 
 class Link(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The faults of one link.
+    """The faults of one link. Probabilities range from 0 to 1.
 
-    cut: nothing passes. loss, duplicate: shares of packets, 0 to 1. delay_ms, jitter_ms: each packet is late by the delay, more
-    or less by up to the jitter, and keeps its place. reorder: the share that is held back for hold_ms, so that later packets
-    pass it. corrupt: the share with a flipped bit that the checksum shows. forge: the share with a flipped bit of the payload
-    and a checksum that fits. rate_kbit: kilobits a second, 0 for no limit.
+    cut: drop everything. loss, duplicate: probabilities. delay_ms, jitter_ms: added latency, which preserves order.
+    reorder: the probability of holding a packet for hold_ms so that others overtake it. corrupt: the probability of a
+    bit flip that fails the checksum. forge: the probability of a payload bit flip with a valid checksum. rate_kbit:
+    kilobits per second, or 0 for unlimited.
     """
 
     cut: bool = False
@@ -67,7 +67,7 @@ def laid_over(layers: Iterable[dict[Pair, Link]]) -> dict[Pair, Link]:
 
 
 class Counters(msgspec.Struct):
-    """What happened to packets so far. passed: handed to the receiver, copies included."""
+    """Packet counts. `passed` counts deliveries, including duplicates."""
 
     passed: int = 0
     dropped: int = 0
@@ -79,7 +79,7 @@ class Counters(msgspec.Struct):
 
 
 class Line:
-    """One faulty link with its memory: until when it is busy, and when the last packet in order arrives."""
+    """A faulty link and its state: how long it is busy, and when its last in-order packet arrives."""
 
     def __init__(self, link: Link, source: Entropy, counters: Counters) -> None:
         self.link = link

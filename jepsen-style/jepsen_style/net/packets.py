@@ -1,6 +1,6 @@
-"""What is changed in an IPv4 packet: one bit of what it carries, with its checksum left wrong or made right.
+"""Flip one bit in an IPv4 packet, with or without fixing its checksum. Pure.
 
-Pure. Packets are as a TUN device gives them: no link header, headers and checksums complete.
+Packets come from a TUN device, so they have complete checksums and no link-layer header.
 """
 
 from __future__ import annotations

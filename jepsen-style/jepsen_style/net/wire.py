@@ -1,7 +1,7 @@
-"""Hosts whose only NIC is a TUN device held by one process of the kit, so that links can lose, delay or change packets. Needs root.
+"""Hosts connected through TUN devices, so that the kit can drop, delay or modify packets. Requires root.
 
-The kernel's own means for this (netem) are not in every kernel; a TUN is. The kit has an address on the same wire and can
-always reach every host. Whatever stops the forwarding process takes its devices away.
+Unlike netem, TUN is available in practically every kernel. The kit has its own address on this network and can always
+reach every host. The devices disappear when the forwarder exits.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ _KIT_FOLDER = Path(__file__).resolve().parents[2]
 
 
 class Wire(Network):
-    """A host for every node. Faults lie on links in layers, so that two nemeses do not undo each other's."""
+    """One host per node. Link faults are layered, so that one nemesis does not revert another's."""
 
     need: ClassVar[str] = "wire"
-    about: ClassVar[str] = "a network namespace for every node, and every packet in the kit's hands"
+    about: ClassVar[str] = "a network namespace for every node, with packet fault injection"
     gives: ClassVar[frozenset[str]] = frozenset({"hosts"})
 
     def __init__(self, folder: Path, undo: UndoList) -> None:
@@ -163,7 +163,7 @@ class Wire(Network):
     def _ask(self, line: Setup | Table) -> Counters:
         process = self._process
         if process is None or process.stdin is None or process.stdout is None:
-            raise RuntimeError("the wire is not up")
+            raise RuntimeError("the packet forwarder is not running")
         try:
             process.stdin.write(msgspec.json.encode(line) + b"\n")
             process.stdin.flush()
@@ -171,7 +171,7 @@ class Wire(Network):
         except BrokenPipeError:
             told = b""
         if not told:
-            raise RuntimeError(f"the process that forwards packets has ended: {process.poll()}")
+            raise RuntimeError(f"the packet forwarder exited: {process.poll()}")
         return msgspec.json.decode(told, type=Counters)
 
 

@@ -1,1 +1,1 @@
-"""Processor, memory and process numbers in the hands of the kit."""
+"""CPU, memory and process limits for nodes."""

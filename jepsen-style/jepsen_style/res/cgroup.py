@@ -1,6 +1,6 @@
-"""Control groups of the kit's own, one for each node, in the old form of the kernel and in the new. Needs root.
+"""Create a cgroup for each node, with cgroup v1 or v2. Requires root.
 
-In the old form each controller has a tree of its own; in the new there is one tree for all.
+v1 has a hierarchy per controller, and v2 has a single one.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _MEBIBYTE = 1 << 20
 
 
 class Group(ABC):
-    """What one node may use. Nothing is limited at first, and None takes a limit away."""
+    """One node's resource limits. It starts unlimited, and None removes a limit."""
 
     folders: list[Path]
     """Its folders, one for each tree it is in."""
@@ -45,7 +45,7 @@ class Group(ABC):
 
     @abstractmethod
     def limit_cpu(self, share: float | None) -> None:
-        """How much of one processor it may have, 0 to 1 or more."""
+        """Limit CPU usage, where 1 is one full core."""
 
     @abstractmethod
     def choke_memory(self) -> None:
@@ -75,7 +75,7 @@ class Group(ABC):
 
 
 class OldGroup(Group):
-    """One folder in the tree of each controller."""
+    """A v1 cgroup, with one directory per controller."""
 
     def __init__(self, trees: Mapping[str, Path], name: str) -> None:
         """trees: where each controller's is mounted; two may share one."""
@@ -98,7 +98,7 @@ class OldGroup(Group):
             except OSError:
                 continue
             return
-        raise RuntimeError(f"{memory}: the kernel does not accept a limit near {needed} bytes")
+        raise RuntimeError(f"{memory}: the kernel rejected a limit near {needed} bytes")
 
     def hold_memory(self) -> None:
         _write(self._of["memory"] / "memory.oom_control", 1)
@@ -117,7 +117,7 @@ class OldGroup(Group):
 
 
 class NewGroup(Group):
-    """One folder."""
+    """A v2 cgroup."""
 
     def __init__(self, tree: Path, name: str) -> None:
         """tree: where it is mounted. Its folder and those above it must hand the controllers down: see `hand_down`."""
@@ -157,7 +157,7 @@ class NewGroup(Group):
 
 
 class Trees:
-    """What this machine mounts: trees of single controllers, and the one of the new form."""
+    """The v1 and v2 hierarchies mounted on this machine."""
 
     def __init__(self, mounts: str) -> None:
         """mounts: as /proc/self/mounts has them."""
@@ -180,10 +180,10 @@ class Trees:
         if self.is_old:
             return ""
         if self.new is None:
-            return "needs control groups with " + ", ".join(CONTROLLERS)
+            return "needs cgroups with " + ", ".join(CONTROLLERS)
         there = _read(self.new / "cgroup.controllers").split()
         lacking = [c for c in CONTROLLERS if c not in there]
-        return f"needs the control group controllers {', '.join(lacking)}" if lacking else ""
+        return f"needs the cgroup controllers {', '.join(lacking)}" if lacking else ""
 
     def tops(self, tag: str) -> list[Path]:
         """The folders that hold all groups of a tag."""
@@ -229,7 +229,7 @@ def _stat(file: Path, key: str) -> int:
         name, _, value = line.partition(" ")
         if name == key:
             return int(value)
-    raise RuntimeError(f"{file} does not tell {key}")
+    raise RuntimeError(f"{file} does not contain {key}")
 
 
 def _read(file: Path) -> str:
@@ -237,7 +237,7 @@ def _read(file: Path) -> str:
 
 
 def _write(file: Path, value: object) -> None:
-    # Never made anew: what is not there is a file that this kernel does not have.
+    # Never create the file. If it is missing, this kernel does not support it.
     descriptor = os.open(file, os.O_WRONLY | os.O_TRUNC)
     try:
         os.write(descriptor, f"{value}\n".encode())

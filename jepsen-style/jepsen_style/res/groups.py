@@ -1,4 +1,4 @@
-"""The equipment for starving nodes: every node in a control group of its own."""
+"""Equipment that runs each node in its own cgroup."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ if TYPE_CHECKING:
 
 
 class Groups(Equipment):
-    """One group for each node. What a node starts, such as tasks, is in it too, unless it goes elsewhere."""
+    """One cgroup per node. Child processes, such as tasks, inherit it unless they are moved."""
 
     need: ClassVar[str] = "cgroup"
-    about: ClassVar[str] = "a control group for every node"
+    about: ClassVar[str] = "a cgroup for every node"
 
     def __init__(self, folder: Path, undo: UndoList) -> None:
         super().__init__(folder, undo)
@@ -38,7 +38,7 @@ class Groups(Equipment):
             # What is handed down already stays so: this changes nothing where the groups can be had.
             hand_down([trees.new])
         except OSError as error:
-            return f"needs {', '.join(CONTROLLERS)} below {trees.new}: {error.strerror}"
+            return f"needs {', '.join(CONTROLLERS)} under {trees.new}: {error.strerror}"
         return ""
 
     def up(self, cluster: OwnCluster) -> None:

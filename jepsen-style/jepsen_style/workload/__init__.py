@@ -1,1 +1,1 @@
-"""Workloads: what clients do, and which checkers judge it."""
+"""Workloads: the requests that workers send, and the checkers for their results."""

@@ -1,4 +1,4 @@
-"""Jobs that together want more than the nodes have, some the same port, while every state of the allocations is read."""
+"""Submit more work than fits, including conflicting ports, and read every allocation state."""
 
 from __future__ import annotations
 
@@ -21,13 +21,16 @@ PORTS = range(23801, 23804)
 
 
 class Capacity(OnAgents):
-    """The first client reads allocations by blocking queries; every other one registers, changes and purges its job.
+    """The first worker watches allocations with blocking queries. Each of the others registers, updates and purges a job.
 
-    Shares of a node are asked for in percent. Tasks only sleep: what is judged is what servers promise.
+    Resources are requested as a percentage of a node. Tasks only sleep, because only the scheduler's decisions are
+    checked.
     """
 
     name: ClassVar[str] = "capacity"
-    about: ClassVar[str] = "more work than fits: no node promises more than it has, no port twice"
+    about: ClassVar[str] = (
+        "submit more than fits: no node is overcommitted, no port is assigned twice"
+    )
     configuration: ClassVar[Mapping[str, str]] = {"server": QUICK_NODES}
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
@@ -113,7 +116,7 @@ class Capacity(OnAgents):
 def _has(row: dict[str, Any]) -> Has:
     have, keep = row.get("NodeResources"), row.get("ReservedResources") or {}
     if not have:
-        raise NotDoneError("a node does not say what it has")
+        raise NotDoneError("a node does not report its resources")
     return Has(
         cpu=have["Cpu"]["CpuShares"] - (keep.get("Cpu") or {}).get("CpuShares", 0),
         memory_mb=have["Memory"]["MemoryMB"] - (keep.get("Memory") or {}).get("MemoryMB", 0),

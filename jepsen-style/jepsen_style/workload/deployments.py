@@ -1,4 +1,4 @@
-"""Jobs with an `update` block that get new versions, sound ones and ones that cannot run, while deployments are watched."""
+"""Roll out working and broken job versions, and watch their deployments."""
 
 from __future__ import annotations
 
@@ -34,13 +34,15 @@ UPDATE = {
 
 
 class Deploy(OnAgents):
-    """The first client looks; each of the others has a job, and registers a new version now and then.
+    """The first worker observes. Each of the others periodically registers a new version of its job.
 
-    Some versions begin with a canary that is promoted when it is healthy, and some go back by themselves when they fail.
+    Some versions use a canary with automatic promotion, and some revert automatically on failure.
     """
 
     name: ClassVar[str] = "deployments"
-    about: ClassVar[str] = "rolling updates: every deployment ends, in time and as it deserves"
+    about: ClassVar[str] = (
+        "rolling updates: every deployment finishes on time with the correct status"
+    )
     configuration: ClassVar[Mapping[str, str]] = {"server": QUICK_NODES}
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:

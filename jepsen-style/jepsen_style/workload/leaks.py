@@ -1,4 +1,4 @@
-"""Jobs that come and go, and at the end everything is purged and collected: what is left on the agents is a leak."""
+"""Start and stop jobs, then purge and garbage collect everything. Whatever remains on the nodes has leaked."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ SHORT = ["/bin/sh", "-c", "sleep 1 & echo one; wait"]
 
 
 class Leaks(OnAgents):
-    """The first client measures; the others register a job, short or lasting, and purge it with their next request."""
+    """The first worker measures. The others alternate between registering and purging a short or long-running job."""
 
     name: ClassVar[str] = "leaks"
     about: ClassVar[str] = (
-        "after the end: no process, directory, mount, control group, network or file too many"
+        "start and purge jobs: no process, directory, mount, cgroup, network or file leaks"
     )
     wants: ClassVar[frozenset[str]] = frozenset({Hosts.need})
     configuration: ClassVar[Mapping[str, str]] = {"server": QUICK_NODES}
@@ -109,7 +109,7 @@ class Leaks(OnAgents):
                     return found
             except OutcomeUnknownError as error:
                 if waited > limit_s:
-                    raise NotDoneError(f"not collected: {error}") from error
+                    raise NotDoneError(f"garbage collection failed: {error}") from error
             pause.wait(0.5)
 
     def _remains(self, client: NodeClient) -> Remains:

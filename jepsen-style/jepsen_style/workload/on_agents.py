@@ -1,4 +1,4 @@
-"""What workloads whose tasks really run have in common: jobs, and what servers and the machine say of them."""
+"""Shared code for workloads that run real tasks: job definitions and observations of the cluster."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ TERMINAL = ("complete", "failed", "lost")
 
 
 class OnAgents(Workload):
-    """Jobs' ids begin with `prefix`, so that nothing else on the machine is taken for theirs."""
+    """A workload that runs tasks. Job IDs start with `prefix`, which distinguishes them from other processes."""
 
     needs: ClassVar[frozenset[str]] = frozenset({"agents"})
 

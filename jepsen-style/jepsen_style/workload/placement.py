@@ -1,4 +1,4 @@
-"""Jobs that come, change and go on agents, while the kit looks at what really runs."""
+"""Register, update and purge jobs while observing which tasks actually run."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ SETTLE_S = 30.0
 
 
 class Placement(OnAgents):
-    """The first client looks; every other one has a job of its own: registers it, changes count or definition, purges it."""
+    """The first worker observes. Each of the others registers, scales, updates and purges its own job."""
 
     name: ClassVar[str] = "placement"
-    about: ClassVar[str] = "jobs on agents: no task twice, none left out, none that goes on"
+    about: ClassVar[str] = "run and change jobs: no task is duplicated, missing or left running"
     configuration: ClassVar[Mapping[str, str]] = {"server": QUICK_NODES}
 
     def __init__(self, prefix: str, reads: Reads = "default") -> None:

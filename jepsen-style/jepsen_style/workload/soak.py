@@ -1,4 +1,4 @@
-"""Register, change, scale and stop jobs of every type, slowly and for a long time."""
+"""Register, update, scale and stop jobs of every type at a low rate for a long time."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ _UPDATE = {"MaxParallel": 1, "MinHealthyTime": SECOND, "HealthCheck": "task_stat
 
 
 class _Owned(msgspec.Struct):
-    """A client's job. was_read: since its last change. runs: it was there and not stopped at that read."""
+    """A worker's job. was_read: it has been read since its last change. runs: that read found it active."""
 
     kind: str
     key: str
@@ -73,10 +73,10 @@ class _Owned(msgspec.Struct):
 
 
 class Soak(Leaks):
-    """The first client takes samples. Each other one owns a job: it changes and reads it in turns."""
+    """The first worker takes samples. Each of the others alternates between changing and reading its own job."""
 
     name: ClassVar[str] = "soak"
-    about: ClassVar[str] = "jobs of all types for a long time: nothing lost, left or growing"
+    about: ClassVar[str] = "run every job type for a long time: no lost writes, leaks or growth"
     needs: ClassVar[frozenset[str]] = Leaks.needs | {"snapshots"}
     configuration: ClassVar[Mapping[str, str]] = {
         "server": QUICK_NODES + _SERVER,

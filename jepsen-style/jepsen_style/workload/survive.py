@@ -1,4 +1,4 @@
-"""Tasks that tick, some for ever and some to an end of their own, while their agents die."""
+"""Run long-lived and finite tasks that print numbered lines while their agents fail."""
 
 from __future__ import annotations
 
@@ -34,17 +34,17 @@ NEVER_AGAIN: dict[str, Any] = {
 
 
 class NeverRegisteredError(NotDoneError):
-    """The request for a job did not happen, so there is nothing to wait for."""
+    """The job's registration never took effect, so there is nothing to wait for."""
 
 
 class Survive(OnAgents):
-    """The first client looks; the others start jobs: first LASTING that run for ever, then such that end after some seconds.
+    """The first worker observes. The others start LASTING jobs that run forever, then jobs that exit after a few seconds.
 
-    Nodes keep their usual time to be given up, longer than any fault: a task that is replaced proves nothing here.
+    The heartbeat timeout stays longer than any fault, because a rescheduled task would prove nothing.
     """
 
     name: ClassVar[str] = "survive"
-    about: ClassVar[str] = "tasks outlive agents: same process, exit codes and logs whole"
+    about: ClassVar[str] = "tasks survive agent failures with their PIDs, exit codes and logs"
     # What ended is asked about when all is over.
     configuration: ClassVar[Mapping[str, str]] = {
         "client": "client {\n  gc_max_allocs = 10000\n}\n"
@@ -89,7 +89,7 @@ class Survive(OnAgents):
         return self.register(client, job)
 
     def _turn(self, key: str) -> dict[str, str]:
-        """Agents take turns, so that each has something to lose; packing would give all to one."""
+        """Assign client nodes round-robin, because bin packing would put every task on one."""
         names = self.cluster.agent_names
         agent = names[int(key[1:]) % len(names)]
         return {"LTarget": "${node.unique.name}", "RTarget": agent, "Operand": "="}
@@ -101,7 +101,7 @@ class Survive(OnAgents):
         return [Request(f="look"), *ends]
 
     def _end(self, client: NodeClient, key: str) -> End:
-        """What is known of a job; one that ends by itself, and an agent that is not back yet, are waited for."""
+        """Return a job's final state, waiting for finite tasks to exit and for their agent to return."""
         clock, pause = SystemClock(), threading.Event()
         deadline = clock.monotonic() + self.patience(END_S)
         while True:
@@ -124,8 +124,8 @@ class Survive(OnAgents):
         rows: list[dict[str, Any]] = self.ask(client, f"{path}/allocations").body or []
         if not rows:
             if self.ask(client, path).status == 404:
-                raise NeverRegisteredError("it is not registered")
-            raise NotDoneError("it has no allocation")
+                raise NeverRegisteredError("the job is not registered")
+            raise NotDoneError("the job has no allocations")
         return sorted(rows, key=lambda row: int(row["CreateIndex"]))
 
     def _told_of(self, client: NodeClient, rows: list[dict[str, Any]]) -> End:
