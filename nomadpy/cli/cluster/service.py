@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import pwd
+import stat
 import subprocess
 import sys
 import time
@@ -15,6 +16,7 @@ import psutil
 from nomadpy.cli.cluster.machine import Machine
 from nomadpy.cli.cluster.units import USER, unit
 from nomadpy.cli.errors import CliError
+from nomadpy.config.load import load
 from nomadpy.daemon.lock import LOCK_FILE, is_locked
 
 UNIT = Path("/etc/systemd/system/nomadpy.service")
@@ -74,6 +76,9 @@ def install(machine: Machine) -> None:
     if user == USER:
         _make_user()
         _hand_over(machine)
+        if not machine.adopted:
+            owner = pwd.getpwnam(USER)
+            share_private_files(machine.config_dir, owner.pw_uid, owner.pw_gid)
     text = unit(machine, start=program(), user=user)
     if not UNIT.exists() or UNIT.read_text() != text:
         UNIT.write_text(text)
@@ -82,6 +87,28 @@ def install(machine: Machine) -> None:
         _run("systemctl", "enable", "--now", UNIT.name)
     except CliError as error:
         raise CliError(f"{_journal()}{error}") from error
+
+
+def share_private_files(config_dir: Path, uid: int, gid: int) -> None:
+    """Let the service's user read the configuration files in `config_dir` and the keys there that they name.
+
+    An operator who copies them to a new host cannot do this, because the user does not exist yet. Configuration files stay
+    owned by root. Nothing outside the directory is changed, so a setting cannot hand over an arbitrary file.
+    """
+    config = load([str(config_dir)], {})
+    keys = (
+        config.snapshot_agent.aws_storage.encryption_key_file,
+        config.keyring.get("file", {}).get("path", ""),
+    )
+    for file in config_dir.iterdir():
+        status = file.lstat()
+        if not stat.S_ISREG(status.st_mode) or status.st_uid != 0 or status.st_mode & stat.S_IROTH:
+            continue
+        if file.suffix in (".hcl", ".json"):
+            os.chown(file, -1, gid)
+            file.chmod(0o640)
+        elif str(file) in keys:
+            os.chown(file, uid, gid)
 
 
 def stop(machine: Machine, *, as_service: bool) -> None:
