@@ -18,7 +18,10 @@ class CertificateExpiry(Wire, frozen=True, kw_only=True):
 
 
 class BackupStatus(Wire, frozen=True, kw_only=True):
-    """The scheduled backups to one destination. Failing is true if the most recent attempt failed."""
+    """The scheduled backups to one destination. Failing is true if the most recent attempt failed.
+
+    MissingOn lists the live servers that lack this destination. No backups are saved while one of them leads.
+    """
 
     destination: str = ""
     failing: bool = False
@@ -28,6 +31,7 @@ class BackupStatus(Wire, frozen=True, kw_only=True):
     last_failure: Time = ZERO_TIME
     last_failure_server: str = ""
     last_error: str = ""
+    missing_on: list[str] = always(list)
 
 
 class ServerStatus(Wire, frozen=True, kw_only=True):

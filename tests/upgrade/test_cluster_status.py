@@ -42,6 +42,18 @@ async def test_followers_report_the_last_backup_even_after_its_leader_is_lost(tm
     assert (backup["LastSuccessServer"], backup["Failing"]) == (leader.name, False)
 
 
+async def test_a_server_without_the_backup_settings_is_reported(tmp_path):
+    async with running(3, snapshots=SnapshotSettings(path=str(tmp_path))) as world:
+        leader = world.leading.process.server
+        replacement = next(s for s in world.servers if s is not world.leading)
+        replacement.process.server.members.backups = list
+        await world.until(
+            lambda: sum(bool(m.hello.backups) for m in leader.members.all()) == 2, "its report"
+        )
+        (backup,) = json.loads((await leader.call(operator.CLUSTER_STATUS, Read())).body)["Backups"]
+    assert backup["MissingOn"] == [replacement.name]
+
+
 async def test_a_cluster_created_before_every_server_reported_still_gets_the_newest_format(
     monkeypatch,
 ):
@@ -93,6 +105,11 @@ def test_the_command_names_what_needs_attention(capsys, monkeypatch):
     assert "ago) on c1" in output
     assert "Status = failing" in output
     assert "Last Error = disk full" in output
+
+
+def test_backups_that_only_some_servers_save_are_not_ok(capsys, monkeypatch):
+    backup = BackupStatus(last_success=MONDAY, missing_on=["s4"])
+    assert "Status = not configured on s4" in shown(capsys, monkeypatch, backups=[backup])
 
 
 def test_many_clients_are_counted_by_version(capsys, monkeypatch):

@@ -152,6 +152,9 @@ def _clients(call: Call, clients: list[Json] | None) -> str:
 def _backup(backup: Json) -> str:
     has_saved = bool(to_ns(backup["LastSuccess"]))
     state = "failing" if backup["Failing"] else "ok" if has_saved else "no backup yet"
+    if missing := backup.get("MissingOn"):
+        gap = f"not configured on {', '.join(missing)} (backups stop while such a server leads)"
+        state = gap if state == "ok" else f"{state}, {gap}"
     rows = [("Destination", backup["Destination"]), ("Status", state)]
     if has_saved:
         server = backup["LastSuccessServer"]

@@ -56,7 +56,7 @@ class ClusterStatuses:
             upgrade=self._formats.status(),
             servers=sorted(servers, key=lambda one: (one.name, one.id)),
             clients=clients,
-            backups=merge_backups(one for m in self._members.all() for one in m.hello.backups),
+            backups=self._backups(),
         )
         return written(status)
 
@@ -65,6 +65,23 @@ class ClusterStatuses:
         before, after = await self._formats.finalize()
         response = FinalizeResponse(previous_log_format=before, log_format=after)
         return written(response, self._core.snapshot().index)
+
+    def _backups(self) -> list[BackupStatus]:
+        members = self._members.all()
+        configured = {
+            member.hello.name: {one.destination for one in member.hello.backups}
+            for member in members
+            if member.status == "alive"
+        }
+        return [
+            msgspec.structs.replace(
+                backup,
+                missing_on=sorted(
+                    n for n, own in configured.items() if backup.destination not in own
+                ),
+            )
+            for backup in merge_backups(one for member in members for one in member.hello.backups)
+        ]
 
     def _server(self, peer: PeerSpec, votes: bool) -> ServerStatus:
         member, leader = self._members.by_id(peer.id), self._core.raft.leader
