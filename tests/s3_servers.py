@@ -1,4 +1,4 @@
-"""S3 servers on loopback: moto, and MinIO, which also checks signatures and digests."""
+"""Local S3 servers: moto, and MinIO, which also checks signatures and digests."""
 
 import contextlib
 import os
@@ -19,8 +19,8 @@ SECRET_KEY = "test-secret-that-must-never-be-shown"
 
 
 class S3Server:
-    def __init__(self, port):
-        self.endpoint = f"http://127.0.0.1:{port}"
+    def __init__(self, port, host="127.0.0.1"):
+        self.endpoint = f"http://{host}:{port}"
         self.environment = {
             "AWS_ENDPOINT_URL": self.endpoint,
             "AWS_ACCESS_KEY_ID": ACCESS_KEY,
@@ -69,12 +69,12 @@ def _minio():
 
 
 @contextlib.contextmanager
-def s3_server(kind="moto"):
+def s3_server(kind="moto", host="127.0.0.1"):
     port = free_port()
     with tempfile.TemporaryDirectory(prefix="nomadpy-s3-") as home:
-        command = [sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(port)]
+        command = [sys.executable, "-m", "moto.server", "-H", host, "-p", str(port)]
         if kind == "minio":
-            command = [_minio(), "server", "--address", f"127.0.0.1:{port}", f"{home}/data"]
+            command = [_minio(), "server", "--address", f"{host}:{port}", f"{home}/data"]
         environment = os.environ | {
             "HOME": home,
             "AWS_EC2_METADATA_DISABLED": "true",
@@ -90,11 +90,11 @@ def s3_server(kind="moto"):
         def is_listening():
             assert process.poll() is None, log.read_text()
             with socket.socket() as probe:
-                return probe.connect_ex(("127.0.0.1", port)) == 0
+                return probe.connect_ex((host, port)) == 0
 
         try:
             until(is_listening, seconds=120, what=f"{kind} to listen")
-            server = S3Server(port)
+            server = S3Server(port, host)
             server.client.list_buckets()
             yield server
         finally:

@@ -1,0 +1,77 @@
+"""One cluster serves consecutive runbooks. It is rebuilt after a failure. The summary prints the table of results."""
+
+import contextlib
+import dataclasses
+import tempfile
+from pathlib import Path
+
+import pytest
+from drill_cluster import Cluster
+from drill_hosts import lan
+from drill_releases import PREVIOUS, Release
+
+_COLUMNS = (
+    "Runbook",
+    "Seconds",
+    "HTTP sent",
+    "HTTP failed",
+    "Writes sent",
+    "Writes failed",
+    "Slowest write (s)",
+    "Writes lost",
+    "PIDs kept of 2",
+)
+_results = []
+
+
+class Site:
+    """Holds the current cluster and the releases."""
+
+    def __init__(self, directory, temporary):
+        self._directory, self._temporary = directory, temporary
+        self._hosts = contextlib.ExitStack()
+        self.current = Release(directory / "current")
+        self.cluster = None
+
+    def previous_release(self):
+        return Release(self._directory / "previous", PREVIOUS)
+
+    def build(self, release):
+        self.close()
+        logs = self._temporary.mktemp("journals")
+        print(f"The agents' logs will be saved in {logs}")
+        self.cluster = Cluster(self._hosts.enter_context(lan(logs)), release, _results.append)
+        return self.cluster
+
+    def close(self):
+        self.cluster = None
+        self._hosts.close()
+
+
+@pytest.fixture(scope="module")
+def _site(tmp_path_factory):
+    with (
+        tempfile.TemporaryDirectory(prefix="nomadpy-releases-") as directory,
+        contextlib.closing(Site(Path(directory), tmp_path_factory)) as site,
+    ):
+        yield site
+
+
+@pytest.fixture
+def site(_site, request):
+    failures = request.session.testsfailed
+    yield _site
+    if request.session.testsfailed > failures or not (_site.cluster and _site.cluster.is_reusable):
+        _site.close()
+
+
+@pytest.fixture
+def cluster(site):
+    return site.cluster or site.build(site.current)
+
+
+def pytest_terminal_summary(terminalreporter):
+    if _results:
+        terminalreporter.section("runbook drill")
+        for row in (_COLUMNS, ["---"] * len(_COLUMNS), *map(dataclasses.astuple, _results)):
+            terminalreporter.write_line(f"| {' | '.join(map(str, row))} |")
