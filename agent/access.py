@@ -60,7 +60,7 @@ class TokenCheck:
             return
         await self._state.put_access_control(on)
         self._told = on
-        log.info("servers say whether tokens are needed", needed=on)
+        log.info("ACL status received from servers", needed=on)
 
     @property
     def required(self) -> bool:
@@ -91,9 +91,10 @@ class TokenCheck:
         except NomadError as error:
             if known is None or now_s - known.asked_s >= self._ttl_s:
                 self._known.pop(token, None)
-                log.warning("no server says whose a token is", error=error.message)
+                log.warning("failed to resolve ACL token", error=error.message)
                 raise PermissionDeniedError(
-                    "Permission denied: no server can be asked whose this token is; try again when one is reached"
+                    "Permission denied: no server is reachable to verify this token; retry when the "
+                    "client reconnects"
                 ) from error
             return _identified(self._unless_expired(known), newest=True)
         return Identified(self._learned(token, reply, now_s), newest=True, expired=reply.expired)

@@ -149,7 +149,9 @@ class Metadata:
             raise InvalidRequestError("missing required Meta object")
         for key in changes:
             if not key or any(part == "" for part in key.split(".")):
-                raise InvalidRequestError(f"invalid key {key!r}: a part between dots is empty")
+                raise InvalidRequestError(
+                    f"invalid key {key!r}: dot-separated segments must not be empty"
+                )
         dynamic = {**self._dynamic, **changes}
         # None hides a static key; without one there is nothing to hide.
         kept = {k: v for k, v in dynamic.items() if v is not None or k in self._static}
@@ -400,7 +402,7 @@ class Agent:
         self.registration.identify(self._identity)
         await self.volumes.load()
         await self.registration.look()
-        log.info("agent starts", node_id=self.node_id, name=self.config.name)
+        log.info("agent starting", node_id=self.node_id, name=self.config.name)
 
     async def _close(self) -> None:
         if self.config.destroy_on_exit:
@@ -464,7 +466,7 @@ class Agent:
             await self.home.hear(reply.cluster_id)
         except OSError as error:
             # It is heard again with the next answer.
-            log.error("what servers say of the cluster is not stored", error=str(error))
+            log.error("failed to store cluster information from servers", error=str(error))
 
     def host_ip(self) -> str:
         """The node's address; "" before it is known."""

@@ -122,7 +122,7 @@ class Outbox:
                 timeout_s=_CALL_TIMEOUT_S,
             )
         except NomadError as cause:
-            log.warning("allocation states not sent", count=len(batch), error=cause.message)
+            log.warning("failed to send allocation updates", count=len(batch), error=cause.message)
             await asyncio.sleep(self._backoff.next_s())
             return len(batch)
         self._backoff.reset()
@@ -182,7 +182,10 @@ class AllocSync:
             since_ns = self._collected.get(alloc_id)
             gone = ""
             if since_ns is not None:
-                gone = f": it was collected from this node at {gotime.from_ns(since_ns)}, with its logs and files"
+                gone = (
+                    f": it was garbage collected from this node at {gotime.from_ns(since_ns)}, along with "
+                    "its logs and files"
+                )
             raise NotFoundError(f'Unknown allocation "{alloc_id}"{gone}')
         return runner
 
@@ -217,7 +220,9 @@ class AllocSync:
                 try:
                     await self._context.state.delete_alloc(alloc_id)
                 except OSError as cause:
-                    log.warning("stray record not removed", alloc_id=alloc_id, error=str(cause))
+                    log.warning(
+                        "failed to remove orphaned record", alloc_id=alloc_id, error=str(cause)
+                    )
                     return
             self._stray_records.discard(alloc_id)
 
@@ -249,7 +254,7 @@ class AllocSync:
                 reply = await self._ask(index)
                 if reply.index < index:
                     # A lost majority took the end of the log with it: ask again for all of it.
-                    log.warning("allocations' index went back", was=index, is_now=reply.index)
+                    log.warning("allocation index went backward", was=index, is_now=reply.index)
                     index = 0
                     self._report_anew()
                     await asyncio.sleep(backoff.next_s())
@@ -260,11 +265,13 @@ class AllocSync:
                     self._known = {i: n for i, n in self._known.items() if i in self.runners}
                 complete = await self._take(reply)
                 if went_back:
-                    log.warning("servers' state was restored, reporting anew", at=reply.restored)
+                    log.warning(
+                        "server state was restored; resending allocation status", at=reply.restored
+                    )
                     self._report_anew()
                     self._restored = reply.restored
             except NomadError as cause:
-                log.warning("allocations not pulled", error=cause.message)
+                log.warning("failed to fetch allocations", error=cause.message)
                 await asyncio.sleep(backoff.next_s())
                 continue
             self._context.contacted.set()
@@ -330,12 +337,12 @@ class AllocSync:
             try:
                 await runner.update(alloc)
             except (LookupError, OSError) as cause:
-                log.error("allocation not updated", alloc_id=alloc.id, error=str(cause))
+                log.error("failed to update allocation", alloc_id=alloc.id, error=str(cause))
             if was_unknown:
                 # Servers gave up on us meanwhile: they need the truth even if it has not changed.
                 self.outbox.resend(runner.client_update())
         elif alloc.client_status in CLIENT_TERMINAL:
-            log.debug("allocation had ended", alloc_id=alloc.id)
+            log.debug("allocation is already terminal", alloc_id=alloc.id)
         elif alloc.desired_status != "run":
             # It never ran here, or this node has lost its memory; servers wait to hear that it is over.
             self.outbox.put(_ended(alloc, "complete", "Allocation is not on this node"))
@@ -347,7 +354,7 @@ class AllocSync:
         try:
             await self._context.state.put_alloc(alloc, since_ns=since_ns)
         except OSError as cause:
-            log.error("allocation not stored", alloc_id=alloc.id, error=str(cause))
+            log.error("failed to store allocation", alloc_id=alloc.id, error=str(cause))
         self._start(AllocRecord(alloc=alloc, since_ns=since_ns))
 
     def _start(self, record: AllocRecord) -> None:
@@ -360,7 +367,7 @@ class AllocSync:
             log.error("allocation cannot run", alloc_id=alloc.id, error=str(cause))
             self.outbox.put(_ended(alloc, "failed", str(cause)))
             return
-        log.info("allocation taken on", alloc_id=alloc.id, name=alloc.name)
+        log.info("allocation added", alloc_id=alloc.id, name=alloc.name)
         self.runners[alloc.id] = runner
         self._group.create_task(runner.run(), name=f"alloc {alloc.id}")
 
@@ -406,7 +413,9 @@ class AllocSync:
                 if limit_s is None or runner.is_ending:
                     continue
                 if silence_s >= limit_s:
-                    log.warning("no server heard; stopping", alloc_id=runner.alloc.id)
+                    log.warning(
+                        "lost contact with servers; stopping allocation", alloc_id=runner.alloc.id
+                    )
                     runner.stop("Client is disconnected from servers")
                 else:
                     wait_s = min(wait_s, limit_s - silence_s)

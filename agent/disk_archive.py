@@ -65,7 +65,7 @@ def pack(root: Path, tasks: Iterable[str]) -> Iterator[bytes]:
             total.update(chunk)
             yield chunk
     except (OSError, RecursionError) as cause:
-        raise ArchiveError(f"the disk cannot be read: {cause}") from cause
+        raise ArchiveError(f"cannot read the ephemeral disk: {cause}") from cause
     yield _END + total.digest()
 
 
@@ -101,7 +101,7 @@ def _file(name: str, path: bytes, folder: int) -> Iterator[bytes]:
         while left:
             data = os.read(file, min(left, CHUNK_BYTES - 1))
             if not data:
-                raise ArchiveError(f"{os.fsdecode(path)} became shorter while it was read")
+                raise ArchiveError(f"{os.fsdecode(path)} was truncated while being read")
             left -= len(data)
             yield _DATA + data
     finally:
@@ -145,7 +145,7 @@ class Unpacker:
             root.mkdir(mode=0o711, parents=True, exist_ok=True)
             self._aside.mkdir(mode=0o700)
         except OSError as cause:
-            raise ArchiveError(f"no room to unpack into: {cause}") from cause
+            raise ArchiveError(f"cannot create the staging directory: {cause}") from cause
 
     def take(self, chunks: Iterable[bytes]) -> None:
         """Take the next chunks. Raises ArchiveError; then nothing of it may be used."""
@@ -153,12 +153,12 @@ class Unpacker:
             for chunk in chunks:
                 self._take(chunk)
         except (OSError, OverflowError, ValueError) as cause:
-            raise ArchiveError(f"the disk cannot be unpacked: {cause}") from cause
+            raise ArchiveError(f"cannot extract the ephemeral disk: {cause}") from cause
 
     def commit(self) -> None:
         """Put what came in its place, in the stead of what is there. Raises ArchiveError when it is not whole."""
         if not self.complete:
-            raise ArchiveError("the archive ended too early")
+            raise ArchiveError("the archive is truncated")
         try:
             for entry in reversed(self._directories):
                 self._finish_directory(entry)
@@ -173,7 +173,7 @@ class Unpacker:
                 os.rename(source, target)
             self.discard()
         except (OSError, OverflowError) as cause:
-            raise ArchiveError(f"the disk cannot be put in its place: {cause}") from cause
+            raise ArchiveError(f"cannot move the ephemeral disk into place: {cause}") from cause
 
     def discard(self) -> None:
         """Remove what was unpacked and not committed."""
@@ -185,20 +185,20 @@ class Unpacker:
 
     def _take(self, chunk: bytes) -> None:
         if self.complete or not chunk or len(chunk) > CHUNK_BYTES:
-            raise ArchiveError("a chunk is not what it should be")
+            raise ArchiveError("the archive has a malformed chunk")
         kind, rest = chunk[:1], chunk[1:]
         if kind == _DATA:
             self._take_data(rest)
         elif self._left:
-            raise ArchiveError("a file is shorter than it was said to be")
+            raise ArchiveError("a file is shorter than its declared size")
         elif kind == _ENTRY:
             self._take_entry(_decoder.decode(rest))
         elif kind == _END:
             if rest != self._total.digest():
-                raise ArchiveError("the sum of the archive does not hold")
+                raise ArchiveError("archive checksum mismatch")
             self.complete = True
         else:
-            raise ArchiveError("a chunk is not what it should be")
+            raise ArchiveError("the archive has a malformed chunk")
         self._total.update(chunk)
 
     def _take_entry(self, entry: Entry) -> None:
@@ -217,7 +217,7 @@ class Unpacker:
             elif entry.kind == "f":
                 self._begin_file(parts[-1], entry, folder)
             else:
-                raise ArchiveError(f"{entry.kind!r} is no kind of file")
+                raise ArchiveError(f"unknown file type {entry.kind!r}")
         finally:
             os.close(folder)
 
@@ -233,7 +233,7 @@ class Unpacker:
 
     def _take_data(self, data: bytes) -> None:
         if self._file is None or len(data) > self._left:
-            raise ArchiveError("a file is longer than it was said to be")
+            raise ArchiveError("a file is longer than its declared size")
         self._left -= len(data)
         view = memoryview(data)
         while view:
@@ -275,7 +275,9 @@ class Unpacker:
         sound = all(part not in (b"", b".", b"..") and b"\0" not in part for part in parts)
         inside = parts[:2] in self._tops and (len(parts) > 2 or entry.kind == "d")
         if not sound or not inside or len(entry.path) > _MOST_NAME or b"\0" in entry.target:
-            raise ArchiveError(f"{os.fsdecode(entry.path)!r} is not a path of the disk")
+            raise ArchiveError(
+                f"{os.fsdecode(entry.path)!r} is not a valid path in the ephemeral disk"
+            )
         return parts
 
     def _open_parent(self, parts: tuple[bytes, ...]) -> int:

@@ -173,7 +173,7 @@ class Endpoints:
                     await self._sync.restored.wait()
             except TimeoutError as cause:
                 raise DefiniteError(
-                    "this node's agent has just started and does not know its allocations yet: try again",
+                    "the client just started and has not loaded its allocations yet: try again",
                     status=503,
                 ) from cause
             return await handler(*args, **more)
@@ -349,7 +349,7 @@ class Endpoints:
         """FS.Disk: the whole ephemeral disk of an allocation that has ended, for the node of its replacement."""
         runner = self._sync.runner(request.alloc_id)
         if not runner.is_terminal:
-            raise DefiniteError(f'allocation "{request.alloc_id}" has not ended')
+            raise DefiniteError(f'allocation "{request.alloc_id}" is not terminal')
         root = self._alloc_root(request.alloc_id)
         await migrate.send_disk(stream, root, list(runner.tasks))
 

@@ -61,7 +61,7 @@ async def _inputs(stream: Stream) -> AsyncIterator[ExecInput]:
         try:
             message = msgspec.json.decode(chunk, type=_Input)
         except ValueError as cause:
-            raise InvalidRequestError(f"exec message not understood: {cause}") from cause
+            raise InvalidRequestError(f"invalid exec message: {cause}") from cause
         if message.tty_size is not None:
             yield ExecInput(height=message.tty_size.height, width=message.tty_size.width)
         if message.stdin is not None:

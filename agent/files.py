@@ -204,7 +204,7 @@ class AllocFiles:
 
 def _relative(path: str) -> str:
     if "\0" in path:
-        raise InvalidRequestError("a path cannot have a NUL byte")
+        raise InvalidRequestError("the path must not contain a NUL byte")
     return posixpath.normpath(path.lstrip("/") or ".")
 
 

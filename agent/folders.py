@@ -26,7 +26,7 @@ def pinned_file(path: str, root: str) -> Iterator[str]:
     file: opening a named pipe would block.
     """
     below = os.path.join(os.path.realpath(root), "")
-    outside = OutsideError(errno.EACCES, f"it is outside {root}", path)
+    outside = OutsideError(errno.EACCES, f"the path is outside {root}", path)
     # Before opening, so that the error does not tell which files the host has.
     if not os.path.realpath(path).startswith(below):
         raise outside
@@ -36,7 +36,7 @@ def pinned_file(path: str, root: str) -> Iterator[str]:
         if not os.readlink(pinned).startswith(below):
             raise outside
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-            raise OSError(errno.EINVAL, "it is no regular file", path)
+            raise OSError(errno.EINVAL, "not a regular file", path)
         yield pinned
     finally:
         os.close(descriptor)

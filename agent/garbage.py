@@ -87,7 +87,7 @@ class GarbageCollector:
                 break
             for alloc_id in chosen:
                 tried.add(alloc_id)
-                log.info("allocation collected", alloc_id=alloc_id)
+                log.info("allocation garbage collected", alloc_id=alloc_id)
                 await self._sync.remove(alloc_id)
         await self._remove_strays()
         await self._sync.remove_stray_records()
@@ -125,5 +125,7 @@ class GarbageCollector:
                     await self._directories.remove(alloc_id)
                 except DirectoryError as cause:
                     log.warning(
-                        "stray directory not removed", alloc_id=alloc_id, error=cause.message
+                        "failed to remove orphaned directory",
+                        alloc_id=alloc_id,
+                        error=cause.message,
                     )

@@ -50,5 +50,5 @@ class HomeCluster:
             return
         await self._state.put_cluster_id(cluster_id)
         if self.id:
-            log.warning("the node is of another cluster now", was=self.id, is_now=cluster_id)
+            log.warning("node now belongs to a different cluster", was=self.id, is_now=cluster_id)
         self.id = cluster_id

@@ -89,7 +89,9 @@ class MkdirParameters(msgspec.Struct, frozen=True, kw_only=True):
         """From a volume's parameters, all text; mode is octal. Raises InvalidRequestError."""
         unknown = sorted(set(parameters) - {"mode", "uid", "gid"})
         if unknown:
-            raise InvalidRequestError(f"mkdir takes mode, uid and gid, not {unknown[0]!r}")
+            raise InvalidRequestError(
+                f"unknown mkdir parameter {unknown[0]!r}: use mode, uid or gid"
+            )
         mode = parameters.get("mode", "")
         if mode and not re.fullmatch(r"(0o?)?[0-7]{1,4}", mode):
             raise InvalidRequestError(f"mode {mode!r} is not an octal number up to 7777")
@@ -148,10 +150,12 @@ class ExternalPlugin:
             os.path.isdir, answer.path
         ):
             raise VolumePluginError(
-                f"plugin {self._path.name} answered with a path that is no directory: {answer.path!r}"
+                f"plugin {self._path.name} returned a path that is not a directory: {answer.path!r}"
             )
         if answer.bytes < 0:
-            raise VolumePluginError(f"plugin {self._path.name} answered with {answer.bytes} bytes")
+            raise VolumePluginError(
+                f"plugin {self._path.name} returned an invalid size of {answer.bytes} bytes"
+            )
         return Made(path=posixpath.normpath(answer.path), capacity_bytes=answer.bytes)
 
     async def delete(self, volume: VolumeRecord, node_id: str) -> None:
@@ -214,7 +218,7 @@ async def execute(
             start_new_session=True,
         )
     except (OSError, ValueError) as cause:
-        raise VolumePluginError(f"plugin {path.name} cannot be run: {cause}") from cause
+        raise VolumePluginError(f"cannot run plugin {path.name}: {cause}") from cause
     try:
         async with asyncio.timeout(timeout_s), asyncio.TaskGroup() as group:
             out = group.create_task(_read(process, process.stdout), name=f"stdout of {path.name}")
@@ -223,14 +227,14 @@ async def execute(
     except TimeoutError as cause:
         await _kill(process)
         raise VolumePluginError(
-            f"plugin {path.name}: {operation} was not done within {timeout_s:g} seconds"
+            f"plugin {path.name}: {operation} timed out after {timeout_s:g} seconds"
         ) from cause
     except asyncio.CancelledError:
         await _kill(process)
         raise
     stdout, stderr = out.result(), err.result()
     log.debug(
-        "volume plugin ran",
+        "volume plugin finished",
         plugin=path.name,
         operation=operation,
         code=code,
@@ -279,9 +283,9 @@ async def _fingerprint(path: Path) -> str:
         raw = await execute(path, "fingerprint", {}, FINGERPRINT_TIMEOUT_S)
         version = _decode(path.name, raw, _Versioned).version
         if not _VERSION.fullmatch(version):
-            raise VolumePluginError(f"plugin {path.name}: {version!r} is not a version")
+            raise VolumePluginError(f"plugin {path.name}: {version!r} is not a valid version")
     except VolumePluginError as cause:
-        log.warning("host volume plugin left out", plugin=path.name, error=cause.message)
+        log.warning("skipping host volume plugin", plugin=path.name, error=cause.message)
         return ""
     return version
 
@@ -292,14 +296,14 @@ def _executables(plugin_dir: Path) -> list[Path]:
     except FileNotFoundError:
         return []
     except OSError as cause:
-        log.warning("host volume plugins not read", path=plugin_dir, error=str(cause))
+        log.warning("failed to list host volume plugins", path=plugin_dir, error=str(cause))
         return []
     found: list[Path] = []
     for path in entries:
         if not path.is_file() or not os.access(path, os.X_OK):
             continue
         if path.name == MKDIR or not _NAME.fullmatch(path.name):
-            log.warning("host volume plugin has a name that cannot be used", path=path)
+            log.warning("host volume plugin has an invalid name", path=path)
             continue
         found.append(path)
     return found
@@ -310,7 +314,7 @@ def _decode(plugin: str, raw: bytes, kind: type[T]) -> T:
         return msgspec.json.decode(raw, type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError) as cause:
         raise VolumePluginError(
-            f"plugin {plugin} answered with what cannot be read: {_shown(raw)!r}: {cause}"
+            f"plugin {plugin} returned invalid output {_shown(raw)!r}: {cause}"
         ) from cause
 
 
@@ -330,7 +334,7 @@ def _owner(parameters: Mapping[str, str], name: str) -> int | None:
     if not text:
         return None
     if not re.fullmatch(r"[0-9]{1,10}", text) or int(text) > _MOST_ID:
-        raise InvalidRequestError(f"{name} {text!r} is not a number of a user or group")
+        raise InvalidRequestError(f"{name} {text!r} is not a numeric user or group ID")
     return int(text)
 
 
@@ -389,4 +393,4 @@ def remove_leftovers(paths: list[Path]) -> None:
         try:
             remove_tree(path)
         except OSError as cause:
-            log.warning("a removed volume is still on the disk", path=path, error=str(cause))
+            log.warning("deleted volume is still on disk", path=path, error=str(cause))

@@ -116,7 +116,9 @@ class HostVolumes:
         self._records = {record.id: record for record in await self._state.volumes()}
         for record in self._records.values():
             if record.name in self._static:
-                log.warning("a dynamic volume hides a static one", name=record.name, id=record.id)
+                log.warning(
+                    "dynamic volume shadows a static volume", name=record.name, id=record.id
+                )
         if self._volumes_dir is not None:
             await asyncio.to_thread(_make_home, self._volumes_dir)
             self._leftovers = await asyncio.to_thread(leftovers, self._volumes_dir)
@@ -141,7 +143,7 @@ class HostVolumes:
             async with asyncio.timeout(RESTORE_WAIT_S):
                 await self.restored.wait()
         except TimeoutError:
-            log.warning("host volumes are not ready yet; going on without them")
+            log.warning("host volumes are not ready yet; continuing without them")
 
     async def _find_plugins(self) -> None:
         assert self._volumes_dir is not None
@@ -169,7 +171,7 @@ class HostVolumes:
                     await self._keep(_as_made(record, made))
             except (NomadError, OSError) as cause:
                 self._ready.discard(volume_id)
-                log.error("host volume is not there", name=name, id=volume_id, error=str(cause))
+                log.error("host volume is unavailable", name=name, id=volume_id, error=str(cause))
             else:
                 self._ready.add(volume_id)
             if was_ready != (volume_id in self._ready):
@@ -205,12 +207,14 @@ class HostVolumes:
                 parameters=request.parameters,
             )
             if known is not None and known.plugin_id != request.plugin_id:
-                raise InvalidRequestError(f"volume {request.id} was made by {known.plugin_id!r}")
+                raise InvalidRequestError(
+                    f"volume {request.id} was created by plugin {known.plugin_id!r}"
+                )
             if known != wanted or known.id not in self._ready:
                 made = await plugin.create(wanted, self._node_id(), anew=True)
                 wanted = _as_made(wanted, made)
                 await self._keep_or_undo(wanted, plugin, was_new=known is None)
-                log.info("host volume made", name=wanted.name, id=wanted.id, path=wanted.path)
+                log.info("host volume created", name=wanted.name, id=wanted.id, path=wanted.path)
             self._offer(wanted.id)
         return ClientHostVolumeCreateReply(
             volume_name=wanted.name,
@@ -227,7 +231,9 @@ class HostVolumes:
         async with self._alone(request.name):
             known = self._known(request.id, request.name)
             if known is not None and known.plugin_id:
-                raise InvalidRequestError(f"volume {request.id} was made by {known.plugin_id!r}")
+                raise InvalidRequestError(
+                    f"volume {request.id} was created by plugin {known.plugin_id!r}"
+                )
             path = posixpath.normpath(request.host_path)
             await _must_be_directory(path)
             record = VolumeRecord(
@@ -297,7 +303,9 @@ class HostVolumes:
         """The volume of this id, if it is here. Raises VolumeNameTakenError, InvalidRequestError."""
         known = self._records.get(volume_id)
         if known is not None and known.name != name:
-            raise InvalidRequestError(f"volume {volume_id} has the name {known.name!r} on its node")
+            raise InvalidRequestError(
+                f"volume {volume_id} is already named {known.name!r} on its node"
+            )
         for other in self._records.values():
             if other.name == name and other.id != volume_id:
                 raise VolumeNameTakenError(
@@ -305,7 +313,7 @@ class HostVolumes:
                 )
         if known is None and name in self._static:
             raise VolumeNameTakenError(
-                f"volume name already exists on this node: {name!r} is in its configuration"
+                f"volume name already exists on this node: {name!r} is defined in the client configuration"
             )
         return known
 
@@ -319,8 +327,10 @@ class HostVolumes:
                 try:
                     await plugin.delete(record, self._node_id())
                 except VolumePluginError as also:
-                    log.error("host volume left behind", path=record.path, error=also.message)
-            raise VolumePluginError(f"volume {record.id} not kept: {cause}") from cause
+                    log.error(
+                        "failed to clean up host volume", path=record.path, error=also.message
+                    )
+            raise VolumePluginError(f"failed to store volume {record.id}: {cause}") from cause
 
     async def _keep(self, record: VolumeRecord) -> None:
         if self._records.get(record.id) != record:
@@ -340,9 +350,9 @@ class HostVolumes:
 
 def _check(volume_id: str, name: str) -> None:
     if not _ID.fullmatch(volume_id):
-        raise InvalidRequestError(f"{volume_id!r} is not a volume's id")
+        raise InvalidRequestError(f"{volume_id!r} is not a valid volume ID")
     if not name or "\0" in name:
-        raise InvalidRequestError(f"{name!r} is not a volume's name")
+        raise InvalidRequestError(f"{name!r} is not a valid volume name")
 
 
 def _make_home(volumes_dir: Path) -> None:
@@ -350,7 +360,7 @@ def _make_home(volumes_dir: Path) -> None:
         # Tasks pass through it to their volumes, and cannot see whose others are there.
         volumes_dir.mkdir(mode=0o711, parents=True, exist_ok=True)
     except OSError as cause:
-        log.error("directory for host volumes not made", path=volumes_dir, error=str(cause))
+        log.error("failed to create host volume directory", path=volumes_dir, error=str(cause))
 
 
 def _as_made(record: VolumeRecord, made: Made) -> VolumeRecord:

@@ -27,7 +27,7 @@ def _read(file: Path) -> list[str]:
     except FileNotFoundError:
         return []
     except (OSError, ValueError) as error:
-        log.warning("servers known before the restart cannot be read", error=str(error))
+        log.warning("failed to read saved server list", error=str(error))
         return []
     return [one for one in found if isinstance(one, str)][:MOST] if isinstance(found, list) else []
 
@@ -38,4 +38,4 @@ def _write(file: Path, addresses: list[str]) -> None:
         aside.write_text(json.dumps(addresses[:MOST]))
         aside.replace(file)
     except OSError as error:
-        log.warning("known servers not saved", error=str(error))
+        log.warning("failed to save server list", error=str(error))

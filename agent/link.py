@@ -100,7 +100,7 @@ class Attachments:
             await connection.call(nodes.ATTACH, request, timeout_s=ATTACH_TIMEOUT_S)
         except NomadError as error:
             # A server that has not applied our registration yet does not know us; soon it will.
-            log.debug("not attached", server=address, error=error.message)
+            log.debug("not connected to a server", server=address, error=error.message)
         else:
             self._attached[address] = connection
 
@@ -174,7 +174,7 @@ class LocalLink:
             async with asyncio.timeout(timeout_s):
                 return await self._dispatcher.dispatch_local(method, request, self._me)
         except TimeoutError as cause:
-            raise DeadlineError(f"{method}: no answer within {timeout_s} seconds") from cause
+            raise DeadlineError(f"{method}: no response within {timeout_s} seconds") from cause
 
     def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
         """Open a stream to the agent."""

@@ -33,7 +33,10 @@ _DAMAGE = frozenset(
 )
 # Bytes: the index of the database's log, and a few pages.
 _LEAST_ROOM = 64 * 1024
-_ADVICE = "The agent's state was left as it is, and tasks go on: start the agent again when the disk is well and has room"
+_ADVICE = (
+    "The client's state is unchanged and its tasks are still running: repair the disk or free up space, "
+    "then restart the client"
+)
 
 _SCHEMA = """
 CREATE TABLE facts  (name TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
@@ -58,7 +61,7 @@ def opened(raw: bytes, *key: str) -> bytes:
     """The value of what `sealed` made. Raises DamagedError."""
     raw = bytes(raw)
     if _checksum(raw[4:], key) != raw[:4]:
-        raise DamagedError(f"the checksum of {' '.join(key)} does not hold")
+        raise DamagedError(f"checksum mismatch for {' '.join(key)}")
     return raw[4:]
 
 
@@ -106,14 +109,14 @@ def _refusal(path: Path, cause: sqlite3.Error) -> str:
         sqlite3.SQLITE_BUSY,
         sqlite3.SQLITE_LOCKED,
     ):
-        return f"{path}: another agent uses this data directory"
+        return f"{path}: another agent is using this data directory"
     return f"{path} cannot be opened: {cause}. {_ADVICE}"
 
 
 def _put_aside(path: Path, cause: Exception) -> None:
     aside = path.with_name(path.name + ".damaged")
     log.error(
-        "local state damaged; starting without it", path=path, kept_as=aside, error=str(cause)
+        "local state is corrupt; starting without it", path=path, kept_as=aside, error=str(cause)
     )
     os.replace(path, aside)
     for file in _files(path):
@@ -138,7 +141,7 @@ def _open(path: Path, check: Check) -> sqlite3.Connection:
             raise DamagedError(f"quick_check: {found}")
         version = database.execute("PRAGMA user_version").fetchone()[0]
         if version == 0 and existed:
-            log.error("local state is empty, though the node was here before", path=path)
+            log.error("local state is empty, but this node has run before", path=path)
         if version == 1:
             _seal_all(database)
         elif version == 0:
@@ -146,8 +149,9 @@ def _open(path: Path, check: Check) -> sqlite3.Connection:
             database.executescript(script)
         elif version > SCHEMA_VERSION:
             raise OSError(
-                f"{path} was written by a newer version of the agent (format {version}, this one reads up to"
-                f" {SCHEMA_VERSION}). Install that version again; to join as a new node instead, move the file away"
+                f"{path} was written by a newer version of nomadpy (format {version}; this version "
+                f"supports up to {SCHEMA_VERSION}). Reinstall that version, or move the file aside to "
+                "join as a new node"
             )
         elif version != SCHEMA_VERSION:
             raise DamagedError(f"schema version {version}")

@@ -291,7 +291,7 @@ class SQLiteState:
         try:
             raw = await self._fact("meta")
         except DamagedError as cause:
-            log.error("dynamic metadata lost", error=str(cause))
+            log.error("stored dynamic metadata was lost", error=str(cause))
             return {}
         return {} if raw is None else msgspec.msgpack.decode(raw, type=dict[str, str | None])
 
@@ -304,7 +304,7 @@ class SQLiteState:
         try:
             raw = await self._fact("access_control")
         except DamagedError as cause:
-            log.error("whether tokens are needed was lost", error=str(cause))
+            log.error("stored ACL status was lost", error=str(cause))
             return True
         return raw is not None and msgspec.msgpack.decode(raw, type=bool)
 
@@ -317,7 +317,7 @@ class SQLiteState:
         try:
             raw = await self._fact("cluster_id")
         except DamagedError as cause:
-            log.error("the cluster's id was lost", error=str(cause))
+            log.error("stored cluster ID was lost", error=str(cause))
             return ""
         return "" if raw is None else msgspec.msgpack.decode(raw, type=str)
 
@@ -464,7 +464,7 @@ def _read_allocs(database: sqlite3.Connection) -> list[AllocRecord]:
             sound = opened(raw, "task", alloc_id, task)
             record = msgspec.msgpack.decode(sound, type=TaskRecord)
         except ValueError as cause:
-            log.error("task record unreadable", alloc_id=alloc_id, task=task, error=str(cause))
+            log.error("failed to read task record", alloc_id=alloc_id, task=task, error=str(cause))
             continue
         tasks.setdefault(alloc_id, {})[task] = record
     hooks = _read_hooks(database)
@@ -481,7 +481,7 @@ def _read_allocs(database: sqlite3.Connection) -> list[AllocRecord]:
                 since_ns=since_ns,
             )
         except ValueError as cause:
-            log.error("allocation record unreadable", alloc_id=alloc_id, error=str(cause))
+            log.error("failed to read allocation record", alloc_id=alloc_id, error=str(cause))
             continue
         found.append(record_)
     return found
@@ -497,7 +497,7 @@ def _read_hooks(database: sqlite3.Connection) -> dict[str, dict[str, dict[str, b
         try:
             state = opened(raw, "fact", name)
         except ValueError as cause:
-            log.error("hook state unreadable", record=name, error=str(cause))
+            log.error("failed to read hook state", record=name, error=str(cause))
             continue
         alloc_id, _, rest = str(name).removeprefix(_HOOK).partition("/")
         task, _, hook = rest.rpartition("/")
@@ -515,7 +515,7 @@ def _read_volumes(database: sqlite3.Connection) -> list[VolumeRecord]:
             sound = opened(raw, "fact", name)
             found.append(msgspec.msgpack.decode(sound, type=VolumeRecord))
         except ValueError as cause:
-            log.error("volume record unreadable", record=name, error=str(cause))
+            log.error("failed to read volume record", record=name, error=str(cause))
     return found
 
 
@@ -531,4 +531,4 @@ def _check_identity(database: sqlite3.Connection) -> None:
     try:
         msgspec.msgpack.decode(opened(row[0], "fact", "node"), type=NodeIdentity)
     except ValueError as cause:
-        raise DamagedError(f"the node's identity: {cause}") from cause
+        raise DamagedError(f"node identity: {cause}") from cause

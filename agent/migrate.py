@@ -67,10 +67,10 @@ class DiskMigration:
         try:
             if await self._has_ended(previous_id, say):
                 size = await self._fetch(alloc.id, previous_id, disk, tasks)
-                say(f"Took over {size} bytes of ephemeral disk from allocation {previous_id}")
+                say(f"Migrated {size} bytes of ephemeral disk from allocation {previous_id}")
         except NomadError as cause:
-            log.warning("ephemeral disk not migrated", alloc_id=alloc.id, error=cause.message)
-            say(f"Ephemeral disk of allocation {previous_id} not taken over: {cause.message}")
+            log.warning("failed to migrate ephemeral disk", alloc_id=alloc.id, error=cause.message)
+            say(f"Failed to migrate ephemeral disk from allocation {previous_id}: {cause.message}")
 
     async def _has_ended(self, previous_id: str, say: Callable[[str], None]) -> bool:
         """Wait for its end; False when there is nothing to fetch from another node."""
@@ -84,15 +84,15 @@ class DiskMigration:
                     if previous.client_status in _ENDED:
                         return True
                     if previous.client_status in _GONE:
-                        raise ArchiveError("its node does not answer")
+                        raise ArchiveError("its node is not responding")
                     if previous.desired_status == "run":
                         return False
                     if not said:
-                        say(f"Waiting for allocation {previous_id} to end on its node")
+                        say(f"Waiting for previous allocation {previous_id} to stop")
                         said = True
                     await asyncio.sleep(_POLL_S)
         except TimeoutError as cause:
-            raise ArchiveError(f"it has not ended within {END_WAIT_S:.0f} seconds") from cause
+            raise ArchiveError(f"it did not stop within {END_WAIT_S:.0f} seconds") from cause
 
     async def _look(self, alloc_id: str) -> Allocation:
         # Of any namespace: a node's secret may read them all.
@@ -146,7 +146,7 @@ async def _receive(stream: Stream, unpacker: Unpacker) -> None:
             async with asyncio.timeout(IDLE_S):
                 chunk = await stream.receive()
         except TimeoutError as cause:
-            raise ArchiveError(f"nothing came for {IDLE_S:.0f} seconds") from cause
+            raise ArchiveError(f"no data received for {IDLE_S:.0f} seconds") from cause
         if chunk is not None:
             batch.append(chunk)
             # Small files are many chunks: one step into a thread for some of them, and for the last, which may end it.

@@ -82,7 +82,7 @@ def path_of(descriptor: int) -> str:
 
 def _mount_as_stranger(layer: str, source: str, target: str) -> None:
     if platform.machine() not in _SETGROUPS:
-        raise OSError(errno.ENOSYS, f"setgroups is unknown on {platform.machine()}")
+        raise OSError(errno.ENOSYS, f"setgroups is not supported on {platform.machine()}")
     _check(_libc.syscall(_SETGROUPS[platform.machine()], 0, None), "setgroups")
     _libc.setfsgid(_STRANGER)
     _libc.setfsuid(_STRANGER)

@@ -93,14 +93,14 @@ class Pressure:
             async with asyncio.timeout(MEASURE_S):
                 used = used_percent(await self._measure())
         except (OSError, TimeoutError) as error:
-            log.warning("use of disk and memory not measured", error=str(error))
+            log.warning("failed to measure disk and memory usage", error=str(error))
             return
         full = under_pressure(self._full, used, self._limits)
         if full == self._full:
             return
         self._full = full
         if full:
-            log.warning("the node takes no new work", reason=self.text)
+            log.warning("node is under pressure; not accepting new allocations", reason=self.text)
         else:
-            log.info("the node takes new work again")
+            log.info("node is accepting new allocations again")
         self._changed()

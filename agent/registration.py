@@ -51,7 +51,7 @@ async def load_identity(state: LocalState, entropy: Entropy) -> NodeIdentity:
     if identity is None:
         identity = NodeIdentity(id=entropy.uuid(), secret=entropy.uuid())
         await state.put_node(identity)
-        log.info("node identity made", node_id=identity.id)
+        log.info("node identity created", node_id=identity.id)
     return identity
 
 
@@ -172,7 +172,7 @@ class Registration:
                 backoff.reset()
                 self.problem = ""
             except NotFoundError as cause:
-                log.warning("servers do not know this node; registering", error=cause.message)
+                log.warning("node is unknown to the servers; registering", error=cause.message)
                 self._registered = None
                 self.problem = cause.message
                 wait_s = backoff.next_s()

@@ -88,7 +88,7 @@ class ServerList:
         changed = set(self._order) != set(told)
         self._order = kept + new
         if changed:
-            log.info("servers known", servers=",".join(self._order))
+            log.info("server list updated", servers=",".join(self._order))
             for listener in self._listeners:
                 listener(self.ordered())
 
@@ -121,7 +121,7 @@ class FailoverCaller:
             except (ConnectionLostError, DeadlineError):
                 self._servers.failed(address)
                 raise
-        raise last or UnreachableError("no servers are known")
+        raise last or UnreachableError("no known servers")
 
     def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
         """Open a stream on the first server that can be reached."""
@@ -141,7 +141,7 @@ class FailoverCaller:
             async with _Opened(opening):
                 yield stream
             return
-        raise last or UnreachableError("no servers are known")
+        raise last or UnreachableError("no known servers")
 
 
 class _Opened:

@@ -42,7 +42,7 @@ async def end_stray(
             ended = await driver.end_strays(alloc_id, directories.root(alloc_id))
         except DriverError as cause:
             log.warning(
-                "tasks of an unknown allocation may still run",
+                "tasks of an unknown allocation may still be running",
                 alloc_id=alloc_id,
                 driver=name,
                 error=cause.message,
@@ -51,7 +51,7 @@ async def end_stray(
             continue
         if ended:
             log.warning(
-                "tasks of an unknown allocation ended",
+                "stopped tasks of an unknown allocation",
                 alloc_id=alloc_id,
                 driver=name,
                 tasks=ended,

@@ -202,7 +202,7 @@ class HostDirectories:
     async def adopt(self, alloc_id: str, previous_id: str, tasks: list[str]) -> bool:
         """See TaskDirectories."""
         old, new = Path(self.root(previous_id)), Path(self.root(alloc_id))
-        await self._do(_adopt, old, new, tasks, what="taking over the ephemeral disk")
+        await self._do(_adopt, old, new, tasks, what="reusing the ephemeral disk")
         return await asyncio.to_thread(old.is_dir)
 
     async def remove(self, alloc_id: str) -> None:
@@ -212,7 +212,7 @@ class HostDirectories:
             cgroups.remove_empty, self._hierarchies, cgroups.DEFAULT_PARENT, _single(alloc_id)
         )
         if left:
-            log.info("empty control groups removed", alloc_id=alloc_id, groups=left)
+            log.info("empty cgroups removed", alloc_id=alloc_id, groups=left)
         await self._do(self._remove, Path(self.root(alloc_id)), what="removing the directory")
 
     async def known(self) -> list[str]:
@@ -249,7 +249,9 @@ class HostDirectories:
             try:
                 _mount_tmpfs(secrets, owner)
             except OSError as cause:
-                log.warning("secrets stay on disk; no tmpfs", path=secrets, error=str(cause))
+                log.warning(
+                    "tmpfs is unavailable; storing secrets on disk", path=secrets, error=str(cause)
+                )
                 self._mount_secrets = False
 
     @staticmethod
@@ -297,7 +299,7 @@ def _single(name: str) -> str:
 def _inside(name: str) -> str:
     parts = [part for part in name.split("/") if part not in ("", ".")]
     if not parts or ".." in parts or "\0" in name:
-        raise InvalidRequestError(f"{name!r} leaves the task's directory")
+        raise InvalidRequestError(f"{name!r} is outside the task directory")
     return "/".join(parts)
 
 

@@ -37,9 +37,11 @@ def task_volumes(
         name = resolve(mount.volume or "")
         request = wanted.get(name)
         if request is None:
-            raise SetupError(f"volume {name!r} is not a volume of the group")
+            raise SetupError(f"volume {name!r} is not declared in the group")
         if request.type != "host":
-            raise SetupError(f"volume {name!r}: this agent has no {request.type} volumes")
+            raise SetupError(
+                f"volume {name!r}: this client does not support {request.type} volumes"
+            )
         source = source_of(request, alloc.name)
         info = on_node.get(source)
         if info is None:

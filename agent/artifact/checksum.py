@@ -30,8 +30,8 @@ class Checksum(msgspec.Struct, frozen=True):
         found = counted.hexdigest()
         if not hmac.compare_digest(found, self.digest):
             raise ArtifactError(
-                f"its {self.kind} checksum is {found}, and the job wants {self.digest}: "
-                "the file at the source has changed, or the job names another one"
+                f"{self.kind} checksum mismatch: got {found}, expected {self.digest}. Check whether "
+                "the source file changed or the job has the wrong checksum"
             )
 
 
@@ -47,7 +47,7 @@ def parse(text: str) -> Checksum | None:
         or not _HEX.fullmatch(digest)
     ):
         raise ArtifactError(
-            f"checksum {text!r} is not understood: write it as sha256:DIGEST, or md5, sha1, sha512"
+            f"invalid checksum {text!r}: use TYPE:DIGEST, where TYPE is md5, sha1, sha256 or sha512"
         )
     return Checksum(kind, digest.lower())
 
@@ -80,5 +80,5 @@ def from_list(text: str, file_name: str, url_path: str = "") -> Checksum:
         digests = [named[max(named, key=len)]]
     found = parse(digests[0]) if len(digests) == 1 else None
     if found is None:
-        raise ArtifactError(f"the list of checksums does not name {file_name!r}")
+        raise ArtifactError(f"the checksum file has no entry for {file_name!r}")
     return found

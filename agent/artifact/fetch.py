@@ -92,14 +92,16 @@ class Fetcher:
         # In mode "file" the destination is the name.
         name = found.file_name or ("download" if mode == "file" else "")
         if not name:
-            raise ArtifactError('the URL ends without a file: name one with the option "filename"')
+            raise ArtifactError('the URL has no file name: set the "filename" option')
         (work / "file").mkdir()
         file = work / "file" / name
         await self._download(found, artifact, file)
         kind = unpack.kind_of(name, options.get("archive", ""))
         if not kind:
             if mode == "dir" or found.part:
-                raise ArtifactError(f"{name!r} is no archive, so it has no folder to take")
+                raise ArtifactError(
+                    f"cannot select a subdirectory of {name!r}: it is not an archive"
+                )
             # A program that was fetched is often what the task starts.
             file.chmod(0o755)
             return file
@@ -196,7 +198,7 @@ class Fetcher:
             return checksum.parse(text)
         listed = source.parse(text.removeprefix("file:"), {})
         if listed.kind != "http":
-            raise ArtifactError("a list of checksums is fetched over http or https")
+            raise ArtifactError("a checksum file must have an http or https URL")
         sums = file.parent.parent / "checksums"
         small = ArtifactSettings(most_bytes=_MOST_SUMS_BYTES, denied=self._settings.denied)
         insecure = bool(artifact.getter_insecure)
@@ -211,8 +213,8 @@ class Fetcher:
         within = next((folder for folder in allowed if wanted.is_relative_to(folder)), None)
         if within is None:
             raise ArtifactError(
-                "this node's operator allows no files from there: "
-                'client { options { "artifacts.local_paths" = "/DIRECTORY" } } would'
+                "this node does not allow artifacts from that path: ask the operator to set client { "
+                'options { "artifacts.local_paths" = "/DIRECTORY" } }'
             )
         with pinned_file(str(wanted), str(within)) as pinned:
             if self._settings.private.resolved().is_secret(os.readlink(pinned)):
@@ -234,21 +236,21 @@ def _part_of(tree: Path, part: str, *, single: bool) -> Path:
     taken = tree
     if part:
         if ".." in part.split("/"):
-            raise ArtifactError(f"{part!r} lies outside of what was fetched")
+            raise ArtifactError(f"{part!r} is outside the downloaded artifact")
         try:
             matches = [tree] if part == "." else sorted(tree.glob(part))
         except (ValueError, IndexError) as cause:
             raise ArtifactError(f"{part!r} after // is not a path or pattern") from cause
         if len(matches) != 1:
-            raise ArtifactError(f"{len(matches)} things there are called {part!r}")
+            raise ArtifactError(f"{part!r} is ambiguous: it matches {len(matches)} paths")
         taken = matches[0]
         if not taken.resolve().is_relative_to(tree.resolve()):
-            raise ArtifactError(f"{part!r} is a link that leads elsewhere")
+            raise ArtifactError(f"{part!r} is a symlink that points outside the artifact")
     if single and taken.is_dir():
         files = [one for one in taken.rglob("*") if one.is_file() and ".git" not in one.parts]
         if len(files) != 1:
             raise ArtifactError(
-                f'mode "file" takes one file, and {len(files)} are there: name one after //'
+                f'mode "file" requires exactly one file, but the source has {len(files)}: select one after //'
             )
         taken = files[0]
     return taken

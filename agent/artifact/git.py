@@ -39,7 +39,9 @@ async def fetch(
     addresses = await _checked_addresses(host, settings)
     ref, depth = source.options.get("ref", ""), source.options.get("depth", "")
     if ref.startswith("-") or (depth and not depth.isdigit()):
-        raise ArtifactError(f"ref = {ref!r}, depth = {depth!r}: not a reference and a number")
+        raise ArtifactError(
+            f"invalid ref = {ref!r} or depth = {depth!r}: expected a git reference and a number"
+        )
     key = _key(source, into)
     git = _Git(
         into, source.url, insecure=insecure, key=key, only=addresses if settings.isolate_git else []
@@ -53,7 +55,7 @@ async def fetch(
             await git.run("config", "remote.origin.fetch", _ALL_BRANCHES)
     except TimeoutError as cause:
         raise ArtifactError(
-            f"git took more than {settings.git_timeout_s:g} s, which this node's artifact.git_timeout allows",
+            f"git timed out after {settings.git_timeout_s:g} s, the limit set by artifact.git_timeout",
             recoverable=True,
         ) from cause
     finally:
@@ -97,7 +99,7 @@ def _key(source: Source, into: Path) -> Path | None:
     try:
         key = base64.b64decode(text + "=" * (-len(text) % 4), validate=True)
     except binascii.Error as cause:
-        raise ArtifactError("sshkey is not a private key in base64") from cause
+        raise ArtifactError("sshkey is not a base64-encoded private key") from cause
     file = into.parent / _KEY_FILE
     file.touch(mode=0o600)
     file.write_bytes(key.rstrip(b"\n") + b"\n")
@@ -108,11 +110,9 @@ async def _checked_addresses(host: str, settings: ArtifactSettings) -> list[str]
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, None)
     except OSError as cause:
-        raise ArtifactError(
-            f"no address is known of {host}: {cause.strerror}", recoverable=True
-        ) from cause
+        raise ArtifactError(f"cannot resolve {host}: {cause.strerror}", recoverable=True) from cause
     except UnicodeError as cause:
-        raise ArtifactError(f"{host!r} is not a host name") from cause
+        raise ArtifactError(f"{host!r} is not a valid hostname") from cause
     addresses = list(dict.fromkeys(str(address[0]) for *_, address in found))
     for address in addresses:
         settings.check_address(address)
@@ -129,7 +129,9 @@ class _Git:
         self._folder = folder
         self._program = shutil.which("git") or ""
         if not self._program:
-            raise ArtifactError("this node has no git: install it, or fetch an archive over https")
+            raise ArtifactError(
+                "git is not installed on this node: install it, or download an archive over https"
+            )
         ssh = "ssh -o BatchMode=yes" + (
             f" -o IdentitiesOnly=yes -i {shlex.quote(str(key))}" if key else ""
         )
@@ -178,7 +180,7 @@ class _Git:
 
 def _reason(said: str) -> str:
     """The fatal line and the one before it, where ssh names its cause. Only general advice follows them."""
-    lines = [line for line in said.splitlines() if line.strip()] or ["it gave no reason"]
+    lines = [line for line in said.splitlines() if line.strip()] or ["no error output"]
     end = next((at for at, line in enumerate(lines, 1) if line.startswith("fatal:")), len(lines))
     return _without_password(" ".join(lines[:end][-2:]))[:_MOST_SAID]
 

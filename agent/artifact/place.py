@@ -31,7 +31,7 @@ def destination(text: str, paths: TaskPaths) -> tuple[Path, list[str]]:
     for top in (paths.task, paths.alloc):
         if "\0" not in path and (path == top or path.startswith(f"{top}/")):
             return Path(top), [part for part in path[len(top) :].split("/") if part]
-    raise ArtifactError(f"destination {text!r} lies outside of the task's directory")
+    raise ArtifactError(f"destination {text!r} is outside the task directory")
 
 
 def put(source: Path, top: Path, names: list[str], owner: tuple[int, int] | None) -> None:
@@ -49,7 +49,9 @@ def put(source: Path, top: Path, names: list[str], owner: tuple[int, int] | None
             finally:
                 os.close(folder)
         elif not names:
-            raise ArtifactError("the destination of a single file is the task's directory itself")
+            raise ArtifactError(
+                "the destination is the task directory itself: a single file needs a file name"
+            )
         else:
             folder = open_below(top, names[:-1], owner)
             try:
@@ -57,7 +59,7 @@ def put(source: Path, top: Path, names: list[str], owner: tuple[int, int] | None
             finally:
                 os.close(folder)
     except OSError as cause:
-        raise ArtifactError(f"it cannot be put in its place: {cause}") from cause
+        raise ArtifactError(f"cannot move it to its destination: {cause}") from cause
 
 
 def _merge(source: Path, folder: int) -> None:
@@ -82,7 +84,7 @@ def _is_folder(name: str, folder: int) -> bool:
 def _move(source: Path, name: str, folder: int) -> None:
     """Rename, or copy to another file system such as that of the secrets."""
     if _is_folder(name, folder) and not source.is_dir():
-        raise ArtifactError(f"{name!r} is a directory already")
+        raise ArtifactError(f"{name!r} already exists and is a directory")
     try:
         os.rename(source, name, dst_dir_fd=folder)
     except OSError as cause:

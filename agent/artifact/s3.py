@@ -71,7 +71,7 @@ def request(
     if not key and not secret:
         return url, {}
     if not key or not secret:
-        raise ArtifactError("aws_access_key_id and aws_access_key_secret are needed together")
+        raise ArtifactError("aws_access_key_id and aws_access_key_secret must be set together")
     found = _REGION.search(parts.hostname or "")
     region = options.get("region") or (found[1] if found else "us-east-1")
     moment = datetime.fromtimestamp(now_ns / 1e9, UTC).strftime("%Y%m%dT%H%M%SZ")

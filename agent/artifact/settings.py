@@ -66,5 +66,5 @@ class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
         for network in self.denied:
             if any(one in ipaddress.ip_network(network, strict=False) for one in reached):
                 raise ArtifactError(
-                    f"this node fetches nothing from {ip}: its operator denies {network} (artifacts.deny)"
+                    f"downloads from {ip} are blocked on this node: artifacts.deny includes {network}"
                 )

@@ -56,7 +56,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
         """What the fetched file is called."""
         name = self.options.get("filename") or unquote(urlsplit(self.url).path).rpartition("/")[2]
         if "/" in name or name in (".", "..") or "\0" in name:
-            raise ArtifactError(f"filename {name!r} is not the name of a file")
+            raise ArtifactError(f"filename {name!r} is not a valid file name")
         return name
 
 
@@ -69,17 +69,17 @@ def parse(text: str, options: Mapping[str, str]) -> Source:
     try:
         parts = urlsplit(rest)
     except ValueError as cause:
-        raise ArtifactError(f"the source of an artifact is no URL: {cause}") from cause
+        raise ArtifactError(f"the artifact source is not a valid URL: {cause}") from cause
     kind = _KINDS.get(forced or meant or parts.scheme, "")
     if not kind:
         raise ArtifactError(
-            f"nothing here fetches {(forced or parts.scheme or rest[:40])!r}: "
-            "an artifact's source begins with http, https, git, ssh, s3 or file"
+            f"unsupported artifact source {forced or parts.scheme or rest[:40]!r}: use http, https, "
+            "git, ssh, s3 or file"
         )
     if kind in ("http", "s3") and parts.scheme not in ("http", "https"):
-        raise ArtifactError(f"{kind} sources have http or https URLs, not {parts.scheme}")
+        raise ArtifactError(f"{kind} sources require an http or https URL, not {parts.scheme}")
     if kind != "file" and not parts.hostname:
-        raise ArtifactError(f"the source of an artifact names no host: {rest[:40]!r}")
+        raise ArtifactError(f"the artifact source has no host: {rest[:40]!r}")
     path, _, part = parts.path.partition("//")
     given = dict(parse_qsl(parts.query, keep_blank_values=True))
     given = {**options, **given}

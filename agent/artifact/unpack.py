@@ -67,12 +67,10 @@ def kind_of(file_name: str, wanted: str) -> str:
     for kind in (*_NOT_READ, *KINDS):
         if name == kind or name.endswith(f".{kind}"):
             if kind in _NOT_READ:
-                raise ArtifactError(
-                    f"archives of kind {kind} are not read here: use tar.gz or tar.xz"
-                )
+                raise ArtifactError(f"{kind} archives are not supported: use tar.gz or tar.xz")
             return kind
     if wanted and wanted.lower() not in ("true", "1", "t"):
-        raise ArtifactError(f"archive = {wanted!r}: the kinds are {', '.join(KINDS)}, and false")
+        raise ArtifactError(f"invalid archive = {wanted!r}: use {', '.join(KINDS)}, or false")
     return ""
 
 
@@ -94,7 +92,7 @@ def unpack(
         target.check_links()
     except _FAULTS as cause:
         raise ArtifactError(
-            f"the archive cannot be unpacked: {cause or type(cause).__name__}"
+            f"cannot extract the archive: {cause or type(cause).__name__}"
         ) from cause
 
 
@@ -124,8 +122,8 @@ class _Target:
                 self._bytes += len(data)
                 if self._bytes > self._settings.most_unpacked_bytes:
                     raise ArtifactError(
-                        f"the archive has more than {self._settings.most_unpacked_bytes:,} bytes, which this "
-                        "node's artifact.decompression_size_limit allows"
+                        f"the archive expands to more than {self._settings.most_unpacked_bytes:,} "
+                        "bytes, the limit set by artifact.decompression_size_limit"
                     )
                 target.write(data)
             # A private file stays private. Only the owner may write, and setuid bits are dropped.
@@ -135,9 +133,7 @@ class _Target:
         path, inside = self._place(name)
         end = posixpath.normpath(posixpath.join(posixpath.dirname(inside), leads_to))
         if leads_to.startswith("/") or end == ".." or end.startswith("../"):
-            raise ArtifactError(
-                f"the link {name!r} in the archive leads out of it, to {leads_to!r}"
-            )
+            raise ArtifactError(f"link {name!r} points outside the archive, to {leads_to!r}")
         path.unlink(missing_ok=True)
         path.symlink_to(leads_to)
         self._links.append(path)
@@ -147,26 +143,28 @@ class _Target:
         root = os.path.realpath(self._root)
         for link in self._links:
             if link.is_symlink() and os.path.commonpath([root, os.path.realpath(link)]) != root:
-                raise ArtifactError(f"the link {link.name!r} in the archive leads out of it")
+                raise ArtifactError(f"link {link.name!r} points outside the archive")
 
     def _place(self, name: str) -> tuple[Path, str]:
         """Where an entry goes, with the directories above it made."""
         self._files += 1
         if self._files > self._settings.most_files:
             raise ArtifactError(
-                f"the archive has more than {self._settings.most_files:,} files, which this node's "
-                "artifact.decompression_file_count_limit allows"
+                f"the archive has more than {self._settings.most_files:,} files, the limit set by "
+                "artifact.decompression_file_count_limit"
             )
         parts = [part for part in name.split("/") if part not in ("", ".")]
         if ".." in parts or name.startswith("/") or "\0" in name:
-            raise ArtifactError(f"the archive has a file {name!r}, which lies outside of it")
+            raise ArtifactError(f"archive entry {name!r} would be written outside the destination")
         folder = self._root
         for part in parts[:-1]:
             folder = folder / part
             if not folder.is_symlink() and not folder.exists():
                 _make_folder(folder)
             if folder.is_symlink() or not folder.is_dir():
-                raise ArtifactError(f"the archive puts {name!r} behind a link or into a file")
+                raise ArtifactError(
+                    f"archive entry {name!r} has a symlink or a file as a parent directory"
+                )
         return (folder / parts[-1] if parts else folder), "/".join(parts)
 
 
@@ -190,7 +188,9 @@ def _untar(archive: Path, compression: str, target: _Target) -> None:
                 with source:
                     target.file(member.name, member.mode, source)
             else:
-                raise ArtifactError(f"the archive has a device or pipe, {member.name!r}")
+                raise ArtifactError(
+                    f"archive entry {member.name!r} is a device or pipe, which is not allowed"
+                )
 
 
 def _unzip(archive: Path, target: _Target) -> None:

@@ -101,15 +101,16 @@ async def download(
                 await _write(response, target, settings, counted, decode=decode)
     except TimeoutError as cause:
         raise ArtifactError(
-            f"no answer in time, or more than {settings.web_timeout_s:g} s in all", recoverable=True
+            f"the server stopped responding, or the download took more than {settings.web_timeout_s:g} s",
+            recoverable=True,
         ) from cause
     except aiohttp.ClientError as cause:
         raise ArtifactError(_reason(cause), recoverable=True) from cause
     except ValueError as cause:
         # Its text may repeat a secret.
         raise ArtifactError(
-            "no request can be made: check the host and port, that no header has a line break, "
-            "and that credentials are not given in both the URL and a header"
+            "invalid request: check the host and port, that no header contains a line break, and "
+            "that credentials are not set in both the URL and a header"
         ) from cause
 
 
@@ -132,7 +133,7 @@ async def _response(
             if response.status in _MOVED and "Location" in response.headers:
                 moved = where.join(request_url(response.headers["Location"]))
                 if moved.scheme not in ("http", "https"):
-                    raise ArtifactError(f"it redirects to a {moved.scheme} URL")
+                    raise ArtifactError(f"redirects to {moved.scheme} URLs are not allowed")
                 if moved.origin() != where.origin():
                     headers = {k: v for k, v in headers.items() if k.lower() not in _OF_ONE_ORIGIN}
                 where = moved
@@ -140,13 +141,13 @@ async def _response(
             if response.status != 200:
                 passing = response.status >= 500 or response.status in _PASSING
                 raise ArtifactError(
-                    f"the server answered {response.status} {response.reason}",
+                    f"the server returned {response.status} {response.reason}",
                     recoverable=passing,
                     answer_status=response.status,
                 )
             yield response
             return
-    raise ArtifactError(f"it redirects more than {MOST_REDIRECTS} times")
+    raise ArtifactError(f"stopped after {MOST_REDIRECTS} redirects")
 
 
 async def _write(
@@ -159,7 +160,7 @@ async def _write(
 ) -> None:
     most = settings.most_bytes
     too_large = ArtifactError(
-        f"it has more than {most:,} bytes, which this node's artifact.http_max_size allows"
+        f"the download exceeds {most:,} bytes, the limit set by artifact.http_max_size"
     )
     if (response.content_length or 0) > most:
         raise too_large
@@ -184,10 +185,10 @@ async def _write(
                 await asyncio.to_thread(take, data)
             except OSError as cause:
                 raise ArtifactError(
-                    f"it cannot be written: {cause.strerror}", recoverable=True
+                    f"cannot write the file: {cause.strerror}", recoverable=True
                 ) from cause
     if decoder and not decoder.eof:
-        raise ArtifactError("its gzip encoding is truncated", recoverable=True)
+        raise ArtifactError("the gzip response is truncated", recoverable=True)
 
 
 def _decoded(decoder: zlib._Decompress, data: bytes) -> Iterator[bytes]:
@@ -197,9 +198,9 @@ def _decoded(decoder: zlib._Decompress, data: bytes) -> Iterator[bytes]:
             yield piece
             data = decoder.unconsumed_tail
     except zlib.error as cause:
-        raise ArtifactError(f"its gzip encoding is invalid: {cause}") from cause
+        raise ArtifactError(f"the gzip response is invalid: {cause}") from cause
     if decoder.unused_data:
-        raise ArtifactError("it has data after the end of its gzip encoding")
+        raise ArtifactError("the gzip response has trailing data")
 
 
 def _any_certificate() -> ssl.SSLContext:
@@ -220,9 +221,9 @@ def _proxy_for(where: URL) -> str | None:
 def _reason(cause: aiohttp.ClientError) -> str:
     """The error without the URL, which some kinds repeat with its parameters."""
     if isinstance(cause, aiohttp.ClientConnectorError):
-        return f"no connection to {cause.host}: {cause.os_error.strerror or cause.os_error}"
+        return f"cannot connect to {cause.host}: {cause.os_error.strerror or cause.os_error}"
     if isinstance(cause, aiohttp.InvalidURL):
-        return "its URL is not valid"
+        return "invalid URL"
     if isinstance(cause, aiohttp.ClientResponseError):
-        return f"the answer of the server or proxy is not usable: {cause.message}"
+        return f"invalid response from the server or proxy: {cause.message}"
     return str(cause) or type(cause).__name__

@@ -64,12 +64,14 @@ class DeclaredPlugin:
             known = self._declared.get((one.vendor, one.type, one.name))
             if known is None:
                 raise DeviceError(
-                    f"the configuration declares no devices {one.vendor}/{one.type}/{one.name}"
+                    f"no {one.vendor}/{one.type}/{one.name} devices are declared in the client configuration"
                 )
             instances = {instance.id: instance for instance in known.instances}
             for device in one.milli:
                 if device not in instances:
-                    raise DeviceError(f"the configuration declares no device {device!r}")
+                    raise DeviceError(
+                        f"device {device!r} is not declared in the client configuration"
+                    )
             own = [
                 *known.nodes,
                 *(node for device in one.milli for node in instances[device].nodes),

@@ -110,7 +110,7 @@ class ExternalPlugin:
                 backoff.reset()
             wait_s = backoff.next_s()
             self._log.warning(
-                "device plugin ended; starting it again", reason=reason, wait_s=round(wait_s, 1)
+                "device plugin exited; restarting", reason=reason, wait_s=round(wait_s, 1)
             )
             await asyncio.sleep(wait_s)
 
@@ -128,7 +128,7 @@ class ExternalPlugin:
                 start_new_session=True,
             )
         except OSError as error:
-            return f"it cannot be started: {error.strerror}"
+            return f"failed to start: {error.strerror}"
         session = _Session(process, changed, self._log)
         try:
             async with asyncio.TaskGroup() as group:
@@ -152,9 +152,9 @@ class ExternalPlugin:
         try:
             await session.ask("configure", params, settings.timeout_s)
         except DeviceError as error:
-            session.end(f"it could not be configured: {error.message}")
+            session.end(f"configuration failed: {error.message}")
         except TimeoutError:
-            session.end("it gave no answer to configure")
+            session.end("no response to configure")
 
     # -- questions ------------------------------------------------------------------------------------------
 
@@ -166,11 +166,11 @@ class ExternalPlugin:
             answer = await session.ask(method, params, self._settings.timeout_s)
             return msgspec.convert(answer, kind)
         except TimeoutError as error:
-            session.end(f"it gave no answer to {method}")
-            raise DeviceError(f"device plugin {self.name} does not answer") from error
+            session.end(f"no response to {method}")
+            raise DeviceError(f"device plugin {self.name} is not responding") from error
         except msgspec.ValidationError as error:
             raise DeviceError(
-                f"device plugin {self.name} answered {method} with what it must not: {error}"
+                f"device plugin {self.name} returned an invalid response to {method}: {error}"
             ) from error
 
 
@@ -198,7 +198,7 @@ class _Session:
     async def ask(self, method: str, params: dict[str, Any], timeout_s: float) -> Any:
         """The result. Raises DeviceError with the program's words or because it ended; TimeoutError."""
         if self.reason:
-            raise DeviceError(f"the program ended: {self.reason}")
+            raise DeviceError(f"the plugin exited: {self.reason}")
         assert self._process.stdin is not None
         self._last += 1
         number = self._last
@@ -221,7 +221,7 @@ class _Session:
             try:
                 line = await self._process.stdout.readline()
             except ValueError:
-                self.end(f"it wrote a line longer than {MAX_LINE} bytes")
+                self.end(f"output line exceeds {MAX_LINE} bytes")
                 break
             if not line:
                 self.end(await self._farewell())
@@ -229,7 +229,7 @@ class _Session:
             try:
                 self._take(wire.read(line))
             except ValueError as error:
-                self.end(f"it wrote what is no answer: {error}")
+                self.end(f"invalid response: {error}")
 
     def _take(self, line: wire.Line) -> None:
         if line.event == "changed":
@@ -253,7 +253,7 @@ class _Session:
             if not line:
                 return
             text = line.decode(errors="replace").strip()[:_STDERR_SHOWN]
-            self._log.info("device plugin says", text=text)
+            self._log.info("device plugin output", text=text)
 
     def end(self, reason: str) -> None:
         """Kill it, and fail whoever waits for an answer."""
@@ -262,16 +262,16 @@ class _Session:
         self.reason = reason
         for future in self._waiting.values():
             if not future.done():
-                future.set_exception(DeviceError(f"the program ended: {reason}"))
+                future.set_exception(DeviceError(f"the plugin exited: {reason}"))
         self._signal(signal.SIGKILL)
 
     async def _farewell(self) -> str:
         """Why its output is over."""
         try:
             async with asyncio.timeout(STOP_S):
-                return f"it ended with exit code {await self._process.wait()}"
+                return f"exited with code {await self._process.wait()}"
         except TimeoutError:
-            return "it closed its output"
+            return "stdout was closed"
 
     async def close(self) -> None:
         """End its input, which it must follow; kill it when it does not."""
@@ -284,7 +284,7 @@ class _Session:
             self._signal(signal.SIGKILL)
             await self._process.wait()
         finally:
-            self.end("it was stopped")
+            self.end("stopped by the client")
 
     def _signal(self, number: int) -> None:
         with contextlib.suppress(ProcessLookupError, PermissionError):

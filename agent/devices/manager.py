@@ -97,7 +97,10 @@ class Devices:
                     await looked.wait()
         except TimeoutError:
             late = [name for name, looked in self._looked.items() if not looked.is_set()]
-            log.warning("device plugins are slow; going on without them", plugins=",".join(late))
+            log.warning(
+                "device plugins are slow to respond; continuing without them",
+                plugins=",".join(late),
+            )
 
     # -- what tasks get -----------------------------------------------------------------------------------
 
@@ -179,7 +182,7 @@ class Devices:
             async with asyncio.timeout(STATS_TIMEOUT_S):
                 return await plugin.stats()
         except (DeviceError, TimeoutError) as error:
-            log.debug("device plugin cannot measure", plugin=plugin.name, error=str(error))
+            log.debug("failed to collect device stats", plugin=plugin.name, error=str(error))
             return []
 
     # -- life ---------------------------------------------------------------------------------------------
@@ -199,7 +202,7 @@ class Devices:
             try:
                 await plugin.run(self._wake[name].set)
             except Exception:
-                log.exception("a device plugin broke", plugin=name)
+                log.exception("unexpected error in device plugin", plugin=name)
             self._wake[name].set()
             await asyncio.sleep(BROKEN_PAUSE_S)
 
@@ -232,11 +235,11 @@ class Devices:
             async with asyncio.timeout(LOOK_TIMEOUT_S):
                 self._found[plugin.name] = await plugin.fingerprint()
         except (DeviceError, TimeoutError) as error:
-            reason = str(error) or f"device plugin {plugin.name} does not answer"
+            reason = str(error) or f"device plugin {plugin.name} is not responding"
             self._found[plugin.name] = [_unhealthy(group, reason) for group in known or ()]
         except Exception as error:
-            log.exception("a device plugin broke", plugin=plugin.name)
-            reason = f"device plugin {plugin.name} broke: {error!r}"
+            log.exception("unexpected error in device plugin", plugin=plugin.name)
+            reason = f"unexpected error in device plugin {plugin.name}: {error!r}"
             self._found[plugin.name] = [_unhealthy(group, reason) for group in known or ()]
 
 

@@ -129,7 +129,7 @@ class NvidiaPlugin:
         ids = [device for one in wanted for device in one.device_ids or ()]
         for device in ids:
             if device not in self._known:
-                raise DeviceError(f"there is no NVIDIA GPU {device!r}")
+                raise DeviceError(f"NVIDIA GPU {device!r} not found")
         return Reservation(env={VISIBLE: ",".join(dict.fromkeys(ids))})
 
     async def stats(self) -> list[DeviceGroupStats]:
@@ -199,15 +199,15 @@ class NvidiaPlugin:
                 "--format=csv,noheader,nounits",
             )
         except TimeoutError as error:
-            raise DeviceError("nvidia-smi does not answer") from error
+            raise DeviceError("nvidia-smi is not responding") from error
         except OSError as error:
-            raise DeviceError(f"nvidia-smi cannot be run: {error.strerror}") from error
+            raise DeviceError(f"cannot run nvidia-smi: {error.strerror}") from error
         rows = _rows(output, columns)
         if code and not rows:
-            raise DeviceError(f"nvidia-smi ended with exit code {code}")
+            raise DeviceError(f"nvidia-smi exited with code {code}")
         warning = f"exit code {code}: {complaint or _others(output, columns)}" if code else ""
         if warning and warning != self._warning:
-            log.warning("nvidia-smi warns", reason=warning[:_MOST_SAID])
+            log.warning("nvidia-smi reported a warning", reason=warning[:_MOST_SAID])
         self._warning = warning
         return rows
 
@@ -269,7 +269,11 @@ def _stats(row: Row, moment: str) -> DeviceStats:
         ),
         "Temperature": _figure(row, "temperature.gpu", "C", "Temperature of the GPU"),
         "Power usage": _figure(
-            row, "power.draw", "W", "Power of the GPU and its memory / the most", of="power.limit"
+            row,
+            "power.draw",
+            "W",
+            "Power draw of the GPU and its memory / power limit",
+            of="power.limit",
         ),
     }
     return DeviceStats(

@@ -128,7 +128,7 @@ def read(line: bytes) -> Line:
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise ValueError(str(error)) from error
     except RecursionError as error:
-        raise ValueError("it is nested too deep") from error
+        raise ValueError("nesting is too deep") from error
 
 
 def without_nulls(value: Any) -> Any:
@@ -146,12 +146,13 @@ def fault(found: Fingerprint) -> str:
     for group in found.devices:
         name = f"{group.vendor}/{group.type}/{group.name}"
         if not all((group.vendor, group.type, group.name)) or "/" in group.vendor + group.type:
-            return f"{name!r} is not vendor, type and model"
+            return f"{name!r} is not a valid vendor/type/model name"
         for one in group.instances:
             key = (group.vendor, group.type, group.name, one.id)
             if not one.id or "," in one.id or key in seen:
                 return (
-                    f"{name} has a device {one.id!r} without a name, with a comma in it, or twice"
+                    f"{name} has an invalid device ID {one.id!r}: IDs must be unique, non-empty and "
+                    "contain no commas"
                 )
             seen.add(key)
     return ""

@@ -104,7 +104,7 @@ class NameFeed:
         for fault in status.name_faults:
             if fault not in self._faults:
                 log.warning(
-                    "names of services are not answered at an address of this node",
+                    "cannot serve DNS on a node address",
                     listener=str(fault.listener),
                     reason=fault.reason,
                 )

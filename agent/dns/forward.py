@@ -73,7 +73,7 @@ class Forwarder:
         finally:
             writer.close()
         if not _answers(found, data):
-            raise ConnectionError("the server answers something else")
+            raise ConnectionError("the response does not match the query")
         return found
 
 

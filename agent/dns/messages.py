@@ -41,7 +41,7 @@ class MessageError(ValueError):
     """A message that is no question that can be answered. question: where it could be read all the same."""
 
     def __init__(self, code: int, question: Question | None = None) -> None:
-        super().__init__(f"answered with code {code}")
+        super().__init__(f"DNS response code {code}")
         self.code = code
         self.question = question
 

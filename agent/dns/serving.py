@@ -191,4 +191,4 @@ async def _alone(work: Coroutine[Any, Any, None]) -> None:
     try:
         await work
     except Exception as error:  # noqa: BLE001
-        sys.stderr.write(f"question of a name not answered: {error!r}\n")
+        sys.stderr.write(f"failed to answer DNS query: {error!r}\n")

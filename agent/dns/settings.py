@@ -33,9 +33,13 @@ def dns_settings(options: Mapping[str, str], kept: Collection[int]) -> DnsSettin
     listen = _addresses(options, ADDRESSES)
     for address, port in listen:
         if ipaddress.ip_address(address).is_unspecified:
-            raise ValueError(f'"{ADDRESSES}" has {address}: name the addresses of the node')
+            raise ValueError(
+                f'"{ADDRESSES}" contains {address}: list specific node addresses instead'
+            )
         if port in kept:
-            raise ValueError(f'"{ADDRESSES}" has port {port}, which the agent uses: choose another')
+            raise ValueError(
+                f'"{ADDRESSES}" contains port {port}, which the agent already uses: choose another port'
+            )
     refused = options.get(FORWARD, "").strip().lower() == "none"
     forward = None if refused else _addresses(options, FORWARD)
     return DnsSettings(listen=listen, forward=forward) if enabled == "true" else None
@@ -64,7 +68,7 @@ def _address(text: str, name: str) -> Address:
     try:
         address = str(ipaddress.ip_address(host))
     except ValueError as error:
-        raise ValueError(f'"{name}" has {text!r}, and no ADDRESS or ADDRESS:PORT') from error
+        raise ValueError(f'"{name}" contains {text!r}: expected ADDRESS or ADDRESS:PORT') from error
     if not port.isascii() or not port.isdigit() or not 0 < int(port) < 65536:
-        raise ValueError(f'"{name}" has {text!r}, whose port is not between 1 and 65535')
+        raise ValueError(f'"{name}" contains {text!r}: the port must be between 1 and 65535')
     return address, int(port)

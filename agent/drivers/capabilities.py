@@ -38,8 +38,8 @@ def grant(
     everything = "all" in map(_plain, add)
     if refused := ["all"] if everything and added - may else sorted(added - may):
         raise ValueError(
-            f"cap_add: {', '.join(refused)} not allowed on this node;"
-            ' its operator can add to allow_caps of plugin "exec"'
+            f"cap_add: {', '.join(refused)} not allowed on this node; ask the operator to update "
+            'allow_caps in plugin "exec"'
         )
     if everything:
         added -= dropped

@@ -165,7 +165,9 @@ def leave_service(found: Hierarchies, parent: str, pids: Iterable[int]) -> None:
                     with open(f"{folder}/cgroup.procs", "w", encoding="ascii") as file:
                         file.write(str(pid))
                 except OSError as error:
-                    log.warning("process stays in the service's group", pid=pid, error=str(error))
+                    log.warning(
+                        "process remains in the service's cgroup", pid=pid, error=str(error)
+                    )
 
 
 def _tracked(found: Hierarchies) -> dict[str, str]:

@@ -55,10 +55,10 @@ _MIB = 1024 * 1024
 _MODES = ("private", "host")
 _SWITCHES_USER = frozenset(("setuid", "setgid"))
 _LOOK_EVERY_S = 2.0
-_ADVICE_MEMORY = "raise `memory` in the task's resources, or `memory_max` where the cluster allows more than is reserved"
-_ADVICE_PIDS = (
-    "look for a program that starts others without end, or raise `pids_limit` in the task's config"
+_ADVICE_MEMORY = (
+    "raise `memory` in the task's resources, or `memory_max` if memory oversubscription is enabled"
 )
+_ADVICE_PIDS = "check for runaway process creation, or raise `pids_limit` in the task's config"
 
 
 class ExecDriver(SupervisedDriver):
@@ -194,9 +194,11 @@ class ExecDriver(SupervisedDriver):
         """Run a program in the container, with the task's environment, user and rights."""
         task = self._find(task_id)
         if not command:
-            raise DriverError("a command to execute is needed")
+            raise DriverError("a command is required")
         if not self._runtime:
-            raise DriverError("exec is not available on this node now: no runtime was found yet")
+            raise DriverError(
+                "exec is not available on this node yet: no OCI runtime has been detected"
+            )
         env = ("--env", "TERM=xterm", "--tty") if tty else ()
         state = f"{_bundle_of(task.config)}/state"
         argv = [self._runtime, "--root", state, "exec", *env, _CONTAINER, *command]
@@ -366,8 +368,8 @@ class ExecDriver(SupervisedDriver):
             )
         if facts.get("forks_refused"):
             met["pids"] = (
-                f"The task reached its limit of {self._pids_limit(task)} processes and threads"
-                f" ({facts['forks_refused']} more were refused): {_ADVICE_PIDS}."
+                f"The task reached its limit of {self._pids_limit(task)} processes and threads "
+                f"({facts['forks_refused']} forks were rejected): {_ADVICE_PIDS}."
             )
         return met
 
@@ -412,7 +414,9 @@ def _binds(task: TaskConfig, stage: MountStage, private: ResolvedPaths) -> list[
     for volume in task.volumes:
         target = posixpath.normpath(posixpath.join("/", volume.target.lstrip("/")))
         if target.strip("/") == "":
-            raise DriverError(f"volume {volume.name!r} cannot be the root of the task's files")
+            raise DriverError(
+                f"volume {volume.name!r} cannot be mounted at the task's root directory"
+            )
         given.append(
             oci.Bind(
                 source=volume_source(volume, stage, private),

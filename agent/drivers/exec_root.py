@@ -84,8 +84,8 @@ class ExecRoot:
                 continue
             if self._private.is_secret(real):
                 raise DriverError(
-                    f"chroot_env has {bind.source}, which holds the agent's files or the host's"
-                    " secrets: ask the operator to remove it"
+                    f"chroot_env includes {bind.source}, which contains the agent's files or the "
+                    "host's secrets: ask the operator to remove it"
                 )
             if not (os.path.isdir(real) or _is_public(real)):
                 continue
@@ -129,7 +129,8 @@ class ExecRoot:
             view = self._stage.pin(one.source, hide=[*hidden, *_not_public(one.source)])
             if has_own_files:
                 self.warnings.append(
-                    f"The task's files in {one.target} are hidden by the node's: put them in local/"
+                    f"The task's files in {one.target} are hidden by the host directory mounted "
+                    "there: move them to local/"
                 )
         return Bind(source=view, target=one.target, read_only=True)
 

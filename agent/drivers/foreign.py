@@ -69,12 +69,12 @@ def load(
     found: dict[str, Driver] = {}
     for entry in metadata.entry_points(group=GROUP) if offered is None else offered:
         if entry.name in taken or entry.name in found:
-            log.warning("driver has the name of another one", driver=entry.name, value=entry.value)
+            log.warning("duplicate driver name", driver=entry.name, value=entry.value)
             continue
         try:
             found[entry.name] = _made(entry, dict(plugins.get(entry.name, {})))
         except _FAULTS as error:
-            log.warning("driver cannot be loaded", driver=entry.name, error=repr(error))
+            log.warning("failed to load driver", driver=entry.name, error=repr(error))
             found[entry.name] = UnusableDriver(entry.name, f"{entry.value}: {error!r}")
     return found
 
@@ -137,7 +137,7 @@ def _guard_stream(method: Callable[..., AsyncIterator[Any]]) -> Callable[..., As
 def _checked(name: str, answer: Any) -> Any:
     wanted = _ANSWERS[name]
     if wanted is not None and not isinstance(answer, wanted):
-        raise TypeError(f"the answer is {answer!r} and no {wanted.__name__}")
+        raise TypeError(f"returned {answer!r}, expected {wanted.__name__}")
     if isinstance(answer, Started):
         # It is stored, and a task whose handle cannot be would be lost with the agent.
         msgspec.json.encode(answer.handle.state)
@@ -146,9 +146,9 @@ def _checked(name: str, answer: Any) -> Any:
 
 def _blamed(driver: TaskDriver, name: str, error: BaseException) -> DriverError:
     log.warning(
-        "a driver of another package broke", driver=driver.name, step=name, error=repr(error)
+        "unexpected error in third-party driver", driver=driver.name, step=name, error=repr(error)
     )
-    return DriverError(f"driver {driver.name!r} broke in {name}: {error!r}")
+    return DriverError(f"driver {driver.name!r} failed unexpectedly in {name}: {error!r}")
 
 
 class UnusableDriver(TaskDriver):

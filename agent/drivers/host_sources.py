@@ -24,20 +24,21 @@ def host_source(
     real = os.path.realpath(path)
     if private.is_private(real):
         raise DriverError(
-            f"cannot mount {path}: it holds the agent's files, other allocations or the host's"
-            " secrets. Put what the task needs in a directory of its own"
+            f"cannot mount {path}: it contains the agent's files, other allocations or the host's "
+            "secrets. Put the files that the task needs in a separate directory"
         )
     if enclosing and not is_within(real, os.path.realpath(enclosing)):
         raise DriverError(
-            f"cannot mount {path}: a symlink leads out of the writable host volume {enclosing}"
+            f"cannot mount {path}: a symlink points outside the writable host volume {enclosing}"
         )
     hidden = [name for name in private.below(real) if os.path.lexists(os.path.join(real, name))]
     if not (hidden or enclosing):
         return path
     if hidden and (shared or os.geteuid() != 0):
         raise DriverError(
-            f"cannot mount {path}: it contains {os.path.join(real, hidden[0])}, which only an agent"
-            " that runs as root can hide, and not with bidirectional propagation. Mount a subdirectory"
+            f"cannot mount {path}: it contains {os.path.join(real, hidden[0])}, which can only be "
+            "hidden if the agent runs as root and propagation is not bidirectional. Mount a "
+            "subdirectory"
         )
     return stage.pin(real, hide=hidden) if os.geteuid() == 0 else real
 

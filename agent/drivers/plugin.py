@@ -64,7 +64,7 @@ class TaskDriver(abc.ABC):
 
     async def signal(self, task_id: str, signal: str) -> None:  # noqa: ARG002
         """Send a signal by name."""
-        raise DriverError(f"driver {self.name!r} sends no signals")
+        raise DriverError(f"driver {self.name!r} does not support signals")
 
     async def destroy(self, task_id: str) -> None:  # noqa: B027
         """Forget an ended task, and remove what is kept of it; its logs stay."""
@@ -82,7 +82,7 @@ class TaskDriver(abc.ABC):
         inputs: AsyncIterator[ExecInput],  # noqa: ARG002
     ) -> AsyncIterator[ExecOutput]:
         """Run a command inside the task's environment; the last output has the channel `exit`."""
-        raise DriverError(f"driver {self.name!r} runs no commands in tasks")
+        raise DriverError(f"driver {self.name!r} does not support running commands in tasks")
 
     async def close(self) -> None:  # noqa: B027
         """The agent ends: release what it holds. Tasks go on."""

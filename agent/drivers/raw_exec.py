@@ -91,7 +91,7 @@ class RawExecDriver(SupervisedDriver):
         """Run a program beside the task, with its environment, user and group."""
         task = self._find(task_id)
         if not command:
-            raise DriverError("a command to execute is needed")
+            raise DriverError("a command is required")
         # The supervisor adds the task's own environment.
         env = {"TERM": "xterm"} if tty else {}
         path = _lookup(command[0], task.config, self._env(task.config, []))

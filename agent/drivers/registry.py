@@ -141,7 +141,7 @@ def build(
     drivers |= foreign.load(plugins, drivers)
     for name in plugins:
         if name not in drivers:
-            log.warning("plugin block for a driver this node does not have", driver=name)
+            log.warning("plugin block refers to an unknown driver", driver=name)
     allowed = _names(old.get("driver.allowlist", ""))
     denied = _names(old.get("driver.denylist", ""))
     return Drivers(
@@ -163,7 +163,7 @@ async def _fingerprint(driver: Driver, timeout_s: float) -> DriverFingerprint:
     except Exception as error:  # noqa: BLE001
         # A driver's task ends here; the agent starts without it.
         reason = str(error) or type(error).__name__
-        log.warning("driver cannot be fingerprinted", driver=driver.name, error=reason)
+        log.warning("failed to fingerprint driver", driver=driver.name, error=reason)
         return DriverFingerprint(detected=False, healthy=False, description=reason)
 
 

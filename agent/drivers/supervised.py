@@ -132,11 +132,11 @@ class SupervisedDriver:
         key = str(handle.state.get("key") or key_of(task))
         record = client.record(key)
         if record is None:
-            raise TaskNotFoundError(f"task {handle.task_id} left no record")
+            raise TaskNotFoundError(f"no record found for task {handle.task_id}")
         if record["exit"] is None and record["boot_id"] != process.boot_id():
             await asyncio.to_thread(client.forget, key)
             await asyncio.to_thread(notes_of(task).remove)
-            raise TaskNotFoundError(f"task {handle.task_id} ended with a restart of the host")
+            raise TaskNotFoundError(f"task {handle.task_id} was terminated by a host reboot")
         found = self._tasks[handle.task_id] = SupervisedTask(client, key, task, self._sampler())
         if record["exit"] is None:
             await self._leave_service(client, key)
@@ -173,7 +173,7 @@ class SupervisedDriver:
         task = self._find(task_id)
         answer = await self._tell(task, "signal", signal=signal_number(signal))
         if answer.get("ended"):
-            raise DriverError(f"task {task_id} has ended")
+            raise DriverError(f"task {task_id} has exited")
 
     async def destroy(self, task_id: str) -> None:
         """Remove the record; the supervisor leaves by itself when it has nothing to do."""
@@ -263,9 +263,11 @@ class SupervisedDriver:
                 return await client.request("start", **request)
             except SupervisorGoneError:
                 # An idle one may leave between the two lines; whatever it began is cleared before the next try.
-                log.info("supervisor left during a start", key=request["key"], attempt=attempt)
+                log.info(
+                    "supervisor exited while starting a task", key=request["key"], attempt=attempt
+                )
                 await self._clear(client, request["key"])
-        raise DriverError("the supervisor goes away again and again", recoverable=True)
+        raise DriverError("the supervisor keeps exiting", recoverable=True)
 
     async def _clear(self, client: SupervisorClient, key: str) -> None:
         """No task `key` remains, neither in a supervisor nor on disk nor as a process."""
@@ -276,7 +278,7 @@ class SupervisedDriver:
                 await client.request("forget", key=key)
                 return
         except SupervisorGoneError as error:
-            log.debug("no supervisor to ask", key=key, reason=str(error))
+            log.debug("supervisor is unreachable", key=key, reason=str(error))
         record = client.record(key)
         if record is not None:
             if record["exit"] is None:
@@ -302,12 +304,14 @@ class SupervisedDriver:
         """The supervisor died before its task: end what runs on unwatched, and say so."""
         record = task.client.record(task.key)
         if record is None:
-            return ExitResult(exit_code=1, error="the task's record is gone, its end is unknown")
+            return ExitResult(
+                exit_code=1, error="the task's record is missing, so its exit status is unknown"
+            )
         hit = await asyncio.to_thread(task.client.kill_orphans, record)
-        log.warning("supervisor of a task died", task=task.config.id, processes_killed=hit)
+        log.warning("task supervisor died", task=task.config.id, processes_killed=hit)
         return ExitResult(
             exit_code=1,
-            error=f"the task's supervisor died; {hit} processes left behind were killed",
+            error=f"the task's supervisor died; killed {hit} orphaned processes",
         )
 
     async def _tell(self, task: SupervisedTask, operation: str, **fields: Any) -> dict[str, Any]:
@@ -335,7 +339,7 @@ class SupervisedDriver:
         if client is None:
             folders = cgroups.supervisor_folders(self._hierarchies, self._cgroup_parent)
             if not folders and cgroups.is_in_service(self._hierarchies):
-                log.warning("tasks stay in the control group of the agent's service")
+                log.warning("tasks remain in the cgroup of the agent's service")
             client = self._clients[directory] = SupervisorClient(
                 directory, self._fork_server, cgroups=folders
             )

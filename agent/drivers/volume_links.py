@@ -21,14 +21,14 @@ def link_volumes(task: TaskConfig) -> None:
     for volume in task.volumes:
         if volume.read_only:
             raise DriverError(
-                f"volume {volume.name!r}: a task without a file system of its own cannot have it read-only"
+                f"volume {volume.name!r}: read-only mounts require a driver with file system isolation"
             )
         parts = _inside(task.paths.task, volume)
         try:
             _link(task.paths.task, parts, volume.path)
         except OSError as cause:
             raise DriverError(
-                f"volume {volume.name!r}: {volume.target!r} cannot lead to it: {cause.strerror}"
+                f"volume {volume.name!r}: cannot create a symlink at {volume.target!r}: {cause.strerror}"
             ) from cause
 
 
@@ -38,8 +38,8 @@ def _inside(root: str, volume: TaskVolume) -> list[str]:
     relative = posixpath.relpath(posixpath.normpath(posixpath.join(root, volume.target)), root)
     if relative == "." or relative.split("/")[0] == "..":
         raise DriverError(
-            f"volume {volume.name!r}: {volume.target!r} is not inside the task's directory, and the"
-            " task has no file system of its own: use a relative destination"
+            f"volume {volume.name!r}: {volume.target!r} is outside the task directory, and the driver "
+            "has no file system isolation: use a relative destination"
         )
     return relative.split("/")
 

@@ -39,7 +39,7 @@ def volumes(config: FingerprintConfig) -> Part:
         if os.path.isabs(volume.path) and os.path.exists(volume.path):
             found[name] = volume
         else:
-            log.warning("host volume is not there", volume=name, path=volume.path)
+            log.warning("host volume path does not exist", volume=name, path=volume.path)
     return Part(host_volumes=found)
 
 

@@ -114,7 +114,7 @@ class HookState:
         try:
             await self._put(state)
         except OSError as cause:
-            raise SetupError(f"hook state not stored: {cause}", recoverable=True) from cause
+            raise SetupError(f"failed to store hook state: {cause}", recoverable=True) from cause
         self._saved = state
 
 

@@ -26,6 +26,6 @@ class DevicesHook(TaskHook):
             reserved = await self._devices.reserve(given.devices if given else None)
         except DeviceError as cause:
             raise SetupError(
-                f"devices cannot be reserved: {cause.message}", recoverable=cause.recoverable
+                f"failed to reserve devices: {cause.message}", recoverable=cause.recoverable
             ) from cause
         return Prepared(device_env=reserved.env, mounts=reserved.mounts, devices=reserved.devices)

@@ -30,13 +30,15 @@ class DiskHook(AllocHook):
             return Prepared()
         known = log.bind(alloc_id=alloc.id)
         if previous_id in subject.still_running:
-            known.info("the disk stays with the allocation that uses it", previous=previous_id)
+            known.info(
+                "ephemeral disk is still in use by the previous allocation", previous=previous_id
+            )
             return Prepared()
         tasks = [task.name for task in group.tasks or []]
         try:
             was_here = await self._directories.adopt(alloc.id, previous_id, tasks)
         except DirectoryError as cause:
-            known.warning("ephemeral disk not taken over", error=cause.message)
+            known.warning("failed to reuse ephemeral disk", error=cause.message)
             return Prepared()
         if disk.migrate and not was_here:
             await self._migration.bring(alloc, disk, tasks, subject.say)

@@ -98,8 +98,8 @@ class DiskLimitHook(AllocHook):
                 used = await use.over(limit_mb * _MIB) if limit_mb > 0 else 0
                 self._excess[alloc_id] = used and used - limit_mb * _MIB
                 message = (
-                    f"The allocation's files take {-(-used // _MIB)} MiB of disk, its group has {limit_mb} MiB:"
-                    " raise `size` of `ephemeral_disk`, or write less"
+                    f"The allocation uses {-(-used // _MIB)} MiB of disk, but its limit is {limit_mb} "
+                    "MiB: raise `size` in `ephemeral_disk`, or write less data"
                 )
                 if used and self._enforced and limit_mb != EPHEMERAL_DISK["SizeMB"]:
                     subject.fail(message)

@@ -62,7 +62,7 @@ async def _with_places(subject: HookedTask) -> Task:
         found = place(path, task.name, subject.paths)
         if found is None or found.folder != task.name:
             raise SetupError(
-                f"identity {identity.name!r}: filepath {identity.filepath!r} is outside of the task's directory"
+                f"identity {identity.name!r}: filepath {identity.filepath!r} is outside the task directory"
             )
         return msgspec.structs.replace(identity, filepath=found.name)
 

@@ -96,10 +96,10 @@ class NetworkHook(AllocHook):
             prepared = await asyncio.to_thread(self._describe, subject, wanted, record)
         except (PluginError, NamespaceError) as cause:
             raise SetupError(
-                f"network {wanted.mode!r} cannot be made: {cause.message}", recoverable=True
+                f"failed to create network {wanted.mode!r}: {cause.message}", recoverable=True
             ) from cause
         except OSError as cause:
-            raise SetupError(f"network files not written: {cause}", recoverable=True) from cause
+            raise SetupError(f"failed to write network files: {cause}", recoverable=True) from cause
         return prepared
 
     async def run(self, subject: HookedAlloc, state: HookState) -> None:
@@ -119,10 +119,12 @@ class NetworkHook(AllocHook):
                 rules = await asyncio.to_thread(self._networks.rules)
                 if not await asyncio.to_thread(self._networks.is_whole, record, rules):
                     await self._mend(record, state)
-                    subject.say("The allocation's network was damaged on the host and is mended")
+                    subject.say(
+                        "The allocation's network was damaged on the host and has been repaired"
+                    )
             except (PluginError, SetupError, OSError) as cause:
                 log.warning(
-                    "network of an allocation stays broken",
+                    "failed to repair allocation network",
                     alloc_id=subject.alloc.id,
                     error=str(cause),
                 )
@@ -141,7 +143,9 @@ class NetworkHook(AllocHook):
             try:
                 await asyncio.to_thread(self._networks.remove, record)
             except (PluginError, NamespaceError) as cause:
-                raise DriverError(f"its network stays: {cause.message}") from cause
+                raise DriverError(
+                    f"failed to remove the allocation's network: {cause.message}"
+                ) from cause
         return 0
 
     # -- making it --------------------------------------------------------------------------------
@@ -224,7 +228,7 @@ class NetworkHook(AllocHook):
         name = wanted.mode.removeprefix("cni/")
         chain = chains.load(settings.config_dir).get(name)
         if chain is None:
-            raise SetupError(f"there is no CNI network {name!r} in {settings.config_dir}")
+            raise SetupError(f"CNI network {name!r} not found in {settings.config_dir}")
         arguments = {
             "NOMAD_ALLOC_ID": alloc.id,
             "NOMAD_GROUP_NAME": alloc.task_group,
@@ -249,7 +253,8 @@ class NetworkHook(AllocHook):
             return Prepared(mounts=mounts)
         if wanted.mode != "none" and not names.servers(resolv_conf):
             subject.say(
-                "No name server can be reached from the allocation's network: name one in network { dns { servers } }"
+                "No DNS server is reachable from the allocation's network: set one in network { dns "
+                "{ servers } }"
             )
         hostname = self._hostname(alloc, wanted)
         hosts = names.hosts_file(hostname, addresses(record) or ["127.0.1.1"])
@@ -278,7 +283,7 @@ class NetworkHook(AllocHook):
         known = task_env.names_of(alloc, self._node(), self._region)
         hostname = interpolate(wanted.hostname, known) or alloc.id[:8]
         if not valid_hostname(hostname) or len(hostname) > HOSTNAME_LENGTH:
-            raise SetupError(f"{hostname!r} is no name for a host: change network {{ hostname }}")
+            raise SetupError(f"{hostname!r} is not a valid hostname: change network {{ hostname }}")
         return hostname
 
 
@@ -296,8 +301,9 @@ def check_free(ports: list[PortMapping]) -> None:
                 except OSError as cause:
                     if cause.errno == errno.EADDRINUSE:
                         raise SetupError(
-                            f'port {port.value} ("{port.label}") of this node is used by another process:'
-                            " end that, reserve the port on the node, or ask for another one"
+                            f'port {port.value} ("{port.label}") is in use by another process on this '
+                            "node: stop that process, reserve the port on the node, or use a "
+                            "different port"
                         ) from cause
 
 

@@ -8,11 +8,13 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
+from nomadpy.agent.variable_access import explain_denial
 from nomadpy.errors import (
     IndefiniteError,
     NoLeaderError,
     NomadError,
     NotFoundError,
+    PermissionDeniedError,
     UnreachableError,
 )
 from nomadpy.models import calls
@@ -41,8 +43,8 @@ class SecretsHook(TaskHook):
 async def _read(subject: HookedTask, secret: Secret) -> dict[str, str]:
     if secret.provider != "nomad":
         raise SetupError(
-            f'secret "{secret.name}" has the provider {secret.provider!r}: this agent reads variables of the '
-            'cluster only, with provider = "nomad"'
+            f'secret "{secret.name}": provider {secret.provider!r} is not supported. Store the secret '
+            'in a variable and use provider = "nomad"'
         )
     environment = await subject.environment()
     path = environment.resolve(secret.path)
@@ -52,10 +54,13 @@ async def _read(subject: HookedTask, secret: Secret) -> dict[str, str]:
         answer = await subject.read(variables.GET, request)
     except NotFoundError as cause:
         raise SetupError(
-            f'secret "{secret.name}": there is no variable {path!r} in namespace {namespace!r}, '
-            "or this job may not read it",
+            f'secret "{secret.name}": variable {path!r} does not exist in namespace {namespace!r}, or '
+            "this job is not allowed to read it",
             recoverable=True,
         ) from cause
+    except PermissionDeniedError as cause:
+        reason = explain_denial(subject.alloc, path, namespace)
+        raise SetupError(f'secret "{secret.name}": {reason}', recoverable=False) from cause
     except NomadError as cause:
         raise SetupError(
             f'secret "{secret.name}": {cause.message}',

@@ -36,7 +36,7 @@ class TaskApiHook(TaskHook):
             await self._sockets.open(subject.paths.secrets, SOCKET)
         except OSError as cause:
             raise SetupError(
-                f"the API cannot be served in {subject.paths.secrets}: {cause.strerror or cause}",
+                f"cannot serve the Task API in {subject.paths.secrets}: {cause.strerror or cause}",
                 recoverable=True,
             ) from cause
         return Prepared()

@@ -20,6 +20,6 @@ class UnsupportedBlocks(TaskHook):
         for name, block in asked.items():
             if block:
                 raise SetupError(
-                    f"task {task.name!r} has a {name} block, which this agent cannot run"
+                    f"task {task.name!r} has a {name} block, which this client does not support"
                 )
         return Prepared()

@@ -50,7 +50,7 @@ class ValuesHook(TaskHook):
                 subject.alloc.id, subject.task.name, FILE, data, mode=0o444, user=""
             )
         except DirectoryError as cause:
-            subject.say(f"The task's variables will not survive an agent restart: {cause.message}")
+            subject.say(f"The task's variables will not survive a client restart: {cause.message}")
         else:
             await state.save(key)
         return Prepared()

@@ -30,6 +30,6 @@ class VolumesHook(TaskHook):
         for volume in volumes:
             if not await asyncio.to_thread(os.path.exists, volume.path):
                 raise SetupError(
-                    f"volume {volume.name!r}: {volume.path} is not there", recoverable=True
+                    f"volume {volume.name!r}: {volume.path} does not exist", recoverable=True
                 )
         return Prepared(volumes=volumes)

@@ -128,7 +128,7 @@ class HookWalk(Generic[Subject]):
         except NomadError:
             raise
         except Exception as cause:
-            self._log.exception("a hook broke", hook=hook.name, step="prepare")
+            self._log.exception("unexpected error in hook", hook=hook.name, step="prepare")
             raise SetupError(f"internal error in hook {hook.name}: {cause!r}") from cause
 
     async def _stop(self, hook: Hook[Subject], state: HookState) -> None:
@@ -138,7 +138,7 @@ class HookWalk(Generic[Subject]):
         try:
             await state.save(b"")
         except SetupError as cause:
-            self._log.warning("hook state stays", hook=hook.name, error=cause.message)
+            self._log.warning("failed to remove hook state", hook=hook.name, error=cause.message)
 
     async def _limited(self, hook: Hook[Subject], step: _Step[Subject], state: HookState) -> bool:
         """Whether the step has ended well and in time."""
@@ -147,7 +147,7 @@ class HookWalk(Generic[Subject]):
                 return await self._perform(hook, step, state)
         except TimeoutError:
             self._log.warning(
-                "a hook took too long", hook=hook.name, step=step.__name__, limit_s=hook.limit_s
+                "hook timed out", hook=hook.name, step=step.__name__, limit_s=hook.limit_s
             )
             return False
 
@@ -156,10 +156,10 @@ class HookWalk(Generic[Subject]):
             await step(self._subject, state)
         except NomadError as cause:
             self._log.warning(
-                "a hook failed", hook=hook.name, step=step.__name__, error=cause.message
+                "hook failed", hook=hook.name, step=step.__name__, error=cause.message
             )
         except Exception:  # noqa: BLE001 - a bug in one hook must neither end the others nor hold the kill up
-            self._log.exception("a hook broke", hook=hook.name, step=step.__name__)
+            self._log.exception("unexpected error in hook", hook=hook.name, step=step.__name__)
         else:
             return True
         return False

@@ -185,7 +185,7 @@ class AllocNetworks:
                 self._require_present(record)
                 if step == 0:
                     log.warning(
-                        "network of an allocation made anew",
+                        "allocation network recreated",
                         alloc_id=record.container,
                         fault=error.message,
                     )
@@ -228,7 +228,7 @@ class AllocNetworks:
         """Connect the same namespace anew, with the same address where the plugin can have it so."""
         if failures := self._disconnect(record):
             log.warning(
-                "network of an allocation not taken away",
+                "failed to remove allocation network",
                 alloc_id=record.container,
                 error="; ".join(failures),
             )
@@ -288,7 +288,7 @@ class AllocNetworks:
                 except BlockingIOError:
                     time.sleep(_LOCK_POLL_S)  # noqa: TID251 - in a thread
             else:
-                raise PluginError(f"{path} is held by a CNI plugin that does not end")
+                raise PluginError(f"{path} is locked by a CNI plugin that has not exited")
             yield file.fileno()
 
 

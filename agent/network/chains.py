@@ -67,7 +67,7 @@ def load(folder: str) -> dict[str, Chain]:
             with open(path, "rb") as file:
                 chain = parse(file.read(MAX_FILE_BYTES + 1))
         except (OSError, ValueError) as error:
-            log.warning("CNI network left out", file=path, error=str(error))
+            log.warning("skipping CNI network", file=path, error=str(error))
             continue
         found.setdefault(chain["name"], chain)
     return found
@@ -76,16 +76,16 @@ def load(folder: str) -> dict[str, Chain]:
 def parse(data: bytes) -> Chain:
     """A file of the operator as a chain; a single plugin is a chain of one. Raises ValueError."""
     if len(data) > MAX_FILE_BYTES:
-        raise ValueError(f"it is longer than {MAX_FILE_BYTES} bytes")
+        raise ValueError(f"the file is larger than {MAX_FILE_BYTES} bytes")
     found = json.loads(read_text(data))
     if not isinstance(found, dict) or not isinstance(found.get("name"), str) or not found["name"]:
-        raise ValueError("it has no name")
+        raise ValueError("the network has no name")
     version = found.get("cniVersion", SPEC_VERSION)
     if "plugins" not in found:
         found = {"name": found["name"], "cniVersion": version, "plugins": [found]}
     plugins = found["plugins"]
     if not isinstance(plugins, list) or not plugins:
-        raise ValueError("it has no plugins")
+        raise ValueError("the network has no plugins")
     if not all(isinstance(one, dict) and isinstance(one.get("type"), str) for one in plugins):
         raise ValueError("a plugin has no type")
     return {**found, "cniVersion": version}

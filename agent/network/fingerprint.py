@@ -76,7 +76,7 @@ class NetworkFingerprint:
     def _obstacle(self, versions: dict[str, str]) -> str:
         """Why bridge networks do not work here; "" when they do."""
         if os.geteuid() != 0:
-            return "the agent is not root, which making network namespaces needs"
+            return "the agent must run as root to create network namespaces"
         if taken := overlap(self._settings):
             return taken
         if versions == self._worked_with:
@@ -171,7 +171,7 @@ def overlap(settings: NetworkSettings) -> str:
                 continue
             if any(address in subnet for subnet in subnets):
                 return (
-                    f"interface {name} has address {address} of the bridge's network: choose another one with"
-                    " client { bridge_network_subnet }"
+                    f"interface {name} has address {address}, which overlaps the bridge subnet: set a "
+                    "different subnet in client { bridge_network_subnet }"
                 )
     return ""

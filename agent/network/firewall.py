@@ -152,7 +152,7 @@ class Firewall:
         if program is None:
             if may_fail:
                 return None
-            raise PluginError(f"{command[0]} is not installed, which bridge networks need")
+            raise PluginError(f"{command[0]} is not installed; bridge networking requires it")
         words = [program, *command[1:]]
         if inside:
             words = ["nsenter", f"--net={inside}", *words]

@@ -64,8 +64,8 @@ class Plugins:
             if os.path.isfile(path) and os.access(path, os.X_OK):
                 return path
         raise PluginError(
-            f"there is no CNI plugin {name!r} in {', '.join(self._folders)}: install the reference plugins"
-            " (Debian: containernetworking-plugins)"
+            f"CNI plugin {name!r} not found in {', '.join(self._folders)}: install the reference "
+            "plugins (Debian: containernetworking-plugins)"
         )
 
     def versions(self) -> dict[str, str]:
@@ -133,16 +133,16 @@ class Plugins:
             )
         except subprocess.TimeoutExpired as error:
             raise PluginTimeoutError(
-                f"CNI plugin {name!r}: no answer to {command} within {TIMEOUT_S:.0f} s"
+                f"CNI plugin {name!r}: {command} timed out after {TIMEOUT_S:.0f} s"
             ) from error
         except OSError as error:
-            raise PluginError(f"CNI plugin {name!r} does not run: {error}") from error
+            raise PluginError(f"cannot run CNI plugin {name!r}: {error}") from error
         if done.returncode:
             raise PluginError(f"CNI plugin {name!r}: {command} failed: {_reason(done)}")
         try:
             found = json.loads(done.stdout or "{}")
         except ValueError as error:
-            raise PluginError(f"CNI plugin {name!r}: the answer is no JSON: {error}") from error
+            raise PluginError(f"CNI plugin {name!r} returned invalid JSON: {error}") from error
         return found if isinstance(found, dict) else {}
 
     def _version(self, path: str) -> str:

@@ -47,7 +47,7 @@ class ProxyClient:
                     await control.send(sock, msgspec.json.encode(request))
                     return msgspec.json.decode(await control.receive(sock), type=Status)
         except (OSError, msgspec.MsgspecError) as error:
-            raise ProxyError(f"the node's proxy does not answer: {error}") from error
+            raise ProxyError(f"the service proxy is not responding: {error}") from error
 
     async def ensure(self) -> Status:
         """Have a process with the present code. Raises ProxyError when it does not start."""
@@ -79,7 +79,7 @@ class ProxyClient:
                     if started.version == self._version:
                         break
         except TimeoutError as error:
-            raise ProxyError(f"the node's proxy does not start: {self._last_words()}") from error
+            raise ProxyError(f"the service proxy failed to start: {self._last_words()}") from error
         log.info("service proxy started", pid=started.pid, replaces=status.pid if status else 0)
         return started
 
@@ -99,12 +99,12 @@ class ProxyClient:
                     check=True,
                 )
         except (OSError, subprocess.SubprocessError) as error:
-            raise ProxyError(f"the node's proxy does not start: {error}") from error
+            raise ProxyError(f"the service proxy failed to start: {error}") from error
 
     def _last_words(self) -> str:
         try:
             with open(os.path.join(self._directory, LOG), encoding="utf-8") as file:
-                return file.read()[-500:].strip() or "it said nothing"
+                return file.read()[-500:].strip() or "no output"
         except OSError as error:
             return str(error)
 

@@ -106,7 +106,7 @@ async def receive(sock: socket.socket, fds: list[int] | None = None) -> bytes:
     """Receive one message, and its descriptors into `fds`. Raises OSError when it ends too soon or is too long."""
     size, count = struct.unpack(">II", await _exactly(sock, 8))
     if size > MAX_MESSAGE or (count and fds is None):
-        raise ConnectionError("the message is not one of this protocol")
+        raise ConnectionError("invalid control message")
     while fds is not None and len(fds) < count:
         try:
             data, more, _, _ = socket.recv_fds(sock, 1, FDS_AT_ONCE)
@@ -114,7 +114,7 @@ async def receive(sock: socket.socket, fds: list[int] | None = None) -> bytes:
             await asyncio.sleep(0.01)
             continue
         if not data:
-            raise ConnectionResetError("the connection ended")
+            raise ConnectionResetError("connection closed")
         fds += more
     return await _exactly(sock, size)
 
@@ -125,6 +125,6 @@ async def _exactly(sock: socket.socket, count: int) -> bytes:
     while len(data) < count:
         part = await loop.sock_recv(sock, min(count - len(data), 1 << 20))
         if not part:
-            raise ConnectionResetError("the connection ended")
+            raise ConnectionResetError("connection closed")
         data += part
     return bytes(data)

@@ -150,5 +150,5 @@ def _listen(listener: Listener) -> socket.socket:
 
 def _reason(error: OSError) -> str:
     if error.errno == errno.EADDRINUSE:
-        return "another process of the node uses this port"
+        return "another process on the node is using this port"
     return os.strerror(error.errno or 0)

@@ -59,7 +59,7 @@ class RelaySelector(selectors.BaseSelector):
         """See BaseSelector."""
         fd = _number(fileobj)
         if fd in self._keys:
-            raise KeyError(f"{fileobj!r} is registered already")
+            raise KeyError(f"{fileobj!r} is already registered")
         key = selectors.SelectorKey(fileobj, fd, events, data)
         self._epoll.register(fd, _mask(events))
         self._keys[fd] = key

@@ -82,8 +82,8 @@ def _server_name(hello: bytes) -> str:
                 return _without_port(hello[place + 9 : place + 9 + length])
             place += 4 + size
     except IndexError as error:
-        raise NoNameError("the ClientHello is cut off") from error
-    raise NoNameError("the client sends no server name")
+        raise NoNameError("the ClientHello is truncated") from error
+    raise NoNameError("the client sent no server name (SNI)")
 
 
 def _number(data: bytes | bytearray, place: int, size: int) -> int:

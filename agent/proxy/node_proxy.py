@@ -107,7 +107,7 @@ class NodeProxy:
                 try:
                     await self._client.ask(Request(op="stop"))
                 except ProxyError as error:
-                    log.warning("service proxy not stopped", error=error.message)
+                    log.warning("failed to stop service proxy", error=error.message)
 
     async def refresh(self) -> None:
         """Have the newest figures."""
@@ -151,7 +151,7 @@ class NodeProxy:
                 backoff.reset()
                 pause_s = LOOK_S
             except ProxyError as error:
-                log.error("services are not proxied on this node", error=error.message)
+                log.error("service proxy is unavailable on this node", error=error.message)
                 pause_s = backoff.next_s()
             await _any(changes, within_s=pause_s)
 
@@ -221,7 +221,7 @@ class NodeProxy:
             for fault in status.faults:
                 if fault not in self._faults:
                     log.warning(
-                        "a service is not reached at its proxy port on this node",
+                        "cannot listen on a service's proxy port",
                         listener=str(fault.listener),
                         reason=fault.reason,
                     )

@@ -57,7 +57,7 @@ class Certificates:
                 known = (changed, _context(folder, server=server))
                 self._made[folder, server] = known
             return known[1]
-        raise PeerError(f"no task of allocation {resident.alloc_id} has a certificate")
+        raise PeerError(f"no task in allocation {resident.alloc_id} has a certificate")
 
     def keep(self, residents: Mapping[str, Resident]) -> None:
         """Forget those of allocations that are gone."""
@@ -99,7 +99,7 @@ async def call(
 ) -> ssl.SSLSocket:
     """Reach an instance on another node. identity: how its name has to begin. Raises OSError or TimeoutError."""
     if not instance.via or not identity:
-        raise PeerError("the instance's node does not say where its proxy listens")
+        raise PeerError("the instance's node does not advertise a proxy address")
     host, _, port = instance.via.rpartition(":")
     context = certificates.context(caller, server=False)
     async with asyncio.timeout(HANDSHAKE_S):
@@ -110,7 +110,7 @@ async def call(
         try:
             await step(sock, sock.do_handshake)
             if not identity_of(sock).startswith(identity):
-                raise PeerError("the other side is not the instance")
+                raise PeerError("the peer is not the expected instance")
             line = f"{instance.alloc_id} {service.name}\n".encode()
             await step(sock, lambda: sock.send(line))
             # No more than the answer: what follows belongs to the connection.
@@ -257,10 +257,10 @@ class Peers:
         alloc_id, name = line.split()
         resident = self._residents().get(alloc_id)
         if resident is None or not resident.ports.get(name):
-            raise PeerError("there is no such instance")
+            raise PeerError("instance not found")
         service = self._services((_namespace(resident.identity), name))
         if service is None or not may_connect(service, identity):
-            raise PeerError("the caller may not connect")
+            raise PeerError("the caller is not allowed to connect")
         return self._dial(resident, resident.ports[name])
 
 
@@ -271,7 +271,7 @@ async def _line(sock: ssl.SSLSocket) -> str:
         data = await step(sock, lambda: sock.recv(_MAX_LINE))
         line += data
         if not data or len(line) > _MAX_LINE:
-            raise PeerError("the other side did not ask for an instance")
+            raise PeerError("the peer did not request an instance")
     return line.decode()
 
 

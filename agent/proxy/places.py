@@ -43,11 +43,13 @@ def settings_of(options: Mapping[str, str], kept: tuple[int, ...]) -> Table:
     """What else an operator says of the proxy, as a table without services. kept: the agent's ports. Raises ValueError."""
     certificate = options.get(WEB_CERTIFICATE, "")
     if certificate and not os.path.isabs(certificate):
-        raise ValueError(f'"{WEB_CERTIFICATE}" is {certificate!r}, and no absolute path')
+        raise ValueError(f'"{WEB_CERTIFICATE}" must be an absolute path, not {certificate!r}')
     namespaces = [part.strip() for part in options.get(UNATTRIBUTED, "default").split(",")]
     for name in namespaces:
         if not re.fullmatch(r"\*|[A-Za-z0-9-]*", name):
-            raise ValueError(f'"{UNATTRIBUTED}" has {name!r}: list namespace names, or write "*"')
+            raise ValueError(
+                f'"{UNATTRIBUTED}" contains {name!r}: list namespace names, or use "*"'
+            )
     return Table(
         unattributed=tuple(name for name in namespaces if name),
         # Both sides show certificates there.
@@ -62,7 +64,7 @@ def port_of(options: Mapping[str, str], name: str = PORT) -> int:
     """The port that an option names, or its default. Raises ValueError."""
     text = options.get(name, "").strip() or str(_PORTS[name])
     if not text.isascii() or not text.isdigit() or not 0 < int(text) < 65536:
-        raise ValueError(f'"{name}" is {text!r}, and no port between 1 and 65535')
+        raise ValueError(f'"{name}" must be a port between 1 and 65535, not {text!r}')
     return int(text)
 
 

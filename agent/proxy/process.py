@@ -153,7 +153,7 @@ class ProxyProcess:
                 for listener, reason in self._listening.faults.items()
             ]
             + [
-                Fault(listener=listener, reason="the agent itself uses this port")
+                Fault(listener=listener, reason="the agent is already using this port")
                 for listener in split(self._table)[1]
             ]
             + [

@@ -67,12 +67,12 @@ class Residents:
             self._served -= {alloc.id}
             self.changes.beat()
         if found.upstreams and not await self._is_served(alloc.id):
-            log.warning("upstreams of an allocation are not open yet", alloc_id=alloc.id)
+            log.warning("allocation upstreams are not listening yet", alloc_id=alloc.id)
 
     async def until_names(self, alloc_id: str) -> None:
         """Return when `name_server` can be asked for an allocation, or that has taken too long."""
         if self.names and not await self._is_served(alloc_id):
-            log.warning("names of services are not answered yet", alloc_id=alloc_id)
+            log.warning("service DNS is not ready yet", alloc_id=alloc_id)
 
     def name_server(self, gateways: Collection[str]) -> str:
         """The first gateway of a network at which names of services are answered; "" when there is none."""

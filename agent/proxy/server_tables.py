@@ -57,7 +57,7 @@ async def tables(
             yield None
             await asyncio.sleep(OLD_SERVERS_S)
         except NomadError as error:
-            log.warning("services not known", method=method.name, error=error.message)
+            log.warning("failed to fetch services", method=method.name, error=error.message)
             await asyncio.sleep(backoff.next_s())
         else:
             backoff.reset()

@@ -65,7 +65,7 @@ class TrafficReports:
                 await self._caller.call(scaling.REPORT_TRAFFIC, report, timeout_s=_CALL_TIMEOUT_S)
             except NomadError as error:
                 # The next one follows within seconds.
-                log.debug("traffic not reported", error=error.message)
+                log.debug("failed to report traffic", error=error.message)
 
 
 # -- pure -------------------------------------------------------------------------------------------------

@@ -45,11 +45,11 @@ class AllocCleanup:
         try:
             await self._context.directories.remove(self._alloc_id)
         except DirectoryError as cause:
-            self._log.error("directory of an allocation not removed", error=cause.message)
+            self._log.error("failed to remove allocation directory", error=cause.message)
         try:
             await self._context.state.delete_alloc(self._alloc_id)
         except OSError as cause:
-            self._log.error("record of an allocation not removed", error=str(cause))
+            self._log.error("failed to remove allocation record", error=str(cause))
             return False
         return True
 

@@ -119,7 +119,7 @@ class AllocHealth:
             timestamp=gotime.from_ns(self._context.clock.now_ns()),
             canary=known.canary if known is not None else False,
         )
-        self._log.info("allocation health decided", healthy=healthy, reason=reason)
+        self._log.info("allocation health determined", healthy=healthy, reason=reason)
         if not healthy:
             now_ns = self._context.clock.now_ns()
             self._runner.note_running(events.unhealthy(now_ns, reason))
@@ -127,5 +127,5 @@ class AllocHealth:
             await self._context.state.put_health(self._runner.alloc.id, self.status)
         except OSError as cause:
             # A full disk must not end a task; after a restart of the agent the health is judged again.
-            self._log.error("allocation health not kept", error=str(cause))
+            self._log.error("failed to store allocation health", error=str(cause))
         self._pulse.beat()

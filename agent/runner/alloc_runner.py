@@ -216,7 +216,7 @@ class AllocRunner:
             await state.put_alloc(alloc, since_ns=self.since_ns)
         except OSError as cause:
             # What servers want counts all the same. The next agent process finds the older version, and asks for this one.
-            self._log.error("changed allocation not stored", error=str(cause))
+            self._log.error("failed to store updated allocation", error=str(cause))
 
     def stop(self, reason: str = "", *, no_delay: bool = False) -> None:
         """End all tasks in order; poststop tasks run. `finished` is set at the end."""
@@ -268,7 +268,7 @@ class AllocRunner:
         await self.finished.wait()
         await self._cleanup.clean_up()
         if not self._cleanup.is_undone:
-            self._log.warning("something of an allocation is left; trying again")
+            self._log.warning("allocation cleanup is incomplete; retrying")
             return False
         self.has_record = not await self._cleanup.remove()
         return True
@@ -293,8 +293,8 @@ class AllocRunner:
                 await self._hooks.stop()
                 await self._health.judge_end()
         except Exception as cause:  # noqa: BLE001 - the allocation's life ends here; the agent's must not
-            self._log.exception("allocation runner broke; stopping its tasks")
-            self._broken = f"Agent error: {cause!r}"
+            self._log.exception("unexpected error in allocation runner; stopping its tasks")
+            self._broken = f"Internal client error: {cause!r}"
             await self._guarded(self._cleanup.kill_workloads(ended=self.is_terminal))
         finally:
             self.restored.set()
@@ -306,7 +306,7 @@ class AllocRunner:
         try:
             await work
         except Exception:  # noqa: BLE001 - a driver's bug must end neither the agent nor other allocations
-            self._log.exception("something of an ended allocation may be left")
+            self._log.exception("cleanup of terminal allocation may be incomplete")
 
     async def _live(self) -> None:
         async with asyncio.TaskGroup() as group:
@@ -354,7 +354,7 @@ class AllocRunner:
             try:
                 await self._hooks.prepare(undo=not self.resumed)
             except NomadError as cause:
-                self._log.warning("allocation not prepared", error=cause.message)
+                self._log.warning("failed to prepare allocation", error=cause.message)
                 passing = isinstance(cause, SetupError) and cause.recoverable
                 again = self.resumed or (passing and attempt < _ATTEMPTS)
                 if not again or await self._ends_within(backoff.next_s()):

@@ -237,7 +237,7 @@ class TaskRunner:
         except TaskNotFoundError:
             return
         except NomadError as cause:
-            self._log.warning("task not stopped on exit", error=cause.message)
+            self._log.warning("failed to stop task on exit", error=cause.message)
 
     # -- the loop ---------------------------------------------------------------------------------
 
@@ -265,7 +265,7 @@ class TaskRunner:
             await self._context.state.put_task(self._setup.alloc.id, self.name, self.machine.record)
         except OSError as cause:
             # Going on is better than stopping the workload. An agent that dies now leaves an older record.
-            self._log.error("task record not saved", error=str(cause))
+            self._log.error("failed to save task record", error=str(cause))
             self._unsaved = True
         else:
             self._unsaved = False
@@ -321,7 +321,7 @@ class TaskRunner:
         try:
             await work()
         except Exception as cause:  # noqa: BLE001 - the child's life ends here; a driver's bug must not end the agent
-            self._log.exception("a step of a task broke", step=kind)
+            self._log.exception("unexpected error in task step", step=kind)
             broke(f"internal error in {kind}: {cause!r}")
 
     def _cancel(self, kind: str) -> None:
@@ -407,10 +407,10 @@ class TaskRunner:
             except NomadError as cause:
                 if getattr(cause, "recoverable", False) and not last:
                     # The driver cannot tell now, and the task may well run.
-                    self._log.warning("task not recovered; trying again", error=cause.message)
+                    self._log.warning("failed to recover task; retrying", error=cause.message)
                     await asyncio.sleep(backoff.next_s())
                     continue
-                self._log.warning("task lost while the agent was away", error=cause.message)
+                self._log.warning("task was lost while the client was down", error=cause.message)
                 self.post(
                     messages.RecoverFailed(message=f"failed to recover task: {cause.message}")
                 )
@@ -426,7 +426,7 @@ class TaskRunner:
         except NomadError as cause:
             result = ExitResult(exit_code=-1, error=cause.message)
         self._ask_first = result.interrupted
-        self._log.info("task ended", exit_code=result.exit_code, signal=result.signal)
+        self._log.info("task exited", exit_code=result.exit_code, signal=result.signal)
         self.post(messages.Exited(result=result))
 
     async def _hear_notices(self) -> None:
@@ -445,7 +445,7 @@ class TaskRunner:
                 self.post(messages.Exited(result=ExitResult(exit_code=-1, error=cause.message)))
                 return
             except NomadError as cause:
-                self._log.error("task not stopped; trying again", error=cause.message)
+                self._log.error("failed to stop task; retrying", error=cause.message)
                 self.post(messages.StopFailed(message=cause.message))
                 await asyncio.sleep(backoff.next_s())
                 signal, timeout_s = "SIGKILL", _FORCE_TIMEOUT_S
@@ -464,7 +464,7 @@ class TaskRunner:
         try:
             await self._setup.driver().signal(self.task_id, signal)
         except NomadError as cause:
-            self._log.warning("signal of a hook not sent", signal=signal, error=cause.message)
+            self._log.warning("failed to send signal for hook", signal=signal, error=cause.message)
 
     async def _discard(self) -> None:
         await self._end("hooks")
@@ -475,9 +475,9 @@ class TaskRunner:
         try:
             await self._setup.driver().destroy(self.task_id)
         except NotFoundError:
-            self._log.debug("ended task is not with its driver any more")
+            self._log.debug("driver no longer tracks the exited task")
         except NomadError as cause:
-            self._log.warning("ended task not removed from its driver", error=cause.message)
+            self._log.warning("failed to remove exited task from its driver", error=cause.message)
             return
         self.machine.discarded()
         await self._save()

@@ -32,6 +32,8 @@ from nomadpy.agent.runner import events
 from nomadpy.agent.runner import task_messages as messages
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.task_env import TaskEnvironment
+from nomadpy.agent.variable_access import explain_denial
+from nomadpy.errors import PermissionDeniedError
 from nomadpy.models.allocation import Allocation
 from nomadpy.models.calls import Read
 from nomadpy.models.envelope import Answer, QueryOptions
@@ -153,7 +155,11 @@ class TaskSetup:
     async def variable(self, path: str) -> dict[str, str]:
         """See Preparing."""
         options = QueryOptions(namespace=self.alloc.namespace)
-        answer = await self.read(variables.GET, Read(id=path, options=options))
+        try:
+            answer = await self.read(variables.GET, Read(id=path, options=options))
+        except PermissionDeniedError as cause:
+            reason = explain_denial(self.alloc, path, self.alloc.namespace)
+            raise PermissionDeniedError(reason) from cause
         return msgspec.json.decode(answer.body, type=_Variable).items
 
     # -- for the runner ---------------------------------------------------------------------------
@@ -192,7 +198,7 @@ class TaskSetup:
             if faults := driver.validate(config.config):
                 raise SetupError(f"failed to parse config: {'; '.join(faults)}")
             if config.network_namespace and not isinstance(driver, JoinsNetworks):
-                raise SetupError(f'driver "{driver.name}" cannot join the network of the group')
+                raise SetupError(f'driver "{driver.name}" does not support group networks')
         except Exception:
             await self.hooks.stop()
             raise
@@ -257,7 +263,8 @@ def _check_secrets(environment: TaskEnvironment, task: Task) -> None:
     for name in environment.unknown([task.env, task.config, task.user]):
         if name.startswith("secret."):
             raise SetupError(
-                f"nothing is known as ${{{name}}}: the task has no such `secret` block, or its variable no such item"
+                f"${{{name}}} is undefined: the task has no matching `secret` block, or its variable "
+                "has no such item"
             )
 
 
@@ -272,6 +279,6 @@ def unknown_names(environment: TaskEnvironment, task: Task) -> str:
     if not found:
         return ""
     return (
-        f"Nothing is known here as {'; '.join(found)}: left as written."
-        " Write $${name} for what the task itself is to replace"
+        f"Cannot interpolate {'; '.join(found)}: left unchanged. Write $${{name}} if the task should "
+        "expand it itself"
     )

@@ -58,11 +58,11 @@ def address_of(
             mode = "alloc"
     if mode == "driver":
         if place.driver is None or not place.driver.ip:
-            raise AddressError('address_mode = "driver": the task has no network of its own')
+            raise AddressError('address_mode = "driver" requires the task to have its own network')
         return place.driver.ip, _port(place, mode, port)
     if mode == "alloc":
         if place.network is None or not place.network.address:
-            raise AddressError('address_mode = "alloc": the group has no network of its own')
+            raise AddressError('address_mode = "alloc" requires the group to have its own network')
         return place.network.address, _port(place, mode, port)
     mapping = _mapping(place, port)
     given = next((one.host_ip for one in place.ports if one.host_ip), place.host_ip)
@@ -123,7 +123,9 @@ def _port(place: Place, mode: str, port: str) -> int:
     if mapping is None:
         if port.isascii() and port.isdigit() and 0 < int(port) < 65536:
             return int(port)
-        raise AddressError(f'port "{port}" is neither a label of the group\'s network nor a number')
+        raise AddressError(
+            f'port "{port}" is neither a port label in the group\'s network nor a number'
+        )
     if mode == "host":
         return mapping.value
     inside = place.driver.ports.get(port, 0) if mode == "driver" and place.driver else 0

@@ -161,7 +161,9 @@ class AllocServices:
             try:
                 row = registration_of(subject.alloc, label, service, running.environment, place)
             except AddressError as error:
-                self._say_once(subject, f"service {service.name!r} not registered: {error.message}")
+                self._say_once(
+                    subject, f"failed to register service {service.name!r}: {error.message}"
+                )
                 self._missing += self._awaited(owner, service)
                 continue
             specs = [
@@ -247,7 +249,7 @@ class AllocServices:
         """A check has another status, or a failure lasts: that is told once, since it may hold a deployment for minutes."""
         for identity, check in self._checks.items():
             if check.failure_lasts and self._subject is not None:
-                self._say_once(self._subject, f"Check {check.described()} fails", identity)
+                self._say_once(self._subject, f"Check {check.described()} is failing", identity)
         self._report()
 
     def _report(self) -> None:

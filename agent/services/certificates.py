@@ -130,7 +130,7 @@ class NoCredentials:
 
     async def identity(self, alloc: Allocation, task: Task) -> str:  # noqa: ARG002
         """See Credentials."""
-        raise UnsupportedError("this agent has no identities for tasks")
+        raise UnsupportedError("this client does not support workload identities")
 
 
 class ServerCredentials:
@@ -183,7 +183,8 @@ class ServerCredentials:
                 left = deadline - self._clock.monotonic()
                 if left <= 0:
                     raise CredentialsError(
-                        f"no credentials for task {task.name!r} within {self._wait_s:g}s: {cause.message}",
+                        f"timed out getting credentials for task {task.name!r} after "
+                        f"{self._wait_s:g}s: {cause.message}",
                         recoverable=True,
                     ) from cause
                 if not told:
@@ -223,7 +224,9 @@ class ServerCredentials:
         try:
             await self._issue(alloc, task)
         except UnsupportedError as cause:
-            log.warning("servers issue no task certificates", task=task.name, error=cause.message)
+            log.warning(
+                "servers do not issue task certificates", task=task.name, error=cause.message
+            )
             return False
         return True
 
@@ -234,7 +237,7 @@ class ServerCredentials:
             key_pem = await self._directories.read(alloc.id, task.name, KEY)
         except OSError as cause:
             # A sector that cannot be read: a new certificate is written elsewhere.
-            log.warning("task certificate cannot be read", alloc_id=alloc.id, error=str(cause))
+            log.warning("failed to read task certificate", alloc_id=alloc.id, error=str(cause))
             return 0.0
         if pem is None or key_pem is None:
             return 0.0
@@ -289,7 +292,7 @@ class ServerCredentials:
                 return
             except NomadError as cause:
                 log.warning(
-                    "task certificate not renewed",
+                    "failed to renew task certificate",
                     alloc_id=alloc.id,
                     task=task.name,
                     error=cause.message,

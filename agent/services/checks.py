@@ -191,7 +191,7 @@ class Checks:
         try:
             outcome = await self._outcome(check)
         except Exception as bug:
-            log.exception("a check broke", check=check.spec.definition.name)
+            log.exception("unexpected error in health check", check=check.spec.definition.name)
             outcome = Outcome(status="failure", output=f"nomad: internal error: {bug!r}")
         if not check.wanted:
             return
@@ -220,8 +220,10 @@ class Checks:
         ):
             return Outcome(
                 status="failure",
-                output=f"nomad: {spec.address}:{spec.port} is not this allocation's: give the port a label in its network "
-                "block, or have an operator allow it (service_checks.allow)",
+                output=(
+                    f"nomad: {spec.address}:{spec.port} does not belong to this allocation: declare the "
+                    "port in the network block, or ask the operator to allow it (service_checks.allow)"
+                ),
             )
         return await self._probes.run(spec, check.script())
 

@@ -72,7 +72,7 @@ class NodeIdentityToken:
         try:
             reply = await self._caller.call(nodes.SIGN_IDENTITY, request, timeout_s=_CALL_TIMEOUT_S)
         except NomadError as error:
-            log.debug("no identity for this node yet", error=error.message)
+            log.debug("node identity is not available yet", error=error.message)
             wait_s, self._retry_s = self._retry_s, min(2 * self._retry_s, RETRY_S)
             return wait_s
         self._token, self._retry_s = reply.jwt, FIRST_RETRY_S

@@ -56,7 +56,7 @@ class Probes:
                     return await self._ask_grpc(spec)
                 return await self._request(spec)
         except TimeoutError:
-            return _failure(f"no answer within {spec.timeout_s:g}s")
+            return _failure(f"timed out after {spec.timeout_s:g}s")
         except _PROTOCOL_FAULTS as error:
             if getattr(error, "errno", None) == errno.ECONNREFUSED:
                 # Nomad's wording, which people search for.
@@ -169,7 +169,7 @@ def _tls(skip_verify: bool, *protocols: str) -> ssl.SSLContext:
 
 async def _run_script(spec: CheckSpec, script: RunScript | None) -> Outcome:
     if script is None:
-        return _failure(f'task "{spec.task}" does not run')
+        return _failure(f'task "{spec.task}" is not running')
     check, said = spec.definition, b""
     outputs = script([check.command, *(check.args or ())], _no_input())
     async for piece in outputs:
@@ -178,7 +178,7 @@ async def _run_script(spec: CheckSpec, script: RunScript | None) -> Outcome:
             text = said.decode(errors="replace")
             return Outcome(status=status, output=text or f"nomad: exit code {piece.exit_code}")
         said = (said + piece.data)[:MOST_OUTPUT]
-    return _failure("the script ended without an exit code")
+    return _failure("the script finished without an exit code")
 
 
 async def _no_input() -> AsyncIterator[ExecInput]:
@@ -229,7 +229,7 @@ async def _call_health(
             elif isinstance(event, events.StreamReset):
                 return _failure(f"the server reset the call with HTTP/2 error {event.error_code:d}")
         writer.write(connection.data_to_send())
-    return _failure("the connection ended before the answer")
+    return _failure("the connection closed before a response was received")
 
 
 def health_request(service: str) -> bytes:
@@ -254,14 +254,14 @@ def _health(body: bytes, headers: dict[bytes, bytes]) -> Outcome:
         for name in (b":status", b"grpc-status", b"grpc-message")
     )
     if not status:
-        return _failure(f"the answer has no grpc status (HTTP status {http_status})")
+        return _failure(f"the response has no grpc status (HTTP status {http_status})")
     if status != "0":
         return _failure(f"grpc status {status} {unquote(message)}".rstrip())
     # Five bytes of length, then field 1 of HealthCheckResponse: the serving status.
     serving = body[6] if len(body) >= 7 and body[5] == 8 else 0
     if serving == _SERVING:
         return Outcome(status="success", output="nomad: grpc ok")
-    return _failure(f"grpc service answers {_STATUSES.get(serving, serving)}")
+    return _failure(f"grpc service status is {_STATUSES.get(serving, serving)}")
 
 
 _STATUSES = {0: "UNKNOWN", 2: "NOT_SERVING", 3: "SERVICE_UNKNOWN"}

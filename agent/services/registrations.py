@@ -167,7 +167,7 @@ class ServiceReports:
                 service_registrations.REPORT, request, timeout_s=_CALL_TIMEOUT_S
             )
         except NomadError as error:
-            log.warning("services not reported", error=error.message)
+            log.warning("failed to report services", error=error.message)
             self._unreported |= self._in_flight
             self._report_all = self._report_all or report_all
             return False

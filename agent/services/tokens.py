@@ -95,7 +95,7 @@ class TaskTokens:
                 await self._put(alloc, task, due, lives)
             except NomadError as cause:
                 log.warning(
-                    "task tokens not renewed",
+                    "failed to renew task tokens",
                     alloc_id=alloc.id,
                     task=task.name,
                     error=cause.message,
@@ -135,7 +135,9 @@ class TaskTokens:
             await lives.note(due)
         except SetupError as cause:
             # A later agent process would renew too late, or too early; this one is in time.
-            log.warning("ends of tokens not stored", alloc_id=alloc.id, error=cause.message)
+            log.warning(
+                "failed to store token expiration times", alloc_id=alloc.id, error=cause.message
+            )
         return variables
 
     def _due_ns(self, now_ns: int, life_ns: int) -> int:

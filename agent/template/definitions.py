@@ -58,7 +58,7 @@ async def _definition(
     name = block.dest_path or ""
     target = place(str(environment.resolve_on_host(name)), subject.task.name, subject.paths)
     if target is None:
-        raise SetupError(f"template {name!r}: the destination is outside of the task's directories")
+        raise SetupError(f"template {name!r}: the destination is outside the task's directories")
     return Definition(
         name=name,
         source=Source(
@@ -90,8 +90,8 @@ async def _text(block: Template, environment: TaskEnvironment, reads: TaskReads)
         raise SetupError(f"template {block.dest_path!r}: source: {cause.message}") from cause
     if data is None:
         raise SetupError(
-            f"template {block.dest_path!r}: there is no source {block.source_path!r} in the task's directories;"
-            " an artifact block can bring it",
+            f"template {block.dest_path!r}: source {block.source_path!r} not found in the task's "
+            "directories; use an artifact block to download it",
             recoverable=True,
         )
     return data.decode("utf-8", "surrogateescape")

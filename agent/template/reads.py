@@ -17,7 +17,8 @@ from nomadpy.agent.task_dir import TaskDirectories
 from nomadpy.agent.template.places import place
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.agent.template.watches import Read, Reading
-from nomadpy.errors import InvalidRequestError, NotFoundError
+from nomadpy.agent.variable_access import explain_denial
+from nomadpy.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
 from nomadpy.jobspec.template.inputs import Input, Kind
 from nomadpy.jobspec.template.limits import MAX_FILE
 from nomadpy.models import calls
@@ -66,6 +67,11 @@ class TaskReads:
         )
         try:
             answer = await self._subject.read(_METHODS[wanted.kind], request)
+        except PermissionDeniedError as cause:
+            if wanted.kind != "variable":
+                raise
+            reason = explain_denial(self._subject.alloc, wanted.name, wanted.namespace)
+            raise PermissionDeniedError(reason) from cause
         except NotFoundError as cause:
             # Without an index it is not the variable that was not found, but the task's identity.
             if wanted.kind != "variable" or "index" not in cause.details:
@@ -92,7 +98,7 @@ class TaskReads:
             if on_host and await _is_file(outside):
                 data = await asyncio.to_thread(_start_of, outside, self._settings.private)
             elif found is None:
-                raise InvalidRequestError(f"file {path!r} is outside of the task's directories")
+                raise InvalidRequestError(f"file {path!r} is outside the task's directories")
             else:
                 data = await self._directories.read(subject.alloc.id, found.folder, found.name)
         except OSError as cause:
@@ -100,7 +106,7 @@ class TaskReads:
         # Directories give no more than that of a file.
         if data is not None and len(data) >= MAX_FILE:
             raise InvalidRequestError(
-                f"file {path!r} is too large for a template, which reads less than {MAX_FILE >> 20} MiB"
+                f"file {path!r} is too large: templates can only read files smaller than {MAX_FILE >> 20} MiB"
             )
         return data
 

@@ -59,12 +59,12 @@ class ProcessRenderer:
         try:
             return await self._workers.ask(request)
         except TimeoutError:
-            return Rendered(error=f"it takes longer than {self._max_s:g} s to render")
+            return Rendered(error=f"rendering timed out after {self._max_s:g} s")
         except WorkerEndedError:
-            return Rendered(error="the process that renders it ended")
+            return Rendered(error="the renderer process exited")
         except WorkerStartError as cause:
             raise SetupError(
-                f"the process that renders templates did not start: {cause}", recoverable=True
+                f"the renderer process failed to start: {cause}", recoverable=True
             ) from cause
 
     async def close(self) -> None:

@@ -156,7 +156,7 @@ class TaskTemplates:
                     await upcoming.wait()
             # An input that arrived during the render is no longer missing.
             if not upcoming.is_set():
-                self._tell(f"Templates wait for {self._named(answered or missing)}")
+                self._tell(f"Templates are waiting for {self._named(answered or missing)}")
                 await upcoming.wait()
 
     async def _is_current(self, one: Definition, output: bytes) -> bool:
@@ -208,7 +208,7 @@ class TaskTemplates:
             try:
                 changed = await self._update(defined, kept)
             except SetupError as cause:
-                self._tell(f"Templates stay as they are: {cause.message}")
+                self._tell(f"Templates were not updated: {cause.message}")
                 await asyncio.sleep(AGAIN_S)
                 continue
             if changed is None:
@@ -263,7 +263,7 @@ class TaskTemplates:
         if news:
             job = self._subject.alloc.job
             self._subject.say(
-                f"Template {news[0]!r} has changed inputs, which a deployment brings",
+                f"Inputs of template {news[0]!r} changed; a deployment will apply the change",
                 kind=KIND,
                 details={VERSION: str(job.version if job is not None else 0)},
             )
@@ -313,12 +313,12 @@ class TaskTemplates:
             async with asyncio.timeout(limit_s):
                 async for piece in self._subject.exec(command, _no_input()):
                     if piece.channel == "exit":
-                        return f"ended with {piece.exit_code}" if piece.exit_code else ""
+                        return f"exited with code {piece.exit_code}" if piece.exit_code else ""
         except TimeoutError:
-            return f"took longer than {limit_s:g}s"
+            return f"timed out after {limit_s:g}s"
         except NomadError as cause:
-            return f"did not run: {cause.message}"
-        return "ended without an exit code"
+            return f"could not run: {cause.message}"
+        return "finished without an exit code"
 
     # -- both -------------------------------------------------------------------------------------
 
@@ -342,7 +342,7 @@ class TaskTemplates:
         used = {needed for result in rendered for needed in result.used}
         if len(used) > limits.MAX_INPUTS:
             raise SetupError(
-                f"templates read {len(used)} variables, services and files; {limits.MAX_INPUTS} is the most"
+                f"templates read {len(used)} variables, services and files; the limit is {limits.MAX_INPUTS}"
             )
         self._followed.follow(sorted(used))
         return rendered
@@ -384,10 +384,10 @@ class TaskTemplates:
         """Say which files stay as they are although their inputs changed."""
         for one, result in results:
             if result.error:
-                self._tell(f"Template {one.name!r} stays as it is: {result.error}")
+                self._tell(f"Template {one.name!r} was not updated: {result.error}")
             elif result.missing:
                 self._tell(
-                    f"Template {one.name!r} stays as it is without {self._named(result.missing)}"
+                    f"Template {one.name!r} was not updated: missing {self._named(result.missing)}"
                 )
 
     def _named(self, missing: Sequence[Input]) -> str:
@@ -412,8 +412,9 @@ def _check_deployed(one: Definition, result: Rendered) -> None:
     for needed in result.used:
         if needed.kind not in ("variable", "variables"):
             raise SetupError(
-                f'template {one.name!r} with change_mode "deploy" reads {needed}: it may read variables only, as services '
-                "and files change with each deployment. Read them in a template with another change_mode"
+                f'template {one.name!r} with change_mode "deploy" reads {needed}, but can only read '
+                "variables, because services and files change with every deployment. Read them in a "
+                "template with a different change_mode"
             )
 
 
@@ -425,7 +426,9 @@ def _variables(one: Definition, output: bytes) -> dict[str, str]:
     try:
         return parse(output.decode())
     except UnicodeDecodeError as cause:
-        raise SetupError(f"template {one.name!r}: the variables are not UTF-8") from cause
+        raise SetupError(
+            f"template {one.name!r}: the environment variables are not valid UTF-8"
+        ) from cause
     except EnvironmentFileError as cause:
         raise SetupError(f"template {one.name!r}: {cause}") from cause
 

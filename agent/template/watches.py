@@ -110,7 +110,9 @@ class Watches:
                 found = await read(watch.wanted, index)
             except Exception as cause:
                 if not isinstance(cause, NomadError):
-                    log.exception("a template input broke", input=str(watch.wanted))
+                    log.exception(
+                        "unexpected error reading template input", input=str(watch.wanted)
+                    )
                 self._failed(watch, cause)
                 if watch.users.pop(user, None) is not None:
                     # Another user may have rights that this one has lost.
@@ -131,7 +133,7 @@ class Watches:
     def _failed(self, watch: _Watch, cause: Exception) -> None:
         message = cause.message if isinstance(cause, NomadError) else "internal error"
         if watch.fault != message:
-            log.info("template input not read", input=str(watch.wanted), error=message)
+            log.info("failed to read template input", input=str(watch.wanted), error=message)
             watch.fault, watch.away = message, not isinstance(cause, _REFUSALS)
             self._tell(watch)
 

@@ -11,7 +11,7 @@ from nomadpy.agent.template.rendering import render
 from nomadpy.jobspec.template import limits
 from nomadpy.workers.serving import serve
 
-TOO_MUCH_MEMORY = f"it needs more than {limits.MAX_MEMORY >> 20} MiB of memory"
+TOO_MUCH_MEMORY = f"rendering exceeded the memory limit of {limits.MAX_MEMORY >> 20} MiB"
 
 if __name__ == "__main__":
     serve(

@@ -73,7 +73,7 @@ async def test_without_servers_what_is_known_is_good_for_a_while_and_nothing_els
     tokens = check(servers)
     assert await reads(tokens, "reader")
     servers.down = True
-    with pytest.raises(PermissionDeniedError, match="no server can be asked"):
+    with pytest.raises(PermissionDeniedError, match="no server is reachable"):
         await reads(tokens, "other")
     await asyncio.sleep(TTL_S - 1)
     assert await reads(tokens, "reader")

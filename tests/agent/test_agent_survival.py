@@ -180,7 +180,7 @@ def test_when_local_state_is_damaged_a_task_is_ended_and_started_anew_and_never_
     again = pid_in(tmp_path / "pid")
     assert again != pid
     assert not is_alive(pid)
-    assert "tasks of an unknown allocation ended" in (tmp_path / "agent.log").read_text()
+    assert "stopped tasks of an unknown allocation" in (tmp_path / "agent.log").read_text()
     second.kill()
     third = AgentProcess(tmp_path, jobs, stop=True)
     third.until(lambda s: s.get("web/web") == "complete")

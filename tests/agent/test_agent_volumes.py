@@ -71,7 +71,7 @@ async def test_a_directory_that_vanished_fails_the_task_with_an_event_that_names
     async with world.running(host_volumes=static):
         await world.servers.until(lambda: world.servers.status(alloc.id) == "failed")
     lines = said(world.servers.reported[alloc.id])
-    assert any(f"volume 'data': {tmp_path}/none is not there" in line for line in lines)
+    assert any(f"volume 'data': {tmp_path}/none does not exist" in line for line in lines)
 
 
 @pytest.mark.real_time

@@ -312,7 +312,7 @@ async def test_a_token_outside_of_the_tasks_directory_fails_the_task() -> None:
     async with world.running():
         world.servers.want(alloc)
         await world.servers.until(lambda: world.servers.status(alloc.id) == "failed")
-    assert "outside of the task's directory" in str(world.servers.reported[alloc.id])
+    assert "outside the task directory" in str(world.servers.reported[alloc.id])
 
 
 @pytest.mark.real_time

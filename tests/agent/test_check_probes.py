@@ -119,7 +119,7 @@ async def test_tcp_checks_connect_and_failures_say_why(web: int) -> None:
             assert "connection refused" in refused.output
         silent.listen()
         late = await probe(spec(port, timeout=SECOND // 5))
-        assert late.output == "nomad: no answer within 0.2s"
+        assert late.output == "nomad: timed out after 0.2s"
 
 
 @pytest.mark.real_time
@@ -159,13 +159,13 @@ async def test_scripts_pass_by_their_exit_code() -> None:
     check = spec(type="script", command="/bin/check", args=["-v"])
     for code, status in ((0, "success"), (1, "warning"), (2, "failure")):
         assert await probe(check, exits(code)) == Outcome(status=status, output="/bin/check -v")  # type: ignore[arg-type]
-    assert (await probe(check)).output == 'nomad: task "t" does not run'
+    assert (await probe(check)).output == 'nomad: task "t" is not running'
 
     async def hangs(*_: Any) -> AsyncIterator[ExecOutput]:
         await asyncio.sleep(60)
         yield ExecOutput(channel="exit")
 
-    assert "no answer within 1s" in (await probe(check, hangs)).output
+    assert "timed out after 1s" in (await probe(check, hangs)).output
 
 
 def test_a_path_cannot_change_the_host() -> None:
@@ -205,10 +205,13 @@ def test_a_service_is_reached_as_its_address_mode_says(
 
 
 def test_what_an_allocation_does_not_have_is_named() -> None:
-    for mode, text in (("driver", "the task has no network"), ("alloc", "the group has no")):
+    for mode, text in (
+        ("driver", "requires the task to have its own network"),
+        ("alloc", "requires the group to have its own network"),
+    ):
         with pytest.raises(AddressError, match=text):
             address_of(ON_HOST, mode=mode)
-    with pytest.raises(AddressError, match='port "htp" is neither a label'):
+    with pytest.raises(AddressError, match='port "htp" is neither a port label'):
         address_of(ON_HOST, port="htp")
 
 
@@ -288,8 +291,8 @@ async def test_a_space_in_the_path_of_a_check_is_escaped(web: int) -> None:
     [
         ("200", "ok", "grpc ok"),
         ("200", "error", "grpc status 14 Zürich is 100% full"),
-        ("200", "no trailers", "the answer has no grpc status (HTTP status 200)"),
-        ("404", "no trailers", "the answer has no grpc status (HTTP status 404)"),
+        ("200", "no trailers", "the response has no grpc status (HTTP status 200)"),
+        ("404", "no trailers", "the response has no grpc status (HTTP status 404)"),
         ("200", "reset", "the server reset the call with HTTP/2 error 2"),
     ],
 )

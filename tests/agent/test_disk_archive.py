@@ -94,7 +94,7 @@ def test_what_was_there_before_is_replaced_only_by_a_whole_disk(tmp_path: Path) 
     new = tmp_path / "new"
     (new / "alloc/data").mkdir(parents=True)
     (new / "alloc/data/mine").write_text("mine")
-    with pytest.raises(ArchiveError, match="too early"):
+    with pytest.raises(ArchiveError, match="is truncated"):
         unpacked(chunks[:-1], new)
     assert (new / "alloc/data/mine").read_text() == "mine"
     assert os.listdir(new) == ["alloc"]

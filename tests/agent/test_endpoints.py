@@ -207,7 +207,7 @@ async def test_an_exec_session_speaks_the_messages_of_the_wire() -> None:
         for task_, status in (("nope", 404), ("", 400)):
             bad = calls.ExecStart(alloc_id=ALLOC.id, task=task_, command=[] if not task_ else ["x"])
             assert (await node.refused(client.ALLOC_EXEC, bad))[0] == status
-        with pytest.raises(NomadError, match="not understood"):
+        with pytest.raises(NomadError, match="invalid exec message"):
             await node.stream(client.ALLOC_EXEC, start, b"garbage", finish=False)
 
 

@@ -287,11 +287,11 @@ async def test_it_waits_until_the_one_before_has_ended_on_its_node(tmp_path: Pat
     [
         ("cut", "connection reset"),
         ("unreachable", "no path to the node"),
-        ("lost", "its node does not answer"),
+        ("lost", "its node is not responding"),
         ("collected", "Unknown allocation"),
         ("forgotten", "alloc not found"),
         ("large", "more than 0 bytes"),
-        ("running", "has not ended"),
+        ("running", "is not terminal"),
     ],
 )
 async def test_without_the_data_the_task_starts_and_an_event_says_why(
@@ -318,8 +318,8 @@ async def test_without_the_data_the_task_starts_and_an_event_says_why(
         reported = await two.follow(NOTHING, disk)
         if trouble == "running":
             await old.sync.remove(first_id)
-    assert any("not taken over" in line and complaint in line for line in lines(reported)), lines(
-        reported
+    assert any("Failed to migrate" in line and complaint in line for line in lines(reported)), (
+        lines(reported)
     )
     root = Path(two.new.directories.root(reported.id))
     assert not (root / ".migrating").exists()

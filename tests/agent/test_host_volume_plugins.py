@@ -211,15 +211,15 @@ async def test_a_plugin_does_not_get_the_agents_secrets(
     [
         ("echo no disk left >&2; exit 3", "code 3: no disk left"),
         ("""echo '{"error": "quota is used up"}'; echo noise >&2; exit 1""", "quota is used up"),
-        ("echo this is no json", "cannot be read"),
-        ("printf '\\377\\376'", "cannot be read"),
-        ("""echo '{"bytes": 5}'""", "cannot be read"),
-        ("""echo '{"path": "relative", "bytes": 5}'""", "no directory"),
-        ("""echo '{"path": "/does/not/exist", "bytes": 5}'""", "no directory"),
+        ("echo this is no json", "returned invalid output"),
+        ("printf '\\377\\376'", "returned invalid output"),
+        ("""echo '{"bytes": 5}'""", "returned invalid output"),
+        ("""echo '{"path": "relative", "bytes": 5}'""", "not a directory"),
+        ("""echo '{"path": "/does/not/exist", "bytes": 5}'""", "not a directory"),
         ("""echo '{"path": "/", "bytes": -1}'""", "-1 bytes"),
         ("exec cat /dev/zero", "wrote more than"),
         ("exec cat /dev/zero >&2", "wrote more than"),
-        ("true", "cannot be read"),
+        ("true", "returned invalid output"),
     ],
 )
 async def test_a_plugin_that_does_not_work_is_an_error_with_its_words(
@@ -235,7 +235,7 @@ async def test_a_plugin_that_hangs_is_killed_with_all_its_children(
     monkeypatch.setattr(host_volume_plugins, "WORK_TIMEOUT_S", 0.5)
     plugin = external(tmp_path, f"sleep 600 & echo $! > {tmp_path}/child; wait")
     began = time.monotonic()
-    with pytest.raises(VolumePluginError, match=r"not done within 0\.5 seconds"):
+    with pytest.raises(VolumePluginError, match=r"timed out after 0\.5 seconds"):
         await plugin.create(volume(), "n", anew=True)
     assert time.monotonic() - began < 20
     child = int((tmp_path / "child").read_text())

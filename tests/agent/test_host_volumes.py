@@ -136,7 +136,7 @@ async def test_two_volumes_of_one_name_are_refused(tmp_path: Path) -> None:
             await volumes.register(None, register(str(tmp_path), TWO))
         with pytest.raises(VolumeNameTakenError, match="configuration"):
             await volumes.create(None, create(TWO, "fixed"))
-        with pytest.raises(InvalidRequestError, match="has the name"):
+        with pytest.raises(InvalidRequestError, match="is already named"):
             await volumes.create(None, create(ONE, "other"))
         assert sorted(os.listdir(tmp_path / "volumes")) == [ONE]
 

@@ -269,7 +269,7 @@ async def test_what_cannot_be_opened_or_is_newer_stays_as_it_is(tmp_path: Path) 
         database.execute("PRAGMA user_version = 3")
     database.close()
     before = newer.read_bytes()
-    with pytest.raises(OSError, match="written by a newer version of the agent"):
+    with pytest.raises(OSError, match="written by a newer version of nomadpy"):
         SQLiteState(newer)
     assert newer.read_bytes() == before
 
@@ -302,14 +302,14 @@ async def filled(path: Path) -> None:
 @pytest.mark.parametrize(
     ("statement", "said"),
     [
-        ("UPDATE allocs SET alloc = flipped(alloc)", "the checksum of alloc"),
-        ("UPDATE allocs SET since_ns = since_ns + 1", "the checksum of alloc"),
-        ("UPDATE allocs SET health = flipped(health)", "the checksum of health"),
-        ("UPDATE tasks SET record = flipped(record)", "the checksum of task"),
-        ("UPDATE tasks SET task = 'tusk' WHERE task = 'task'", "the checksum of task"),
+        ("UPDATE allocs SET alloc = flipped(alloc)", "checksum mismatch for alloc"),
+        ("UPDATE allocs SET since_ns = since_ns + 1", "checksum mismatch for alloc"),
+        ("UPDATE allocs SET health = flipped(health)", "checksum mismatch for health"),
+        ("UPDATE tasks SET record = flipped(record)", "checksum mismatch for task"),
+        ("UPDATE tasks SET task = 'tusk' WHERE task = 'task'", "checksum mismatch for task"),
         (
             "UPDATE facts SET value = flipped(value) WHERE name = 'meta'",
-            "the checksum of fact meta",
+            "checksum mismatch for fact meta",
         ),
     ],
 )

@@ -112,7 +112,7 @@ async def test_without_any_server_the_last_error_tells() -> None:
     it, _ = caller({"a": UnreachableError("a down"), "b": UnreachableError("b down")}, known)
     with pytest.raises(UnreachableError):
         await it.call(status.LEADER, Empty())
-    with pytest.raises(UnreachableError, match="no servers are known"):
+    with pytest.raises(UnreachableError, match="no known servers"):
         await caller({}, servers())[0].call(status.LEADER, Empty())
 
 

@@ -60,5 +60,5 @@ def test_a_task_without_its_file_fails_and_says_why(cluster: RealCluster, web: W
     (alloc,) = cluster.wait_allocs("misses", "failed", 1)
     events = cluster.alloc(alloc["ID"])["TaskStates"]["main"]["Events"]
     said = "\n".join(event["DisplayMessage"] for event in events)
-    assert f"{web.base}/missing: the server answered 404" in said
+    assert f"{web.base}/missing: the server returned 404" in said
     assert "secret" not in said

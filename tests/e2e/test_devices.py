@@ -222,7 +222,7 @@ def test_a_plugin_that_is_killed_leaves_sick_devices_and_running_tasks_and_comes
         what="a sick device",
     )
     assert sick["HealthDescription"] in (
-        "device plugin folder does not answer",
+        "device plugin folder is not responding",
         "device plugin folder is not running",
     )
     until(
@@ -269,7 +269,7 @@ def test_a_device_that_goes_before_the_start_fails_it_with_the_plugins_words(
 
     def refused() -> bool:
         events = cluster.alloc(alloc["ID"])["TaskStates"]["main"]["Events"]
-        return any(e["DisplayMessage"].startswith("devices cannot be reserved: ") for e in events)
+        return any(e["DisplayMessage"].startswith("failed to reserve devices: ") for e in events)
 
     until(refused, seconds=WAIT_S, what="a refusal")
     (folder / device).write_text("x" * 10)

@@ -284,7 +284,7 @@ def test_a_full_disk_of_the_allocation_ends_it_with_the_limit(
     # When others free as much of the disk meanwhile, only the count of each minute finds it.
     (alloc,) = cluster.wait_allocs(name, "failed", 1, seconds=100)
     said = events(cluster, alloc)
-    assert "MiB of disk, its group has 40 MiB" in said
+    assert "MiB of disk, but its limit is 40 MiB" in said
     assert "`ephemeral_disk`" in said
 
 

@@ -131,7 +131,7 @@ def test_a_change_script_runs_in_the_task(cluster: RealCluster) -> None:
 def test_a_missing_variable_holds_the_start_and_an_event_names_it(cluster: RealCluster) -> None:
     cluster.any_api.put("/v1/jobs", {"Job": templated("waits", template(item("waits")))})
     (alloc,) = cluster.wait_allocs("waits", "pending", 1)
-    waits = "Templates wait for nomadVar nomad/jobs/waits@default"
+    waits = "Templates are waiting for nomadVar nomad/jobs/waits@default"
     wait(lambda: waits in events(cluster, alloc), "the event")
     put(cluster, "waits", value="there")
     cluster.wait_log(alloc, "there")

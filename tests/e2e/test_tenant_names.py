@@ -104,7 +104,7 @@ def test_a_task_starts_with_cluster_dns_after_a_reboot(cluster):
     agent.start()
     until(lambda: cluster.logs(alloc).count("start:") == 2, seconds=60, what="a second start")
     assert cluster.logs(alloc) == first * 2
-    assert "not answered yet" not in agent.log_text()
+    assert "DNS is not ready yet" not in agent.log_text()
 
 
 def is_running(pid):

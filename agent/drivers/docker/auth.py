@@ -48,8 +48,8 @@ async def _in_time(image: str, auth: TaskAuth | None, policy: AuthPolicy) -> str
             return await asyncio.to_thread(registry_header, image, auth, policy)
     except TimeoutError as error:
         raise DriverError(
-            f"failed to find docker auth for {image!r}: the credential helper did not answer "
-            f"within {HELPER_TIMEOUT_S:g} seconds; run it by hand on the node",
+            f"failed to find docker auth for {image!r}: the credential helper timed out after "
+            f"{HELPER_TIMEOUT_S:g} seconds; try running it manually on the node",
             recoverable=True,
         ) from error
 
@@ -61,12 +61,12 @@ async def _from_variable(auth: TaskAuth, preparing: Preparing) -> TaskAuth:
         items = await preparing.variable(path)
     except NomadError as error:
         raise DriverError(
-            f"no credentials for the registry from variable {path!r}: {error.message}",
+            f"cannot read registry credentials from variable {path!r}: {error.message}",
             recoverable=True,
         ) from error
     if not items.get("password"):
         raise DriverError(
-            f"variable {path!r} has no credentials for the registry: it needs the items username and password",
+            f"variable {path!r} has no registry credentials: add the items username and password",
             recoverable=True,
         )
     return TaskAuth(
@@ -109,8 +109,8 @@ def registry_header(image: str, task_auth: TaskAuth | None, policy: AuthPolicy) 
     except (KeyError, TypeError, AttributeError) as error:
         # The library does not check the form of the JSON that it reads.
         raise DriverError(
-            f"failed to find docker auth for {image!r}: the config file or the answer of the credential helper "
-            "is not of the form that Docker writes"
+            f"failed to find docker auth for {image!r}: the config file or the credential helper's "
+            "output is not in Docker's format"
         ) from error
     return _encode(found) if found else ""
 
@@ -121,7 +121,7 @@ def _config_file(path: str) -> Any:
         return json.loads(read_text(Path(path).read_bytes()))
     except (OSError, ValueError) as error:
         # The library says nothing: it takes the user's own file or no credentials.
-        log.warning("docker auth config is unreadable", path=path, error=str(error))
+        log.warning("failed to read docker auth config", path=path, error=str(error))
         return None
 
 

@@ -88,18 +88,20 @@ def config_faults(config: dict[str, Any]) -> list[str]:
         except ValueError as error:
             found.append(str(error))
     if parsed.isolation:
-        found.append("isolation is for Windows nodes; use runtime for another kind of isolation")
+        found.append(
+            "isolation is only supported on Windows; use runtime to select a different kind of isolation"
+        )
     if parsed.oom_score_adj is not None and not 0 <= parsed.oom_score_adj <= 1000:
-        found.append(f"oom_score_adj {parsed.oom_score_adj} is not within 0 and 1000")
+        found.append(f"oom_score_adj must be between 0 and 1000, not {parsed.oom_score_adj}")
     if parsed.auth is not None and parsed.auth.variable and parsed.auth.password:
         found.append("auth: only one of password and variable may be set")
     for mount in (*parsed.mount, *parsed.mounts):
         if mount.type not in ("bind", "volume", "tmpfs"):
-            found.append(f"mount type {mount.type!r} is unknown; use bind, volume or tmpfs")
+            found.append(f"unknown mount type {mount.type!r}; use bind, volume or tmpfs")
         if mount.type == "tmpfs" and mount.source:
-            found.append(f"mount {mount.target}: tmpfs has no source")
+            found.append(f"mount {mount.target}: a tmpfs mount cannot have a source")
         if mount.type == "bind" and not mount.source:
-            found.append(f"mount {mount.target}: a bind needs a source")
+            found.append(f"mount {mount.target}: a bind mount requires a source")
     for volume in parsed.volumes:
         if not 2 <= len(volume.split(":")) <= 3:
             found.append(f"volume {volume!r} must be HOST:CONTAINER or HOST:CONTAINER:MODE")
@@ -132,13 +134,13 @@ def container_spec(
     joins = joins_network(config, task)
     if joins and config.port_map:
         raise ConfigRefusedError(
-            "port_map has no meaning in the group's network: set `to` in the port block of the group"
+            "port_map cannot be used with a group network: set `to` in the group's port block instead"
         )
     endpoint = _endpoint(config)
     if joins and endpoint:
         raise ConfigRefusedError(
-            "network_aliases, ipv4_address and ipv6_address have no meaning in the group's network:"
-            " set network_mode to the Docker network that has them"
+            "network_aliases, ipv4_address and ipv6_address cannot be used with a group network: set "
+            "network_mode to the Docker network they apply to"
         )
     network = f"container:{network_of}" if joins else config.network_mode or "bridge"
     publishes = network not in ("host", "none") and not network.startswith("container:")
@@ -316,10 +318,14 @@ def _limits(
         result["CpusetCpus"] = ",".join(str(core) for core in cpu.reserved_cores)
     if config.cpu_hard_limit:
         if core_mhz <= 0:
-            raise ConfigRefusedError("cpu_hard_limit needs the speed of a core, which is unknown")
+            raise ConfigRefusedError(
+                "cpu_hard_limit requires the CPU frequency, which is unknown on this node"
+            )
         period = config.cpu_cfs_period or 100_000
         if not 1000 <= period <= 1_000_000:
-            raise ConfigRefusedError(f"cpu_cfs_period {period} is not within 1000 and 1000000")
+            raise ConfigRefusedError(
+                f"cpu_cfs_period must be between 1000 and 1000000, not {period}"
+            )
         result["CpuPeriod"] = period
         result["CpuQuota"] = max(1000, int(period * cpu.cpu_shares / core_mhz))
     return result
@@ -383,10 +389,10 @@ def _binds(
     binds = []
     for source, target in standard:
         if ":" in source:
-            raise ConfigRefusedError(f"a colon in {source!r} cannot be mounted")
+            raise ConfigRefusedError(f"cannot mount {source!r}: the path contains a colon")
         # A container that mounts a folder above can put a link there, which Docker would follow.
         if resolve(source) != posixpath.join(resolve(root), posixpath.relpath(source, root)):
-            raise ConfigRefusedError(f"{source} was replaced by a link; start a new allocation")
+            raise ConfigRefusedError(f"{source} was replaced by a symlink; start a new allocation")
         binds.append(f"{source}:{target}" + (f":{label}" if label else ""))
     for volume in config.volumes:
         source, target, *mode = volume.split(":")
@@ -396,7 +402,7 @@ def _binds(
         else:
             source = _host_path(source, task, policy, resolve)
             if ":" in source:
-                raise ConfigRefusedError(f"a colon in {source!r} cannot be mounted")
+                raise ConfigRefusedError(f"cannot mount {source!r}: the path contains a colon")
         options = [option for part in mode for option in part.split(",")]
         if label and not {"z", "Z"} & set(options):
             options.append(label)
@@ -413,7 +419,7 @@ def _labelled_bind(volume: TaskVolume, task: TaskConfig, label: str) -> str:
     target = _volume_target(volume, task)
     for path in (volume.path, target):
         if ":" in path:
-            raise ConfigRefusedError(f"a colon in {path!r} cannot be mounted")
+            raise ConfigRefusedError(f"cannot mount {path!r}: the path contains a colon")
     options = [
         "ro" if volume.read_only else "rw",
         _PROPAGATION[volume.propagation],
@@ -518,8 +524,8 @@ def _host_path(
         )
     if first in (".", *AGENT_FOLDERS):
         raise ConfigRefusedError(
-            f"volumes are not enabled; cannot mount {source!r}, which holds files of the agent."
-            " Mount ../alloc or the folder of a task instead"
+            f"volumes are not enabled; cannot mount {source!r}, which contains the agent's files. "
+            "Mount ../alloc or a task directory instead"
         )
     return real
 

@@ -61,7 +61,7 @@ class Connection:
     async def write(self, data: bytes) -> None:
         """Send bytes; waits while the daemon reads slower."""
         if self._input_ended:
-            raise BrokenPipeError("the input has ended")
+            raise BrokenPipeError("stdin is closed")
         if self._tls is None:
             self._writer.write(data)
         else:

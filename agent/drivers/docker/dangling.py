@@ -59,7 +59,7 @@ class DanglingContainers:
             try:
                 await self.collect()
             except DriverError as error:
-                log.info("containers not looked through", reason=error.message)
+                log.info("failed to scan for dangling containers", reason=error.message)
 
     async def collect(self) -> None:
         """Remove those that are there now. Raises DriverError."""
@@ -73,7 +73,7 @@ class DanglingContainers:
         for container in found:
             name = container["Names"][0].lstrip("/")
             log.warning(
-                "container of an allocation that is not here",
+                "found dangling container",
                 container=name,
                 removed=not self._policy.dry_run,
             )

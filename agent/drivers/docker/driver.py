@@ -294,16 +294,18 @@ class DockerDriver:
         except EngineUnreachableError as error:
             if not container:
                 raise
-            log.warning("docker does not answer yet", task=handle.task_id, reason=error.message)
+            log.warning("docker is not responding yet", task=handle.task_id, reason=error.message)
             unknown = {"Health": {"Status": "unknown"}}
             facts = {"Id": container, "Config": {"Labels": None}, "State": unknown}
         except EngineError as error:
             if error.answer_status != 404:
                 raise
             await docker_join.close_network(self._engine, task)
-            raise TaskNotFoundError(f"no container of task {handle.task_id}") from error
+            raise TaskNotFoundError(f"no container found for task {handle.task_id}") from error
         if not container and not docker_config.is_ours(facts["Config"]["Labels"], task):
-            raise TaskNotFoundError(f"the container named like task {handle.task_id} is not ours")
+            raise TaskNotFoundError(
+                f"the container named for task {handle.task_id} was not created by this client"
+            )
         image = str(facts.get("Image", ""))
         self._images.hold(image)
         self._adopt(
@@ -342,7 +344,7 @@ class DockerDriver:
         task = self._find(task_id)
         task.signalled = task.signalled or is_stop_signal(signal)
         if not await self._kill(task, signal):
-            raise DriverError(f"task {task_id} has ended")
+            raise DriverError(f"task {task_id} has exited")
 
     async def destroy(self, task_id: str) -> None:
         """Remove the container and our notes of its log."""
@@ -388,7 +390,7 @@ class DockerDriver:
             try:
                 found = health_of(await self._engine.inspect(task.container))
             except DriverError as error:
-                log.debug("health of a container is unknown", task=task_id, reason=error.message)
+                log.debug("failed to read container health", task=task_id, reason=error.message)
                 continue
             before, task.health = task.health.status, found
             if found is None or found.status in (before, "starting"):
@@ -404,7 +406,7 @@ class DockerDriver:
         """Run a program inside the container."""
         task = self._find(task_id)
         if not command:
-            raise DriverError("a command to execute is needed")
+            raise DriverError("a command is required")
 
         async def produce(put: Put) -> None:
             await run_command(self._engine, task.container, command, inputs, put, tty=tty)
@@ -491,9 +493,9 @@ class DockerDriver:
                         f"Failed to create container: {error.message}",
                         recoverable=error.recoverable,
                     ) from error
-                log.info("container name is taken", name=name, attempt=attempt)
+                log.info("container name is already in use", name=name, attempt=attempt)
                 await self._free_name(name, task)
-        raise DriverError(f"container name {name} stays taken", recoverable=True)
+        raise DriverError(f"container name {name} is still in use", recoverable=True)
 
     async def _free_name(self, name: str, task: TaskConfig) -> None:
         try:
@@ -503,7 +505,9 @@ class DockerDriver:
                 return
             raise
         if not docker_config.is_ours(facts["Config"]["Labels"], task):
-            raise DriverError(f"container name {name} is used by a container that is not ours")
+            raise DriverError(
+                f"container name {name} is in use by a container that this client did not create"
+            )
         await self._engine.remove(str(facts["Id"]))
 
     async def _remove_quietly(self, container: str) -> None:
@@ -513,7 +517,7 @@ class DockerDriver:
                 await self._engine.remove(container)
         except (DriverError, TimeoutError) as error:
             reason = str(error) or f"timed out after {KILL_GRACE_S:g} s"
-            log.warning("container not removed", container=container[:12], reason=reason)
+            log.warning("failed to remove container", container=container[:12], reason=reason)
 
     async def _stop_signal(self, task: _Task) -> str:
         """What the image's STOPSIGNAL says, else what Docker itself would send."""
@@ -591,11 +595,13 @@ class _Alone:
 
     def tell(self, message: str) -> None:
         """See Preparing."""
-        log.info("image is fetched again", reason=message)
+        log.info("pulling image again", reason=message)
 
     async def variable(self, path: str) -> dict[str, str]:
         """See Preparing."""
-        raise DriverError(f"variable {path!r} is read before a start only", recoverable=True)
+        raise DriverError(
+            f"variable {path!r} can only be read before the task starts", recoverable=True
+        )
 
 
 async def _guarded(follower: LogFollower, task_id: str) -> None:
@@ -603,7 +609,7 @@ async def _guarded(follower: LogFollower, task_id: str) -> None:
         await follower.run()
     except Exception:
         # A log that breaks must not take the container with it.
-        log.exception("log of a container is not followed any more", task=task_id)
+        log.exception("stopped following container logs", task=task_id)
 
 
 async def _cancel(task: asyncio.Task[None] | None) -> None:

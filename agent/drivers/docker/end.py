@@ -32,7 +32,9 @@ INTERRUPTED_WITHIN_S = 60
 _EXIT_KILLED = 137
 # What Docker reports for a container that was running when the host crashed.
 _EXIT_UNKNOWN = 255
-INTERRUPTED = "Docker or one of its users stopped the container, so its work may not be done"
+INTERRUPTED = (
+    "The container was stopped by Docker or a Docker user, so it may not have finished its work"
+)
 
 
 class Ending(Protocol):
@@ -81,8 +83,8 @@ async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
             log.info("waiting for docker", task=task.config.id, reason=error.message)
         except EngineError as error:
             if error.answer_status == 404:
-                return ExitResult(exit_code=1, error="the container was removed by another")
-            log.warning("waiting for a container", task=task.config.id, reason=error.message)
+                return ExitResult(exit_code=1, error="the container was removed externally")
+            log.warning("waiting for container", task=task.config.id, reason=error.message)
         await asyncio.sleep(delay_s)
         delay_s = min(delay_s * 2, RETRY_MOST_S)
 
@@ -126,7 +128,9 @@ async def _was_stopped(engine: DockerEngine, task: Ending, ended_ns: int) -> boo
             task.container, ended_ns - INTERRUPTED_WITHIN_S * 10**9, ended_ns
         )
     except (ValueError, EngineError) as error:
-        log.debug("cannot tell what stopped a container", task=task.config.id, reason=str(error))
+        log.debug(
+            "cannot determine what stopped the container", task=task.config.id, reason=str(error)
+        )
         return False
     return bool(sent & STOP_SIGNALS)
 
@@ -142,8 +146,10 @@ def _exit_result(code: int, state: dict[str, Any], memory_limit: int) -> ExitRes
         # The daemon says so of a child's end too, which the task itself may have survived.
         oom_killed=bool(state.get("OOMKilled")) and code != 0,
         error=str(state.get("Error") or ""),
-        limits_met=f"A process of the container had no memory left within the limit of {size_text(memory_limit)}:"
-        " raise memory or memory_max in the task's resources."
+        limits_met=(
+            f"A process in the container ran out of memory (limit: {size_text(memory_limit)}): raise "
+            "memory or memory_max in the task's resources."
+        )
         if state.get("OOMKilled") and memory_limit
         else "",
     )

@@ -453,7 +453,7 @@ def parse_timestamp(text: str) -> int:
     """
     found = _STAMP.fullmatch(text)
     if found is None:
-        raise ValueError(f"{text!r} is not a time")
+        raise ValueError(f"invalid timestamp {text!r}")
     whole, fraction, zone = found.groups()
     moment = datetime.fromisoformat(whole + zone.replace("Z", "+00:00"))
     return int(moment.timestamp()) * 10**9 + int((fraction or "0").ljust(9, "0")[:9])

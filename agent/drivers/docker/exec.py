@@ -46,7 +46,7 @@ async def run_command(
         try:
             await connection.write(data)
         except OSError:
-            log.debug("input after the end of an exec session", container=container[:12])
+            log.debug("received input after exec session ended", container=container[:12])
 
     async def close() -> None:
         if tty:
@@ -55,13 +55,13 @@ async def run_command(
         try:
             connection.end_input()
         except OSError:
-            log.debug("input closed after the end of an exec session", container=container[:12])
+            log.debug("stdin closed after exec session ended", container=container[:12])
 
     async def resize(height: int, width: int) -> None:
         try:
             await engine.exec_resize(exec_id, height, width)
         except EngineError as error:
-            log.debug("terminal not resized", container=container[:12], reason=error.message)
+            log.debug("failed to resize terminal", container=container[:12], reason=error.message)
 
     broken: OSError | None = None
     try:
@@ -94,4 +94,6 @@ async def _exit_code(engine: DockerEngine, exec_id: str) -> int:
         if not facts.get("Running") and facts.get("ExitCode") is not None:
             return int(facts["ExitCode"])
         await asyncio.sleep(_POLL_S)
-    raise DriverError("Docker closed the session without an exit code: the command may still run")
+    raise DriverError(
+        "Docker closed the session without an exit code: the command may still be running"
+    )

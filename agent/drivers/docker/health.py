@@ -20,14 +20,14 @@ class Health(msgspec.Struct, frozen=True):
         """Why the check has not passed; "" when it has, or may have."""
         if self.status in ("healthy", "unknown"):
             return ""
-        return self.why or "it has not passed yet"
+        return self.why or "not passing yet"
 
     @property
     def sentence(self) -> str:
         """For the task's users."""
         if self.status == "unhealthy":
-            return f"The health check of the image fails: {self.why or 'no reason given'}"
-        return f"The health check of the image {'passes' if self.status == 'healthy' else 'begins'}"
+            return f"Image health check failed: {self.why or 'no reason given'}"
+        return f"Image health check {'passed' if self.status == 'healthy' else 'started'}"
 
 
 def health_of(facts: dict[str, Any]) -> Health | None:

@@ -96,7 +96,9 @@ class Images:
             await self._pull(name, task, config, preparing)
             image = await self.take(name)
         if not image:
-            raise DriverError(f"Failed to pull `{config.image}`: it is not there after the pull")
+            raise DriverError(
+                f"Failed to pull `{config.image}`: the image is still missing after the pull"
+            )
         if self._is_foreign(image, task):
             self.release(image)
             raise DriverError(
@@ -166,7 +168,7 @@ class Images:
             with contextlib.ExitStack() as opened:
                 await self._engine.load(await asyncio.to_thread(opened.enter_context, file))
         except OutsideError as error:
-            raise DriverError(f"load {name!r} leaves the allocation's directory") from error
+            raise DriverError(f"load path {name!r} is outside the allocation directory") from error
         except (OSError, EngineError) as error:
             raise DriverError(f"Failed to load image {name!r}: {error}") from error
 
@@ -177,10 +179,8 @@ class Images:
         try:
             await self._pull(name, task, config, preparing, quiet=True)
         except DriverError as error:
-            log.warning("image not refreshed", image=name, reason=error.message)
-            return (
-                f"{error.message}. The task runs with the image of that name that is on this node"
-            )
+            log.warning("failed to refresh image", image=name, reason=error.message)
+            return f"{error.message}. Using the image already on this node"
         return ""
 
     async def _pull(
@@ -268,7 +268,9 @@ class Images:
             beside.write_bytes(msgspec.json.encode(self._pulled))
             beside.replace(self._path)
         except OSError as error:
-            log.warning("pulled images not written down", path=self._path, error=str(error))
+            log.warning(
+                "failed to save the list of pulled images", path=self._path, error=str(error)
+            )
 
     # -- removing ------------------------------------------------------------------------------
 
@@ -304,7 +306,7 @@ class Images:
                         continue
                     gone = await self._remove(image, pulled.names)
             except DriverError as error:
-                log.info("image not removed", image=pulled.names, reason=error.message)
+                log.info("failed to remove image", image=pulled.names, reason=error.message)
                 gone = False
             if gone:
                 log.info("unused image removed", image=pulled.names)
@@ -353,5 +355,5 @@ def _load_ledger(path: Path | None) -> dict[str, Pulled]:
     except FileNotFoundError:
         return {}
     except (OSError, ValueError) as error:
-        log.warning("list of pulled images is unreadable", path=path, error=str(error))
+        log.warning("failed to read the list of pulled images", path=path, error=str(error))
         return {}

@@ -64,7 +64,8 @@ def program(machine: str) -> bytes:
     """The helper's program, an ELF file for this kind of machine. Raises DriverError for an unknown kind."""
     if machine not in _CODE:
         raise DriverError(
-            f"containers cannot join the group's network on {machine}: known are {', '.join(_CODE)}"
+            f"containers cannot join a group network on {machine}: supported architectures are "
+            f"{', '.join(_CODE)}"
         )
     number, code = _CODE[machine]
     text = bytes.fromhex(code) + _NAMESPACE.encode() + b"\0"
@@ -98,7 +99,7 @@ async def open_network(
         await engine.remove(container)
         if isinstance(error, TimeoutError):
             raise DriverError(
-                f"container {name} did not enter the group's network within {ENTER_TIMEOUT_S:.0f} s",
+                f"container {name} did not join the group network within {ENTER_TIMEOUT_S:.0f} s",
                 recoverable=True,
             ) from error
         raise
@@ -114,7 +115,9 @@ async def close_network(engine: DockerEngine, task: TaskConfig) -> None:
             return
         raise
     if not is_of(facts["Config"]["Labels"], task.alloc_id):
-        raise DriverError(f"container name {helper_name(task)} is used by one that is not ours")
+        raise DriverError(
+            f"container name {helper_name(task)} is in use by a container that this client did not create"
+        )
     await engine.remove(str(facts["Id"]))
 
 
@@ -125,7 +128,7 @@ async def _entered(engine: DockerEngine, container: str, namespace: str) -> None
         state = (await engine.inspect(container))["State"]
         if not state["Running"]:
             reason = state.get("Error") or os.strerror(int(state.get("ExitCode", 0)))
-            raise DriverError(f"a container cannot enter the group's network: {reason}")
+            raise DriverError(f"the container cannot join the group network: {reason}")
         try:
             found = await asyncio.to_thread(os.stat, f"/proc/{state['Pid']}/ns/net")
         except FileNotFoundError:

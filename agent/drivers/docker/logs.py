@@ -193,14 +193,14 @@ class LogFollower:
                     if await self._follow_to_end(streams):
                         return
                 except EngineUnreachableError as error:
-                    log.info("log of a container waits for docker", reason=error.message)
+                    log.info("waiting for docker to resume container logs", reason=error.message)
                 except EngineError as error:
                     if error.answer_status == 404:
                         return
                     if error.answer_status == _NOT_IMPLEMENTED:
-                        log.warning("a container's log cannot be read back", reason=error.message)
+                        log.warning("container logs cannot be read back", reason=error.message)
                         return
-                    log.warning("log of a container cannot be read", reason=error.message)
+                    log.warning("failed to read container logs", reason=error.message)
                 await asyncio.sleep(RETRY_S)
                 for stream in streams.values():
                     stream.rewind()
@@ -242,7 +242,9 @@ class LogFollower:
             if frame.stream == DAEMON_ERROR and frame.data != self._last_error:
                 self._last_error = frame.data
                 reason = frame.data.decode(errors="replace").strip()
-                log.warning("docker cannot read a log", container=self._container, reason=reason)
+                log.warning(
+                    "docker reported a log read error", container=self._container, reason=reason
+                )
         for name, stream in streams.items():
             stream.retry()
             stream.take([frame for frame in frames if frame.stream == name])
@@ -256,7 +258,7 @@ class LogFollower:
         try:
             _save(self._position_path, {n: s.position for n, s in streams.items()})
         except OSError as error:
-            log.warning("log position not saved", path=self._position_path, error=str(error))
+            log.warning("failed to save log position", path=self._position_path, error=str(error))
             return
         self._persisted_at = now
         for stream in streams.values():
@@ -283,9 +285,9 @@ def _load(path: str) -> dict[str, StreamPosition]:
         with open(path, "rb") as file:
             saved = msgspec.json.decode(file.read(), type=dict[str, StreamPosition])
     except FileNotFoundError:
-        log.info("no position of a container's log", path=path)
+        log.info("no saved position for container logs", path=path)
     except (OSError, ValueError) as error:
-        log.warning("position of a container's log is unreadable", path=path, error=str(error))
+        log.warning("failed to read saved log position", path=path, error=str(error))
     # No file is as long as the default says, so nothing is skipped.
     return {name: saved.get(name) or StreamPosition(size=1 << 62) for name in STREAMS}
 

@@ -40,10 +40,10 @@ def _check_host_access(config: DockerTaskConfig, policy: DockerPolicy) -> None:
     if config.privileged and not policy.allow_privileged:
         raise ConfigRefusedError("Docker privileged mode is disabled on this Nomad agent")
     if config.devices and not policy.allow_privileged:
-        raise ConfigRefusedError("devices of the host need allow_privileged in the docker plugin")
+        raise ConfigRefusedError("host devices require allow_privileged in the docker plugin")
     for option in config.security_opt:
         if option.endswith("unconfined") and not policy.allow_privileged:
-            raise ConfigRefusedError(f"security_opt {option!r} needs allow_privileged")
+            raise ConfigRefusedError(f"security_opt {option!r} requires allow_privileged")
     if config.runtime and config.runtime not in policy.allow_runtimes:
         allowed = ", ".join(policy.allow_runtimes)
         raise ConfigRefusedError(f"requested runtime {config.runtime!r} is not allowed: {allowed}")

@@ -61,7 +61,7 @@ class PullProgress:
         """How far it is, such as `120 MiB of 480 MiB, 9.0 MiB/s, about 40s left`."""
         layers = list(self._layers.values())
         if not layers:
-            return "the registry has not said yet what there is to download"
+            return "waiting for the registry to list the layers"
         done = sum(layer.done for layer in layers)
         if all(layer.downloaded for layer in layers):
             return f"{size_text(self.total)} downloaded, {done} of {len(layers)} layers unpacked"

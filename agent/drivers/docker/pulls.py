@@ -68,9 +68,9 @@ class Pulls:
         except TimeoutError as cause:
             progress = f" ({pull.progress_text()})" if pull else ""
             raise DriverError(
-                f"Failed to pull `{name}`: not done within image_pull_timeout of"
-                f" {format_duration(round(limit_s * SECOND))}{progress}."
-                " Set a longer one in the task's config or in the docker plugin",
+                f"Failed to pull `{name}`: exceeded image_pull_timeout of "
+                f"{format_duration(round(limit_s * SECOND))}{progress}. Raise it in the task's config "
+                "or in the docker plugin",
                 recoverable=True,
             ) from cause
 
@@ -154,7 +154,9 @@ class _Pull:
         finally:
             self._listeners.remove(listener)
         if self._task.cancelled():
-            return DriverError(f"Failed to pull `{self.name}`: the agent stops", recoverable=True)
+            return DriverError(
+                f"Failed to pull `{self.name}`: the client is shutting down", recoverable=True
+            )
         error = self._task.exception()
         if error is None:
             listener.end(self.name, self._loop.time())
@@ -186,8 +188,9 @@ class _Pull:
         except TimeoutError as cause:
             idle = format_duration(round(self._idle_s * SECOND))
             raise DriverError(
-                f"Failed to pull `{self.name}`: the download stalled. Nothing came for pull_activity_timeout of {idle}"
-                f" ({self.progress_text()}). Look at the connection to the registry",
+                f"Failed to pull `{self.name}`: the download stalled. No data was received within "
+                f"pull_activity_timeout of {idle} ({self.progress_text()}). Check the connection to "
+                "the registry",
                 recoverable=True,
             ) from cause
         except EngineError as cause:

@@ -40,11 +40,13 @@ def _read(option: str, task: TaskConfig, policy: DockerPolicy) -> str:
         profile = json.loads(text)
         default = profile["defaultAction"]
     except (ValueError, TypeError, KeyError) as error:
-        raise DriverError(f"security_opt: {value[:100]!r} is no seccomp profile") from error
+        raise DriverError(
+            f"security_opt: {value[:100]!r} is not a valid seccomp profile"
+        ) from error
     if default not in _REFUSING and not policy.allow_privileged:
         raise DriverError(
-            f"security_opt: a seccomp profile whose defaultAction is {default!r} allows what it does not name,"
-            " which needs allow_privileged in the docker plugin"
+            f"security_opt: a seccomp profile with defaultAction {default!r} allows unlisted system "
+            "calls, which requires allow_privileged in the docker plugin"
         )
     return f"{_PREFIXES[0]}{json.dumps(profile)}"
 
@@ -60,11 +62,12 @@ def _file(name: str, task: TaskConfig, policy: DockerPolicy) -> str:
             return read_text(data)
     except OutsideError as error:
         raise DriverError(
-            f"security_opt: the seccomp profile {name!r} is outside the allocation, which needs volumes"
-            " enabled in the docker plugin. Bring it with an artifact, or write it in place of its path"
+            f"security_opt: the seccomp profile {name!r} is outside the allocation, which requires "
+            "volumes to be enabled in the docker plugin. Download it with an artifact block, or "
+            "specify it inline"
         ) from error
     except (OSError, ValueError) as error:
         raise DriverError(
             f"security_opt: the seccomp profile {name!r} cannot be read: {error}"
         ) from error
-    raise DriverError(f"security_opt: the seccomp profile {name!r} has more than 1 MiB")
+    raise DriverError(f"security_opt: the seccomp profile {name!r} is larger than 1 MiB")

@@ -81,7 +81,7 @@ class BindSources:
     def _own_source(self, path: str, root: str, *, create: bool) -> str:
         first, _, rest = os.path.relpath(path, root).partition("/")
         if first in AGENT_FOLDERS:
-            raise DriverError(f"cannot mount {path}: it holds the agent's files")
+            raise DriverError(f"cannot mount {path}: it contains the agent's files")
         with opened_exactly(path, create=create):
             pass
         if os.geteuid() != 0:

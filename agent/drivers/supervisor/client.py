@@ -84,7 +84,7 @@ class SupervisorClient:
             return None
         except OSError as error:
             raise DriverError(
-                f"the record of a task cannot be read: {path}: {error.strerror}", recoverable=True
+                f"cannot read the task record {path}: {error.strerror}", recoverable=True
             ) from error
 
     def records(self) -> list[tuple[str, bool]]:
@@ -132,7 +132,7 @@ class SupervisorClient:
                     if _connected(sock, path):
                         return sock
                     await asyncio.sleep(0.01)
-                raise BlockingIOError("its queue is full")
+                raise BlockingIOError("connection backlog is full")
             finally:
                 os.close(folder)
         except BaseException as error:
@@ -166,6 +166,6 @@ async def _receive(sock: socket.socket, count: int) -> bytes:
     while len(data) < count:
         part = await asyncio.get_running_loop().sock_recv(sock, count - len(data))
         if not part:
-            raise ConnectionResetError("it closed the connection")
+            raise ConnectionResetError("connection closed")
         data += part
     return bytes(data)

@@ -44,7 +44,8 @@ class ForkServer:
         told = json.loads(answer or b'{"status": -1, "said": "the fork server ended"}')
         if told["status"] not in (0, ALREADY_RUNS):
             raise DriverError(
-                f"the supervisor ended with {told['status']}: {told['said']}", recoverable=True
+                f"the supervisor exited with status {told['status']}: {told['said']}",
+                recoverable=True,
             )
 
     def close(self) -> None:

@@ -171,7 +171,7 @@ class Supervisor:
             return {"pids": task.members()}
         if operation == "forget":
             if task.exit is None:
-                return {"error": f"task {task.key} still runs"}
+                return {"error": f"task {task.key} is still running"}
             task.forget()
             del self._tasks[task.key]
             return {}
@@ -194,7 +194,7 @@ class Supervisor:
             raise ValueError(f"key {key!r}")
         present = self._tasks.get(key)
         if present is not None and present.exit is None:
-            return {"error": f"task {key} already runs"}
+            return {"error": f"task {key} is already running"}
         task = Task(key, request)
         task.start()
         self._tasks[key] = task
@@ -379,7 +379,7 @@ def main(directory: str, *cgroups: str) -> int:
             with open(f"{cgroup}/cgroup.procs", "w", encoding="ascii") as file:
                 file.write("0")
         except OSError as error:
-            print(f"stay in the agent's control group: {error}", file=sys.stderr)  # noqa: T201
+            print(f"cannot leave the agent's cgroup: {error}", file=sys.stderr)  # noqa: T201
     process.adopt_orphans()
     Supervisor(listener).run()
     process.unlink_if_there(SOCKET)

@@ -137,7 +137,7 @@ class Task:
             pid = 0
         if not pid:
             why = _last_error(f"{self.bundle}/{RUNTIME_LOG}")
-            return why or f"the container's runtime ended with status {status}"
+            return why or f"the container runtime exited with status {status}"
         facts = process.read_stat(pid)
         self.identity = process.Identity(pid, facts.start_ticks if facts else 0)
         self.save()

@@ -98,7 +98,7 @@ def test_checksums_are_read_with_and_without_their_kind(text) -> None:
 
 @pytest.mark.parametrize("text", ["sha256:ab", "crc:" + "ab" * 16, "zz" * 32, "md5:" + "ab" * 32])
 def test_other_checksums_are_refused(text) -> None:
-    with pytest.raises(ArtifactError, match="is not understood"):
+    with pytest.raises(ArtifactError, match="invalid checksum"):
         checksum.parse(text)
 
 
@@ -112,7 +112,7 @@ def test_a_list_of_checksums_is_read_in_all_its_forms() -> None:
         f"{two}\n",
     ):
         assert checksum.from_list(text, "x.zip").digest == two
-    with pytest.raises(ArtifactError, match="does not name"):
+    with pytest.raises(ArtifactError, match="has no entry for"):
         checksum.from_list(f"{one}  other\n", "x.zip")
 
 
@@ -135,7 +135,7 @@ def test_destinations_lie_in_the_directories_of_the_task(text, top, names) -> No
     "text", ["../x", "../../2/web/local", "local/../../x", "../webs/x", "a\0b"]
 )
 def test_destinations_elsewhere_are_refused(text) -> None:
-    with pytest.raises(ArtifactError, match="lies outside"):
+    with pytest.raises(ArtifactError, match="is outside"):
         place.destination(text, PATHS)
 
 

@@ -119,7 +119,7 @@ async def test_a_wrong_checksum_leaves_nothing_and_a_right_one_is_fetched_once(
 ) -> None:
     place.web.files["/x"] = b"content"
     right = hashlib.sha256(b"content").hexdigest()
-    with pytest.raises(ArtifactError, match="the job wants abab") as error:
+    with pytest.raises(ArtifactError, match="expected abab") as error:
         await place.fetch("x?checksum=sha256:" + "ab" * 32)
     assert not error.value.recoverable
     assert os.listdir(place.local) == []
@@ -152,7 +152,7 @@ async def test_errors_name_the_source_without_its_secrets_and_say_whether_to_try
         with pytest.raises(ArtifactError) as error:
             await place.fetch(f"{path}?token=secret")
         assert error.value.recoverable is recoverable
-        assert error.value.message.startswith(f"{place.web.base}/{path}: the server answered")
+        assert error.value.message.startswith(f"{place.web.base}/{path}: the server returned")
         assert "secret" not in error.value.message
 
 
@@ -169,10 +169,10 @@ async def test_redirects_are_followed_without_secrets_to_another_server(place: P
     assert headers["x-who"] == "me"
     assert (place.local / "x").read_bytes() == b"there"
     place.web.moved["/loop"] = "/loop"
-    with pytest.raises(ArtifactError, match="redirects more than"):
+    with pytest.raises(ArtifactError, match=r"stopped after \d+ redirects"):
         await place.fetch("loop")
     place.web.moved["/file"] = "file:///etc/passwd"
-    with pytest.raises(ArtifactError, match="redirects to a file URL"):
+    with pytest.raises(ArtifactError, match="redirects to file URLs are not allowed"):
         await place.fetch("file")
 
 
@@ -183,9 +183,9 @@ async def test_denied_addresses_are_asked_neither_directly_nor_by_name_or_redire
     denied = {"denied": ("127.0.0.0/8", "::1/128")}
     port = place.web.base.rpartition(":")[2]
     for url in (f"{place.web.base}/x", f"http://localhost:{port}/x"):
-        with pytest.raises(ArtifactError, match="operator denies"):
+        with pytest.raises(ArtifactError, match=r"artifacts\.deny includes"):
             await place.fetch(url, denied)
-        with pytest.raises(ArtifactError, match="operator denies"):
+        with pytest.raises(ArtifactError, match=r"artifacts\.deny includes"):
             await place.fetch(f"git::{url}.git", denied)
     assert place.web.asked == []
 
@@ -203,7 +203,7 @@ async def test_links_that_a_task_has_made_lead_nowhere(place: Place) -> None:
     outside = place.root / "outside"
     outside.mkdir()
     (place.local / "out").symlink_to(outside)
-    with pytest.raises(ArtifactError, match="cannot be put in its place"):
+    with pytest.raises(ArtifactError, match="cannot move it to its destination"):
         await place.fetch("x", relative_dest="local/out")
     await place.fetch("x.tar.gz")
     assert os.listdir(outside) == []
@@ -220,7 +220,7 @@ async def test_files_of_the_host_need_the_operators_leave(place: Place) -> None:
         (place.root / "files/x", None),
         (place.root / "files/../1/task", allowed),
     ):
-        with pytest.raises(ArtifactError, match="operator allows no files"):
+        with pytest.raises(ArtifactError, match="does not allow artifacts from that path"):
             await place.fetch(str(path), settings)
 
 
@@ -260,7 +260,7 @@ async def test_a_repository_is_fetched_at_the_commit_that_the_job_names(place: P
     assert "secret" not in error.value.message
     signed = [headers.get("authorization", "") for _, headers in place.web.asked]
     assert signed[-1].startswith("Basic ")
-    with pytest.raises(ArtifactError, match="not a reference"):
+    with pytest.raises(ArtifactError, match="expected a git reference"):
         await place.fetch(f"{url}?ref=--upload-pack=x")
 
 

@@ -130,7 +130,7 @@ def test_the_kind_of_an_archive_is_told_by_its_name_or_by_the_job(name, wanted, 
 
 @pytest.mark.parametrize(("name", "wanted"), [("x.tar.zst", ""), ("x", "rar")])
 def test_kinds_that_are_not_read_are_named(name, wanted) -> None:
-    with pytest.raises(ArtifactError, match=r"tar\.xz|the kinds are"):
+    with pytest.raises(ArtifactError, match=r"tar\.xz|invalid archive ="):
         kind_of(name, wanted)
 
 

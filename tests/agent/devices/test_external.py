@@ -173,7 +173,7 @@ for line in sys.stdin:
         first = host.plugin.pid
         (tmp_path / "hang").touch()
         device = await host.until(is_sick)
-        assert device.health_description == "device plugin outer does not answer"
+        assert device.health_description == "device plugin outer is not responding"
         await host.until(is_healthy)
         assert host.plugin.pid != first
     assert not Path(f"/proc/{first}").exists()
@@ -182,12 +182,12 @@ for line in sys.stdin:
 @pytest.mark.parametrize(
     ("line", "reason"),
     [
-        ("'no json'", "it wrote what is no answer"),
-        ("'[1]'", "it wrote what is no answer"),
-        ("""'{"id": 1, "error": "' + chr(0xDCFF) + '"}'""", "it wrote what is no answer"),
-        ("""'{"result": ' + '[' * 100000 + ']' * 100000 + '}'""", "it is nested too deep"),
-        ("""'{"result": ' + '[' * 900 + ']' * 900 + '}'""", "it is nested too deep"),
-        (f"'x' * {MAX_LINE + 10}", "it wrote a line longer than"),
+        ("'no json'", "invalid response"),
+        ("'[1]'", "invalid response"),
+        ("""'{"id": 1, "error": "' + chr(0xDCFF) + '"}'""", "invalid response"),
+        ("""'{"result": ' + '[' * 100000 + ']' * 100000 + '}'""", "nesting is too deep"),
+        ("""'{"result": ' + '[' * 900 + ']' * 900 + '}'""", "nesting is too deep"),
+        (f"'x' * {MAX_LINE + 10}", "output line exceeds"),
     ],
 )
 async def test_a_program_that_says_what_it_must_not_is_ended(
@@ -205,8 +205,8 @@ async def test_a_program_that_says_what_it_must_not_is_ended(
 @pytest.mark.parametrize(
     ("body", "reason"),
     [
-        ("sys.exit(3)", "it ended with exit code 3"),
-        ("", "it ended with exit code 0"),
+        ("sys.exit(3)", "exited with code 3"),
+        ("", "exited with code 0"),
     ],
 )
 async def test_the_log_says_why_a_program_ended(
@@ -223,13 +223,13 @@ async def test_a_program_that_is_not_there_or_does_not_like_its_settings_gives_n
     nowhere = ExternalPlugin(
         settings(SAMPLE, command="/nonexistent/program"), LoopClock(), SeededEntropy(1)
     )
-    assert await nowhere._live(lambda: None) == "it cannot be started: No such file or directory"
+    assert await nowhere._live(lambda: None) == "failed to start: No such file or directory"
     refused = ExternalPlugin(
         settings(SAMPLE, config={"folder": f"{tmp_path}/none"}), LoopClock(), SeededEntropy(1)
     )
     async with asyncio.timeout(30):
         reason = await refused._live(lambda: None)
-    assert reason == f"it could not be configured: {tmp_path}/none is no folder"
+    assert reason == f"configuration failed: {tmp_path}/none is no folder"
 
 
 async def test_an_answer_of_the_wrong_shape_is_an_error_and_no_end(
@@ -244,7 +244,7 @@ for line in sys.stdin:
     async with asyncio.TaskGroup() as group, asyncio.timeout(30):
         task = group.create_task(plugin.run(started.set))
         await started.wait()
-        with pytest.raises(DeviceError, match="answered fingerprint with what it must not"):
+        with pytest.raises(DeviceError, match="returned an invalid response to fingerprint"):
             await plugin.fingerprint()
         assert plugin.pid
         task.cancel()

@@ -174,7 +174,7 @@ async def test_gpus_are_sick_while_nvidia_smi_fails_and_keep_their_ids(host: Hos
     (after,) = await plugin.fingerprint()
     (device,) = after.instances or []
     assert (device.id, device.healthy) == ("GPU-1", False)
-    assert device.health_description == "nvidia-smi ended with exit code 15"
+    assert device.health_description == "nvidia-smi exited with code 15"
     assert after.attributes == before.attributes
     with pytest.raises(DeviceError):
         await plugin.stats()
@@ -206,7 +206,7 @@ async def test_gpus_of_one_model_are_one_group_and_ignored_ones_are_in_none(host
     assert [one.id for one in group.instances or []] == ["GPU-1", "GPU-3"]
     (measured,) = await plugin.stats()
     assert sorted(measured.instance_stats or {}) == ["GPU-1", "GPU-3"]
-    with pytest.raises(DeviceError, match="no NVIDIA GPU 'GPU-2'"):
+    with pytest.raises(DeviceError, match="NVIDIA GPU 'GPU-2' not found"):
         await plugin.reserve([given("GPU-2")])
 
 

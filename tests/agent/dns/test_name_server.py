@@ -174,7 +174,7 @@ async def test_a_port_that_is_taken_is_said_and_tried_again(world: World) -> Non
         (fault,) = status.name_faults
         assert (fault.listener.protocol, fault.reason) == (
             "udp",
-            "another process of the node uses this port",
+            "another process on the node is using this port",
         )
     async with asyncio.timeout(WITHIN_S):
         while (await world.client.ask(Request(op="status"))).name_faults:

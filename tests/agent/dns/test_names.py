@@ -245,11 +245,11 @@ def test_an_operator_says_where_names_are_answered() -> None:
     ("options", "fault"),
     [
         ({"dns.enabled": "no"}, 'write "true" or "false"'),
-        ({"dns.addresses": "localhost"}, "'localhost', and no ADDRESS"),
-        ({"dns.addresses": "127.0.0.1:0"}, "not between 1 and 65535"),
-        ({"dns.addresses": "0.0.0.0"}, "name the addresses of the node"),
-        ({"dns.addresses": "127.0.0.1:4646"}, "port 4646, which the agent uses"),
-        ({"dns.forward": "no"}, "'no', and no ADDRESS"),
+        ({"dns.addresses": "localhost"}, "'localhost': expected ADDRESS"),
+        ({"dns.addresses": "127.0.0.1:0"}, "must be between 1 and 65535"),
+        ({"dns.addresses": "0.0.0.0"}, "list specific node addresses"),
+        ({"dns.addresses": "127.0.0.1:4646"}, "port 4646, which the agent already uses"),
+        ({"dns.forward": "no"}, "'no': expected ADDRESS"),
     ],
 )
 def test_settings_without_a_meaning_are_refused(options: dict[str, str], fault: str) -> None:

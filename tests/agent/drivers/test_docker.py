@@ -405,7 +405,7 @@ async def test_a_task_whose_local_directory_is_a_symlink_to_the_host_is_not_star
     task = make_task(tmp_path, "true")
     (tmp_path / "web/local").rmdir()
     (tmp_path / "web/local").symlink_to("/etc")
-    with pytest.raises(DriverError, match="web/local was replaced by a link"):
+    with pytest.raises(DriverError, match="web/local was replaced by a symlink"):
         await driver.start(task)
     await driver.close()
 

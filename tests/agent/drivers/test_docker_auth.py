@@ -60,5 +60,5 @@ async def test_a_helper_that_hangs_fails_the_pull_with_the_reason(tmp_path, monk
     helper.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     monkeypatch.setattr("nomadpy.agent.drivers.docker.auth.HELPER_TIMEOUT_S", 0.1)
-    with pytest.raises(DriverError, match="did not answer within"):
+    with pytest.raises(DriverError, match="timed out after"):
         await find_header("web", DockerTaskConfig(image="web"), AuthPolicy(helper="slow"), None)

@@ -141,9 +141,12 @@ def test_ports_of_the_tasks_own_network_are_published_as_port_map_says() -> None
         ({"runtime": "evil"}, "runtime 'evil' is not allowed"),
         ({"volumes": ["/var/run/docker.sock:/d.sock"]}, "volumes are not enabled"),
         ({"volumes": ["../../other:/x"]}, "volumes are not enabled"),
-        ({"volumes": ["..:/x:ro"]}, "holds files of the agent"),
-        ({"volumes": ["../.nomadpy/web:/x"]}, "holds files of the agent"),
-        ({"mount": {"type": "bind", "source": "../.artifacts", "target": "/x"}}, "of the agent"),
+        ({"volumes": ["..:/x:ro"]}, "contains the agent's files"),
+        ({"volumes": ["../.nomadpy/web:/x"]}, "contains the agent's files"),
+        (
+            {"mount": {"type": "bind", "source": "../.artifacts", "target": "/x"}},
+            "contains the agent's files",
+        ),
         ({"volumes": ["data:/x"], "volume_driver": "nfs"}, "volume driver"),
         ({"mount": {"type": "bind", "source": "/etc", "target": "/x"}}, "volumes are not enabled"),
         ({"mounts": [{"type": "volume", "source": "v", "target": "/x"}]}, "cannot mount volume"),
@@ -342,8 +345,8 @@ def test_every_fault_of_a_config_is_named() -> None:
 @pytest.mark.parametrize(
     ("config", "fault"),
     [
-        ({"isolation": "hyperv"}, "isolation is for Windows nodes"),
-        ({"oom_score_adj": -500}, "oom_score_adj -500 is not within 0 and 1000"),
+        ({"isolation": "hyperv"}, "isolation is only supported on Windows"),
+        ({"oom_score_adj": -500}, "oom_score_adj must be between 0 and 1000, not -500"),
         ({"auth": [{"user": "u"}]}, "unknown field `user`"),
         ({"mount": [{"target": "/x", "read_only": True}]}, "unknown field `read_only`"),
         ({"auth": [{"variable": "v", "password": "p"}]}, "only one of password and variable"),

@@ -139,7 +139,7 @@ async def test_a_command_that_still_runs_is_not_reported_as_successful(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(docker_exec, "EXIT_WITHIN_S", 0.1)
-    with daemon([RUNNING]) as endpoint, pytest.raises(DriverError, match="may still run"):
+    with daemon([RUNNING]) as endpoint, pytest.raises(DriverError, match="may still be running"):
         await run(endpoint, b"x")
 
 

@@ -74,7 +74,10 @@ async def test_an_image_is_loaded_only_from_a_regular_file_of_the_allocation(
     images.forget()
     (root / "web/local/link.tar").symlink_to(tmp_path / "image.tar")
     os.mkfifo(root / "web/local/pipe.tar")
-    for file, reason in (("link.tar", "leaves the allocation"), ("pipe.tar", "no regular file")):
+    for file, reason in (
+        ("link.tar", "is outside the allocation"),
+        ("pipe.tar", "not a regular file"),
+    ):
         with pytest.raises(DriverError, match=reason):
             await says(driver, root, name, load=file)
     (tmp_path / "image.tar").rename(root / "web/local/image.tar")
@@ -92,7 +95,7 @@ async def test_a_registry_without_the_image_is_a_warning_when_the_image_is_here(
     text, (warning,) = await says(driver, tmp_path, name)
     assert text == "here\n"
     assert f"Failed to pull `{name}`" in warning
-    assert "runs with the image of that name that is on this node" in warning
+    assert "Using the image already on this node" in warning
     with pytest.raises(DriverError, match="Failed to pull"):
         await says(driver, tmp_path, name, force_pull=True)
     await driver.close()
@@ -290,7 +293,7 @@ async def test_credentials_come_from_a_variable_and_are_shown_nowhere(
     said = []
     for variable, reason in (
         ("none", "variable 'none': variable not found"),
-        ("empty", "needs the items username and password"),
+        ("empty", "add the items username and password"),
         ("old", "Failed to pull"),
     ):
         with pytest.raises(DriverError, match=reason) as caught:

@@ -104,9 +104,7 @@ async def test_a_log_that_docker_does_not_keep_is_given_up(
     follower = driver._tasks[task.id].follower
     assert follower is not None
     await until(follower.done)
-    assert [r.getMessage() for r in caplog.records].count(
-        "a container's log cannot be read back"
-    ) == 1
+    assert [r.getMessage() for r in caplog.records].count("container logs cannot be read back") == 1
     await driver.stop(task.id, signal="SIGKILL", timeout_s=5)
     await driver.destroy(task.id)
     await driver.close()
@@ -157,14 +155,14 @@ async def test_the_health_check_of_an_image_is_followed_through_a_restart_of_the
         handle = (await driver.start(task)).handle
     assert driver.failing_check(task.id)
     said = await anext(driver.notices(task.id))
-    assert said.startswith("The health check of the image fails: exit code 1: cat: ")
+    assert said.startswith("Image health check failed: exit code 1: cat: ")
     assert "exit code 1" in driver.failing_check(task.id)
     await driver.close()
     driver = make_driver(docker_host)
     await driver.recover(handle, task)
     assert "exit code 1" in driver.failing_check(task.id)
     (tmp_path / "alloc/ready").touch()
-    assert await anext(driver.notices(task.id)) == "The health check of the image passes"
+    assert await anext(driver.notices(task.id)) == "Image health check passed"
     assert driver.failing_check(task.id) == ""
     await driver.stop(task.id, signal="SIGKILL", timeout_s=5)
     await driver.destroy(task.id)
@@ -193,8 +191,8 @@ async def test_a_seccomp_profile_is_read_from_a_file_of_the_task(
     for option, reason in (
         ("/local/profile.json", "cannot be read: .*No such file"),
         ("/etc/passwd", "outside the allocation"),
-        (text, "needs allow_privileged"),
-        ("{}", "no seccomp profile"),
+        (text, "requires allow_privileged"),
+        ("{}", "not a valid seccomp profile"),
     ):
         with pytest.raises(DriverError, match=reason):
             await driver.start(task(option))

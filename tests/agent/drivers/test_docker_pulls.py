@@ -115,7 +115,7 @@ async def test_each_task_has_a_time_limit_of_its_own() -> None:
     )
     assert isinstance(short, DriverError)
     assert short.recoverable
-    assert "not done within image_pull_timeout of 50s (48 MiB of 100 MiB" in short.message
+    assert "exceeded image_pull_timeout of 50s (48 MiB of 100 MiB" in short.message
     assert long is None
     assert len(daemon.began) == 1
 

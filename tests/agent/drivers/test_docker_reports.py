@@ -139,7 +139,7 @@ async def test_a_task_that_docker_ended_with_itself_has_not_done_its_work(tmp_pa
         await asyncio.to_thread(docker.start)
         result = await waiting
         assert result.exit_code == 0
-        assert "stopped the container" in result.error
+        assert "was stopped by Docker" in result.error
         assert not result.successful
         await driver.destroy(task.id)
         await driver.close()

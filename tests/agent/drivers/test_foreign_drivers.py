@@ -122,7 +122,7 @@ async def test_a_driver_that_cannot_be_loaded_is_there_with_the_reason(
     [
         (KeyError("shelf"), r"driver 'plain' broke in start: KeyError\('shelf'\)"),
         (SystemExit(3), r"broke in start: SystemExit\(3\)"),
-        (None, "the answer is None and no Started"),
+        (None, "returned None, expected Started"),
         (
             Started(handle=TaskHandle(driver="plain", task_id="a/t", state={"x": object()})),
             "broke in start: TypeError",

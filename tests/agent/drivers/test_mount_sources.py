@@ -81,7 +81,7 @@ async def test_a_volume_inside_another_volume_cannot_be_swapped(
     task = tasks.make_task(root, "cat /data/file", volumes=volumes)
     await exec_tasks.run(driver, task)
     assert output(root) == "own"
-    with pytest.raises(DriverError, match="a symlink leads out of the writable host volume"):
+    with pytest.raises(DriverError, match="a symlink points outside the writable host volume"):
         await driver.start(task)
     await driver.close()
 

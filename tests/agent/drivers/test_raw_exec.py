@@ -159,7 +159,7 @@ async def test_a_killed_task_reports_its_signal(tmp_path: Path) -> None:
     assert (result.signal, result.successful) == (15, False)
     with pytest.raises(DriverError, match="invalid signal"):
         await driver.signal(task.id, "SIGNONSENSE")
-    with pytest.raises(DriverError, match="has ended"):
+    with pytest.raises(DriverError, match="has exited"):
         await driver.signal(task.id, "SIGHUP")
     await driver.destroy(task.id)
 

@@ -200,9 +200,9 @@ async def test_a_process_cannot_be_given_a_volume_read_only_or_anywhere_on_the_h
     driver = RawExecDriver(SystemClock(), RawExecPolicy(enabled=True))
     for wrong, complaint in (
         (volume(tmp_path, "data", read_only=True), "'data'.*read-only"),
-        (volume(tmp_path, "/data"), "'data'.*not inside the task's directory"),
-        (volume(tmp_path, "../other"), "'data'.*not inside"),
-        (volume(tmp_path, "."), "'data'.*not inside"),
+        (volume(tmp_path, "/data"), "'data'.*is outside the task directory"),
+        (volume(tmp_path, "../other"), "'data'.*is outside"),
+        (volume(tmp_path, "."), "'data'.*is outside"),
         (volume(tmp_path, "local"), "'data'.*File exists"),
     ):
         with pytest.raises(DriverError, match=complaint) as caught:
@@ -226,7 +226,7 @@ def test_a_link_that_a_task_laid_does_not_lead_the_volume_elsewhere(tmp_path: Pa
     outside.mkdir()
     task = make_task(tmp_path, {}, volume("/srv/v", "a/data"))
     Path(task.paths.task, "a").symlink_to(outside)
-    with pytest.raises(DriverError, match="cannot lead to it"):
+    with pytest.raises(DriverError, match="cannot create a symlink"):
         link_volumes(task)
     assert list(outside.iterdir()) == []
     assert stat.S_ISLNK(os.lstat(Path(task.paths.task, "a")).st_mode)

@@ -70,7 +70,7 @@ async def test_who_states_no_size_is_only_told_and_once(size_mb: int, enforced: 
     disk.used = 600 * MIB
     await watch(subject, disk, 300, enforced=enforced)
     (said,) = subject.said
-    assert f"take 600 MiB of disk, its group has {size_mb} MiB" in said
+    assert f"uses 600 MiB of disk, but its limit is {size_mb} MiB" in said
     assert subject.failed == ""
 
 
@@ -81,7 +81,7 @@ async def test_who_states_a_size_fails_beyond_it() -> None:
     assert subject.failed == ""
     disk.used += 1
     await watch(subject, disk, 300)
-    assert "take 501 MiB of disk, its group has 500 MiB" in subject.failed
+    assert "uses 501 MiB of disk, but its limit is 500 MiB" in subject.failed
 
 
 async def test_files_are_counted_each_minute_or_when_the_disk_has_filled() -> None:

@@ -271,7 +271,7 @@ async def test_what_hooks_prepare_reaches_the_task_and_the_servers() -> None:
         it.world.servers.want(alloc)
         await it.until_status(alloc, "failed")
         events = (it.world.servers.reported[alloc.id].task_states or {})["task"].events or []
-        assert any("cannot join the network" in e.setup_error for e in events)
+        assert any("does not support group networks" in e.setup_error for e in events)
         it.world.driver.joins_networks = True  # type: ignore[attr-defined]
         again = msgspec.structs.replace(alloc, id=alloc.id.replace("1", "2", 1))
         it.world.servers.want(again)

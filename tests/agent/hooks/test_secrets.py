@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 import pytest
 from agent_world import LoopClock, World, allocation, task
 
+from nomadpy.acl.policy import check_rules, parse_rules
 from nomadpy.agent.services.certificates import NodeProof, ServerCredentials
+from nomadpy.agent.variable_access import explain_denial
 from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import NoLeaderError
+from nomadpy.errors import NoLeaderError, PermissionDeniedError
 from nomadpy.models.calls import SignedIdentity
 from nomadpy.models.task_blocks import RestartPolicy, Secret
 from nomadpy.models.variable import Variable
@@ -53,7 +57,8 @@ async def test_a_task_gets_the_values_that_its_definition_names() -> None:
 
 
 @pytest.mark.parametrize(
-    ("provider", "said"), [("vault", 'provider = "nomad"'), ("nomad", "no identities")]
+    ("provider", "said"),
+    [("vault", 'provider = "nomad"'), ("nomad", "does not support workload identities")],
 )
 async def test_a_secret_that_cannot_be_read_fails_the_task_and_says_why(provider, said) -> None:
     world = a_world()
@@ -96,3 +101,54 @@ async def test_a_secret_is_read_again_after_an_election(monkeypatch: pytest.Monk
         world.servers.want(alloc)
         await world.servers.until(lambda: world.servers.status(alloc.id) in ("running", "failed"))
     assert (errors, len(world.driver.configs)) == ([], 1)
+
+
+async def failure_when_denied(world: World, monkeypatch: pytest.MonkeyPatch, alloc) -> str:
+    """Run the allocation against servers that deny every variable read; return the event that reports it."""
+    call = world.servers.call
+
+    async def denying(method, request, **options):
+        if method is variables.GET:
+            raise PermissionDeniedError
+        return await call(method, request, **options)
+
+    def denials() -> list[str]:
+        report = world.servers.reported.get(alloc.id)
+        states = (report.task_states if report else None) or {}
+        events = [event for state in states.values() for event in state.events or []]
+        return [one.display_message for one in events if "Permission denied" in one.display_message]
+
+    monkeypatch.setattr(world.servers, "call", denying)
+    async with world.running(credentials=signed(world)):
+        world.servers.want(alloc)
+        await world.servers.until(denials)
+    return denials()[0]
+
+
+async def test_a_denied_secret_names_the_path_and_a_policy_that_allows_it(monkeypatch) -> None:
+    secret = Secret(name="db", provider="nomad", path="app/db", config={"namespace": "shared"})
+    alloc = allocation(task(secrets=[secret]))
+    message = await failure_when_denied(a_world(), monkeypatch, alloc)
+    assert 'secret "db": Permission denied' in message
+    assert 'variable "app/db" in namespace "shared"' in message
+    policy, command = re.findall("`(.*?)`", message)
+    assert command == f"nomadpy acl policy apply -namespace default -job {alloc.job_id} NAME FILE"
+    check_rules(policy)
+    assert parse_rules(policy) == parse_rules(
+        """
+        namespace "shared" {
+          variables {
+            path "app/db" {
+              capabilities = ["read"]
+            }
+          }
+        }
+        """
+    )
+
+
+def test_the_policy_for_a_dispatched_job_is_bound_to_its_parent() -> None:
+    alloc = allocation(task())
+    job = msgspec.structs.replace(alloc.job, parent_id="nightly report")
+    child = msgspec.structs.replace(alloc, job=job, job_id="nightly report/dispatch-1")
+    assert "-job 'nightly report' NAME FILE" in explain_denial(child, "app/db", "default")

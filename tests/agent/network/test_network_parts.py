@@ -73,7 +73,7 @@ def test_files_of_networks_are_read_and_one_with_a_fault_is_left_out(tmp_path: P
         ('{"name": ""}', "no name"),
         ('{"name": "x", "plugins": []}', "no plugins"),
         ('{"name": "x", "plugins": [{"type": 3}]}', "no type"),
-        (" " * (chains.MAX_FILE_BYTES + 1), "longer than"),
+        (" " * (chains.MAX_FILE_BYTES + 1), "larger than"),
     ],
 )
 def test_a_network_with_a_fault_is_refused_with_the_reason(text: str, reason: str) -> None:

@@ -176,7 +176,7 @@ async def test_a_network_is_mended_while_its_tasks_run(
         else:
             ip("link", "delete", settings.bridge)
         async with asyncio.timeout(20):
-            while not any("is mended" in one for one in subject.said):
+            while not any("has been repaired" in one for one in subject.said):
                 await asyncio.sleep(0.05)
         assert firewall.rules() == before
         # It is reached at the same address: the refusal comes from there.

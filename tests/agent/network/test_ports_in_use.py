@@ -19,6 +19,6 @@ def test_a_port_with_a_listener_is_refused_and_a_free_one_is_not(kind: int, host
         if kind == socket.SOCK_STREAM:
             taken.listen()
         port = PortMapping(label="http", value=taken.getsockname()[1], host_ip=host_ip)
-        with pytest.raises(SetupError, match=f"port {port.value} .* is used by another process"):
+        with pytest.raises(SetupError, match=f"port {port.value} .* is in use by another process"):
             check_free([port])
     check_free([port])

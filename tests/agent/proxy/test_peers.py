@@ -213,7 +213,7 @@ def test_strangers_and_impostors_are_refused(tmp_path: Path) -> None:
         async with asyncio.timeout(20), node(selector, server, [friend.identity]) as there:
             with pytest.raises(PeerError, match="refused the connection"):
                 await peers.call(own, stranger, SERVICE, there, server.identity)
-            with pytest.raises(PeerError, match="not the instance"):
+            with pytest.raises(PeerError, match="not the expected instance"):
                 await peers.call(own, friend, SERVICE, there, stranger.identity)
             # Of another cluster, though its name is right.
             with pytest.raises(OSError):
@@ -246,5 +246,5 @@ def test_a_pipe_among_the_files_of_a_task_does_not_block_the_proxy(
     resident = Jobs(tmp_path).resident("job")
     (tmp_path / "job" / name).unlink()
     os.mkfifo(tmp_path / "job" / name)
-    with pytest.raises(OSError, match="no regular file"):
+    with pytest.raises(OSError, match="not a regular file"):
         Certificates().context(resident, server=True)

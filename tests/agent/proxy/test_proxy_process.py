@@ -222,7 +222,7 @@ async def test_a_port_that_is_taken_is_named_and_served_once_it_is_free(
         (fault,) = (await world.serve(backends[0])).faults
         assert (fault.listener.port, fault.reason) == (
             world.port,
-            "another process of the node uses this port",
+            "another process on the node is using this port",
         )
 
     async def free() -> bool:
@@ -240,7 +240,7 @@ async def test_the_ports_of_the_agent_are_left_free_for_it(
     )
     table = Table(services=[service], addresses=("127.0.0.1",), kept=(world.port,))
     (fault,) = (await world.client.ask(Request(op="table", table=table))).faults
-    assert fault.reason == "the agent itself uses this port"
+    assert fault.reason == "the agent is already using this port"
     with socket.create_server(("127.0.0.1", world.port)):
         pass
 
@@ -304,7 +304,7 @@ async def test_it_is_started_again_when_it_was_killed_and_ends_with_its_director
     first = await world.client.ensure()
     assert (await world.client.ensure()).pid == first.pid
     os.kill(first.pid, signal.SIGKILL)
-    with pytest.raises(ProxyError, match="does not answer"):
+    with pytest.raises(ProxyError, match="is not responding"):
         while True:
             await world.client.ask(Request(op="status"))
     second = await world.client.ensure()
@@ -325,7 +325,7 @@ async def test_a_process_that_cannot_start_says_why(
     script.write_text("import os, sys\nif os.fork(): os._exit(0)\nsys.exit('no such thing')\n")
     monkeypatch.setattr(client_module, "_SCRIPT", str(script))
     monkeypatch.setattr(client_module, "START_S", 0.5)
-    with pytest.raises(ProxyError, match="does not start: no such thing"):
+    with pytest.raises(ProxyError, match="failed to start: no such thing"):
         await ProxyClient(str(tmp_path / "proxy")).ensure()
 
 

@@ -99,7 +99,7 @@ DOCKER = [
     Denied({"volumes": ["/etc:/x"]}, NO_VOLUMES),
     Denied({"volumes": ["../..:/x"]}, NO_VOLUMES),
     Denied({"volumes": ["local/link:/x"]}, NO_VOLUMES),
-    Denied({"volumes": ["../.nomadpy:/x"]}, "files of the agent"),
+    Denied({"volumes": ["../.nomadpy:/x"]}, "the agent's files"),
     Denied({"volume_driver": "local", "volumes": ["team-b:/x"]}, NO_VOLUMES),
     *(
         row

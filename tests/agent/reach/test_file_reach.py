@@ -52,15 +52,15 @@ ARTIFACTS = [
     ("HOST/agent/key", {}, {"local_paths": ("/",)}, "the agent's files"),
     ("HOST/link", {}, {"local_paths": ("/",)}, "the agent's files"),
     ("git::file://localhostHOST/repository", {}, {}, "not allowed"),
-    ("http://127.0.0.1:PORT/to-file", {}, {}, "redirects to a file URL"),
-    ("http://127.0.0.1:PORT/x", {"getter_options": {"checksum": "file:HOST/public"}}, {}, "over http"),
-    ("http://127.0.0.1:PORT/x", {"getter_options": {"filename": "../x"}}, {}, "not the name of a file"),
+    ("http://127.0.0.1:PORT/to-file", {}, {}, "redirects to file URLs are not allowed"),
+    ("http://127.0.0.1:PORT/x", {"getter_options": {"checksum": "file:HOST/public"}}, {}, "http or https URL"),
+    ("http://127.0.0.1:PORT/x", {"getter_options": {"filename": "../x"}}, {}, "not a valid file name"),
     ("http://127.0.0.1:PORT/x", {"relative_dest": "../../other", "getter_mode": "file"}, {}, "outside"),
-    ("http://127.0.0.1:PORT/x", {"relative_dest": "local/link/x", "chown": True}, {}, "in its place"),
+    ("http://127.0.0.1:PORT/x", {"relative_dest": "local/link/x", "chown": True}, {}, "to its destination"),
     ("http://127.0.0.1:PORT/escape", {"getter_options": {"archive": "tar"}}, {}, "outside|leaves"),
     # Arguments of git.
-    ("git::http://127.0.0.1:PORT/x", {"getter_options": {"ref": "--upload-pack=x"}}, {}, "not a reference"),
-    ("git::http://127.0.0.1:PORT/x", {"getter_options": {"depth": "--x"}}, {}, "not a reference"),
+    ("git::http://127.0.0.1:PORT/x", {"getter_options": {"ref": "--upload-pack=x"}}, {}, "expected a git reference"),
+    ("git::http://127.0.0.1:PORT/x", {"getter_options": {"depth": "--x"}}, {}, "expected a git reference"),
 ]  # fmt: skip
 
 
@@ -170,11 +170,11 @@ VOLUMES = [
     ({"source": "/etc"}, {}, "not on this node"),
     ({"source": "data", "per_alloc": True}, {}, "not on this node"),
     ({"source": "data", "type": "csi"}, {}, "no csi volumes"),
-    ({"source": "data"}, {"volume": "/etc"}, "not a volume of the group"),
+    ({"source": "data"}, {"volume": "/etc"}, "not declared in the group"),
     ({"source": "agent"}, {}, "the agent's files"),
-    ({"source": "swapped"}, {}, "a symlink leads out"),
-    ({"source": "all"}, {"propagation_mode": "bidirectional"}, "not with bidirectional"),
-    ({"source": "data"}, {"destination": "../.."}, "cannot be the root"),
+    ({"source": "swapped"}, {}, "a symlink points outside"),
+    ({"source": "all"}, {"propagation_mode": "bidirectional"}, "is not bidirectional"),
+    ({"source": "data"}, {"destination": "../.."}, "cannot be mounted at the task's root"),
     ({"source": "all", "read_only": False}, {"read_only": False}, "Read-only"),
     # Only the scheduler, CSI plugins or Docker's relabeling use these.
     (

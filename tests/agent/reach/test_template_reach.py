@@ -118,7 +118,7 @@ def test_these_functions_only_request_an_input(name, kind):
     assert [one.kind for one in rendered(f"{{{{ {name} {argument} }}}}").missing] == [kind]
 
 
-OUTSIDE = "outside of the task's directories"
+OUTSIDE = "outside the task's directories"
 # Fields of the template, whether the operator set disable_file_sandbox, and part of an event. KEY is the agent's file.
 OPTIONS = [
     ({"embedded_tmpl": '{{ file "../../../key" }}'}, False, OUTSIDE),
@@ -126,7 +126,7 @@ OPTIONS = [
     ({"embedded_tmpl": '{{ file "/proc/self/environ" }}'}, True, "private to the agent"),
     ({"embedded_tmpl": f'{{{{ nomadVar "{PATH}" }}}}'}, False, "Permission denied"),
     ({"source_path": "../../../key"}, False, OUTSIDE),
-    ({"source_path": "KEY"}, False, "there is no source"),
+    ({"source_path": "KEY"}, False, "not found in the task's directories"),
     ({"source_path": "KEY"}, True, "private to the agent"),
     ({"dest_path": "../../other/local/x"}, False, OUTSIDE),
     ({"dest_path": "../.nomadpy/task.uid"}, False, OUTSIDE),

@@ -59,7 +59,7 @@ async def test_devices_that_cannot_be_reserved_fail_the_start_and_the_policy_tri
     seen = world.servers.reported[alloc.id]
     assert kinds(seen)[:3] == ["Received", "Task Setup", "Task hook failed"]
     events = (seen.task_states or {})["task"].events or []
-    assert events[2].display_message == "devices cannot be reserved: the firmware sleeps"
+    assert events[2].display_message == "failed to reserve devices: the firmware sleeps"
 
 
 async def test_a_refusal_for_good_fails_the_allocation_at_once() -> None:

@@ -53,7 +53,7 @@ async def test_a_template_that_takes_all_memory_meets_a_limit() -> None:
             '{{ $x := "12345678" }}{{ range loop 40 }}{{ $x = printf "%s%s" $x $x }}{{ end }}',
         ):
             error = (await found.render(request(text))).error
-            assert error == "it needs more than 256 MiB of memory"
+            assert error == "rendering exceeded the memory limit of 256 MiB"
 
 
 async def test_processes_are_few_and_end_when_they_are_idle() -> None:

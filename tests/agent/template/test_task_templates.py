@@ -50,7 +50,7 @@ async def test_a_missing_variable_blocks_the_start_and_an_event_names_it() -> No
     alloc = templated(template(COLOR))
     async with world.running():
         world.servers.want(alloc)
-        waits = "Templates wait for nomadVar nomad/jobs/web@default"
+        waits = "Templates are waiting for nomadVar nomad/jobs/web@default"
         await world.servers.until(
             lambda: alloc.id in world.servers.reported and waits in said(world, alloc), within_s=10
         )
@@ -64,12 +64,14 @@ async def test_an_input_that_may_not_be_read_is_named_with_the_reason() -> None:
     world = TemplateWorld()
     world.shelf.denied.add(PATH)
     alloc = templated(template(COLOR))
+    denied = f'(Permission denied: job "{alloc.job_id}" cannot read variable "{PATH}"'
+    rule = f'namespace "default" {{ variables {{ path "{PATH}" {{ capabilities = ["read"] }} }} }}'
     async with world.running():
         world.servers.want(alloc)
         await world.servers.until(
             lambda: (
                 alloc.id in world.servers.reported
-                and any("(Permission denied)" in one for one in said(world, alloc))
+                and any(denied in one and rule in one for one in said(world, alloc))
             )
         )
 
@@ -303,7 +305,7 @@ async def test_a_variable_that_is_deleted_leaves_file_and_task_as_they_are() -> 
     async with world.running():
         await begun(world, alloc)
         world.shelf.drop()
-        stays = "Template 'local/out' stays as it is without nomadVar nomad/jobs/web@default"
+        stays = "Template 'local/out' was not updated: missing nomadVar nomad/jobs/web@default"
         await world.servers.until(lambda: stays in said(world, alloc))
         assert (world.starts(), await world.file(alloc, "local/out")) == (1, "blue")
         world.shelf.put(color="red")
@@ -345,7 +347,7 @@ async def test_destinations_stay_inside_the_tasks_directories(
         world.servers.want(alloc)
         if written is None:
             await world.servers.until(lambda: world.servers.status(alloc.id) == "failed")
-            assert any("outside of the task's directories" in one for one in said(world, alloc))
+            assert any("outside the task's directories" in one for one in said(world, alloc))
             assert world.starts() == 0
         else:
             await world.servers.until(lambda: world.starts() == 1)
@@ -453,7 +455,7 @@ async def test_what_changes_with_each_deployment_cannot_begin_one() -> None:
     async with world.running():
         world.servers.want(alloc)
         await world.servers.until(lambda: world.servers.status(alloc.id) == "failed", within_s=60)
-        assert "it may read variables only" in " ".join(said(world, alloc))
+        assert "can only read variables" in " ".join(said(world, alloc))
 
 
 @pytest.mark.parametrize(("delay_s", "reported"), [(10, False), (45, True)])
@@ -473,7 +475,7 @@ async def test_a_slow_read_is_not_reported_as_a_missing_variable(monkeypatch, de
         world.servers.want(alloc)
         await world.servers.until(lambda: world.starts() == 1, within_s=120)
         await asyncio.sleep(5)
-        assert any("Templates wait" in message for message in said(world, alloc)) == reported
+        assert any("Templates are waiting" in message for message in said(world, alloc)) == reported
 
 
 async def test_a_second_instance_does_not_wait_for_a_variable_that_the_node_has_read():
@@ -485,4 +487,4 @@ async def test_a_second_instance_does_not_wait_for_a_variable_that_the_node_has_
         world.servers.want(second)
         await world.servers.until(lambda: world.starts() == 2, within_s=2)
         await asyncio.sleep(5)
-        assert not any("Templates wait" in message for message in said(world, second))
+        assert not any("Templates are waiting" in message for message in said(world, second))
