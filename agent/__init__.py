@@ -1,1 +1,1 @@
-"""The client agent: what a node does for the cluster."""
+"""The client: runs allocations on a node and reports their status to the servers."""

@@ -1,7 +1,7 @@
-"""Say whose a token is and what that may do, for calls that this agent answers without a server.
+"""Resolve ACL tokens for requests that the client handles without a server.
 
-A call that comes over a server's connection was checked by that server. Users of the agent's own API are judged by what a
-server says of their token. Its answer is kept for seconds, and for longer only while no server can be reached.
+Requests forwarded by a server are already authorized. For requests to the client's own API, the client has a server
+resolve the token. The result is cached for a few seconds, or longer while no server is reachable.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class _Known(msgspec.Struct, frozen=True):
 
 
 class TokenCheck:
-    """The Authority (rpc/guard.py) of an agent."""
+    """The client's implementation of Authority (rpc/guard.py)."""
 
     def __init__(
         self, caller: Caller, state: LocalState, clock: Clock, *, enabled: bool, ttl_s: float

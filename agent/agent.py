@@ -1,4 +1,4 @@
-"""Start and stop the parts of the client agent in order."""
+"""Start and stop the client's components in order."""
 
 from __future__ import annotations
 
@@ -69,15 +69,18 @@ ADDRESS_ATTRIBUTE = "unique.network.ip-address"
 
 
 class AgentConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """What an operator decides about a client agent.
+    """Client configuration.
 
-    data_dir: for `client.db`; alloc_dir: for allocations. http_addr: host:port that the node's API answers at.
-    host_volumes: the static ones, by name. host_volumes_dir: where dynamic ones are made, "" for none; host_volume_plugin_dir:
-    executables that make them. reserved: what is kept from tasks. options: free settings for drivers and fingerprints. task_certificates: False in
-    clusters without an authority. credentials_wait_s: how long a task's start may wait for servers to sign.
-    destroy_on_exit: stop the workloads and remove their files when the agent ends (dev mode). remote_exec: whether
-    users may run commands in tasks. acl_enabled: whether users of this node's API need tokens even if no server says so;
-    acl_token_ttl_s: for how long a token is good that no server can confirm. pressure: None never looks.
+    data_dir: holds `client.db`. alloc_dir: holds allocations. http_addr: host:port of the node's API. host_volumes:
+    static volumes by name. host_volumes_dir: where dynamic volumes are created; "" disables them.
+    host_volume_plugin_dir: holds volume plugins. reserved: resources withheld from tasks. options: free-form driver
+    and fingerprint settings.
+
+    task_certificates: False in clusters without a CA. credentials_wait_s: how long a starting task waits for signed
+    credentials. destroy_on_exit: stop workloads and remove their files on exit (dev mode). remote_exec: whether
+    users may run commands in tasks. acl_enabled: require tokens on this node's API even if no server has reported
+    that ACLs are on. acl_token_ttl_s: how long a cached token stays valid while no server can confirm it. pressure:
+    None disables pressure monitoring.
     """
 
     name: str
@@ -113,7 +116,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Metadata:
-    """Static metadata of the configuration under dynamic metadata that operators set."""
+    """Node metadata: static values from the configuration, overridden by dynamic values that operators set."""
 
     def __init__(
         self, static: Mapping[str, str], state: LocalState, changed: Callable[[], None]
@@ -161,7 +164,7 @@ class Metadata:
 
 
 class Agent:
-    """One node. `run` serves until cancelled; workloads outlive it unless the configuration says otherwise."""
+    """A client. `run` serves until canceled; workloads keep running afterward unless configured otherwise."""
 
     def __init__(
         self,

@@ -1,11 +1,11 @@
-"""Fetch the allocations of this node from the servers, run them, and report their states.
+"""Fetch this node's allocations from the servers, run them, and report their status.
 
-Pull: a blocking query tells which allocations belong here and when servers last changed each; only the changed ones are
-fetched. Push: the newest state of each changed allocation goes out in batches, and is kept until a server has it.
-Stored allocations are taken up again before servers are asked anything.
+Pull: a blocking query lists the node's allocations and their modify indexes, and only changed allocations are
+fetched. Push: the latest status of each changed allocation is sent in batches and kept until a server acknowledges
+it. Stored allocations are restored before the first query.
 
-When the servers' state went back, because an operator restored a snapshot or a lost majority took writes with it, what this node
-had reported may be forgotten: then everything is reported anew.
+A snapshot restore or a loss of quorum can roll back the servers' state and drop earlier reports. When that happens,
+the client resends everything.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ _CONTACT_CHECK_S = 10.0
 
 
 class Outbox:
-    """Allocation states on their way to the servers: the newest of each, until a server has acknowledged it."""
+    """Holds the latest status of each allocation until a server acknowledges it."""
 
     def __init__(self, caller: Caller, proof: Callable[[], NodeProof], backoff: Backoff) -> None:
         self._caller = caller
@@ -137,7 +137,7 @@ class Outbox:
 
 
 class AllocSync:
-    """Keeps the runners of this node in step with the servers."""
+    """Keeps this node's allocation runners in sync with the servers."""
 
     def __init__(
         self,

@@ -1,7 +1,8 @@
-"""Keep the MHz that a node offers at or above what its allocations were given.
+"""Keep a node's advertised CPU capacity at or above what is already allocated. Pure.
 
-An upgraded agent may measure the speed of a core differently. If the node offered less than its allocations hold, servers would
-refuse to update them in place. Servers assign no more than a node offers, so this adds nothing otherwise. Pure.
+After an upgrade, the client may measure the CPU frequency differently. If capacity dropped below the allocated
+amount, servers would reject in-place updates. Servers never allocate more than a node advertises, so this has no
+effect otherwise.
 """
 
 from __future__ import annotations

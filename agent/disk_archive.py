@@ -1,11 +1,13 @@
-"""Pack an ephemeral disk into a stream of chunks, and unpack it, to move it to another node.
+"""Stream an ephemeral disk as a chunked archive, and extract it on another node.
 
-Each chunk is at most CHUNK_BYTES. Its first byte says what it is: E an entry (msgpack), D bytes of the file last named, Z the
-end, with the SHA-256 of all chunks before it. Directories, files and symbolic links are taken with mode, owner and time; links are neither
-followed nor looked into. Setuid and setgid bits of files stay behind, so do sockets, pipes and devices.
+Each chunk is at most CHUNK_BYTES, and its first byte is its type: E for an entry (msgpack), D for data of the last
+entry, and Z for the end marker, with the SHA-256 of all earlier chunks. Directories, files and symlinks keep their
+mode, owner and modification time. Symlinks are never followed or inspected. Sockets, pipes, devices, and the setuid
+and setgid bits of files are dropped.
 
-A chunk comes from another machine, so nothing of it is trusted: a path stays below `alloc/data` or a task's `local`, no link is
-walked through, and bytes and entries have limits. All is put beside its place first; only a complete archive whose sum is right moves there.
+Chunks come from another machine and are untrusted: paths must stay under `alloc/data` or a task's `local`, symlinks
+are never traversed, and bytes and entries are limited. The archive is extracted into a staging directory and moved
+into place only if it is complete and its checksum matches.
 """
 
 from __future__ import annotations
@@ -31,13 +33,13 @@ _MOST_NAME = 4096
 
 
 class ArchiveError(DefiniteError):
-    """The disk cannot be packed, or what came is not a whole one that may be unpacked."""
+    """The disk could not be archived, or the received archive is incomplete or unsafe."""
 
     code = "disk-archive"
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):
-    """One thing of the disk. kind: d | f | l. path: below the allocation's directory. target: of a link."""
+    """An archive entry. kind: d | f | l. path: relative to the allocation directory. target: for symlinks."""
 
     kind: str
     path: bytes
@@ -125,7 +127,7 @@ def _entry(
 
 
 class Unpacker:
-    """Takes chunks in their order. Every method blocks on the disk; after an error, `discard`."""
+    """Extracts chunks in order. Methods block on disk I/O. Call `discard` after an error."""
 
     def __init__(self, root: Path, tasks: Iterable[str], *, most_bytes: int) -> None:
         """root: the new allocation's directory, made if need be. most_bytes: of all files together. Raises ArchiveError."""

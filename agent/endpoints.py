@@ -1,6 +1,6 @@
-"""Handle the rpc calls about this node and its allocations: Client.*, ClientAlloc.* and FS.*.
+"""RPC handlers for this node and its allocations: Client.*, ClientAlloc.* and FS.*.
 
-Bodies are JSON as the HTTP API gives them to users. Who may ask is settled before a call comes here.
+Bodies are JSON in the HTTP API's format. Requests are authorized before they reach these handlers.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ T = TypeVar("T")
 
 
 class Registry(Protocol):
-    """Takes the handlers, as the rpc dispatcher does."""
+    """The part of the RPC dispatcher that registers handlers."""
 
     def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
         """Serve a method of rpc/methods/."""
@@ -109,7 +109,7 @@ class TaskLogs(Protocol):
 
 
 class Endpoints:
-    """The handlers of one node."""
+    """The RPC handlers of one node."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Connect the JSON messages of an exec session with a driver's inputs and outputs.
+"""Translate between an exec session's JSON messages and a driver's input and output events.
 
 In:  {"stdin":{"data":"<base64>"}}, {"stdin":{"close":true}}, {"tty_size":{"height":h,"width":w}}, {} a sign of life.
 Out: {"stdout":{"data":...}}, {"stderr":{...}}, {"exited":true,"result":{"exit_code":0}}; one message a chunk.

@@ -1,7 +1,8 @@
-"""Read the files of an allocation for users: list, stat, read, follow.
+"""The allocation file API: list, stat, read and follow files.
 
-A path is relative to the allocation's directory and must stay there, whatever links a task has laid: a file is opened
-without effect first (O_PATH), and only what the kernel says lies inside, is a regular file, and is no secret, is read.
+Paths are relative to the allocation directory and must stay inside it, whatever symlinks a task creates. A file is
+first opened with O_PATH, which has no side effects. It is read only if the kernel confirms that it is a regular
+file inside the directory and not a secret.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ _TYPES = (
 
 
 class FileAccessError(DefiniteError):
-    """The path may not be read. Nomad answers 500."""
+    """The path cannot be read. Nomad returns HTTP 500 for this."""
 
     code = "file-access"
 

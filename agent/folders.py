@@ -1,4 +1,4 @@
-"""Make, read and remove directories whose contents a task controls. Every function blocks."""
+"""Create, read and remove directories whose contents a task controls. All functions block."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
 class OutsideError(OSError):
-    """A path or a link in it leads out of the directory that it must stay in."""
+    """A path, or a symlink in it, escapes its root directory."""
 
 
 @contextlib.contextmanager

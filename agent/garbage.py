@@ -1,8 +1,8 @@
-"""Remove ended allocations, the oldest first, when there are too many, they are too old, or the disk is full.
+"""Garbage collect terminal allocations, oldest first, when there are too many, they are too old, or the disk is full.
 
-Failed ones go after all others: their logs are what somebody will look for.
+Failed allocations are collected last, because their logs are the most likely to be needed.
 
-An allocation goes only after servers have acknowledged its end; then nothing is lost but its files.
+An allocation is collected only after the servers acknowledge its terminal status, so only its files are lost.
 """
 
 from __future__ import annotations
@@ -23,8 +23,11 @@ _SECOND = 1_000_000_000
 
 
 class GarbageLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """interval_s: how often to look. max_allocs: all allocations on the node. max_age_s: since the end, 0 unlimited.
-    disk_percent: use of the disk above which the oldest go."""
+    """Garbage collection limits.
+
+    interval_s: how often to check. max_allocs: counts all allocations on the node. max_age_s: time since the
+    allocation stopped; 0 for no limit. disk_percent: disk usage above which the oldest are collected.
+    """
 
     interval_s: float = 60.0
     max_allocs: int = 50
@@ -33,7 +36,7 @@ class GarbageLimits(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Ended(msgspec.Struct, frozen=True, kw_only=True):
-    """An allocation that may be removed."""
+    """A terminal allocation that can be collected."""
 
     alloc_id: str
     finished_ns: int
@@ -56,7 +59,7 @@ def choose(
 
 
 class GarbageCollector:
-    """Looks after a node's ended allocations."""
+    """Garbage collects a node's terminal allocations."""
 
     def __init__(
         self, sync: AllocSync, directories: TaskDirectories, clock: Clock, limits: GarbageLimits

@@ -1,7 +1,7 @@
-"""The cluster that this node's allocations are from.
+"""Track which cluster this node's allocations belong to.
 
-Servers that know nothing of it would have all its tasks stopped: new ones, at the addresses of those that were lost, into
-which the snapshot has not been restored yet. So the agent tells them where it belongs, and they turn it away.
+Replacement servers at the old addresses know nothing about the node until a snapshot is restored, and would stop
+all its tasks. To prevent that, the client sends its cluster ID, and servers of a different cluster reject it.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def stored_cluster_id(state_dir: Path) -> str | None:
 
 
 class HomeCluster:
-    """Its id, as servers said it last and as the agent's local state keeps it."""
+    """The cluster ID last reported by the servers, persisted in local state."""
 
     def __init__(self, state: LocalState) -> None:
         self._state = state

@@ -1,9 +1,9 @@
-"""Create and remove dynamic host volumes: the built-in `mkdir`, and executables that speak Nomad's plugin protocol.
+"""Dynamic host volume plugins: the built-in `mkdir`, and executables that implement Nomad's plugin protocol.
 
-An executable of the plugin directory is called with one argument, `fingerprint`, `create` or `delete`, and variables DHV_*; it
-answers with JSON on its standard output: {"version"}, {"path", "bytes"}, or {"error"}. It has a time limit, its answer a
-size limit, and when either is over, its whole process group is killed. A process that it leaves behind must not hold
-its output open.
+An executable in the plugin directory is run with one argument (`fingerprint`, `create` or `delete`) and DHV_*
+environment variables. It prints JSON to stdout: {"version"}, {"path", "bytes"} or {"error"}. If it times out or
+exceeds the output limit, its whole process group is killed. Background processes that it starts must not keep its
+output open.
 """
 
 from __future__ import annotations
@@ -46,20 +46,20 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 
 class VolumePluginError(DefiniteError):
-    """The plugin did not do it."""
+    """A volume plugin operation failed."""
 
     code = "volume-plugin"
 
 
 class Made(msgspec.Struct, frozen=True, kw_only=True):
-    """A volume that is there. path: absolute. capacity_bytes: 0 when nothing bounds it."""
+    """A created volume. path: absolute. capacity_bytes: 0 for no limit."""
 
     path: str
     capacity_bytes: int = 0
 
 
 class VolumePlugin(Protocol):
-    """Makes and removes volumes. Both may be asked for again with the same values, to the same effect."""
+    """Creates and deletes volumes. Both operations are idempotent."""
 
     @property
     def version(self) -> str:
@@ -78,7 +78,7 @@ class VolumePlugin(Protocol):
 
 
 class MkdirParameters(msgspec.Struct, frozen=True, kw_only=True):
-    """What the directory of a `mkdir` volume is to be. mode: permission bits. uid, gid: None for the agent's own."""
+    """Parameters of a `mkdir` volume. mode: permission bits. uid, gid: None for the agent's own."""
 
     mode: int = DEFAULT_MODE
     uid: int | None = None
@@ -103,7 +103,7 @@ class MkdirParameters(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MkdirPlugin:
-    """A directory for each volume: `<volumes_dir>/<volume id>`, with the mode and owner that the parameters name."""
+    """Creates `<volumes_dir>/<volume id>` for each volume, with the mode and owner from its parameters."""
 
     version = MKDIR_VERSION
 
@@ -129,7 +129,7 @@ class MkdirPlugin:
 
 
 class ExternalPlugin:
-    """An executable. Its operations for one volume never overlap; that is for the caller to see to."""
+    """A plugin executable. The caller must serialize operations on each volume."""
 
     def __init__(self, path: Path, volumes_dir: Path, node_pool: str, version: str) -> None:
         self._path = path

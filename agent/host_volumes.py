@@ -1,8 +1,8 @@
-"""Create, register, restore and remove the dynamic host volumes of this node.
+"""Create, register, restore and delete this node's dynamic host volumes.
 
-The one list of them is in the agent's local state; a volume is offered to jobs only while its directory is there. After a
-restart every volume's plugin is asked for it again, because a mount may be gone with the host's last boot. What does not
-come back stays known, is tried again, and is not offered meanwhile.
+The client's local state is the source of truth, and a volume is offered to jobs only while its directory exists.
+After a restart, each volume's plugin is run again, because a reboot may have removed a mount. A volume that fails
+to restore is kept and retried, but is not offered until it succeeds.
 """
 
 from __future__ import annotations
@@ -51,19 +51,19 @@ _ID = re.compile(r"[0-9A-Za-z][0-9A-Za-z-]{0,63}")
 
 
 class VolumeNameTakenError(DefiniteError):
-    """Another volume of the node has the name."""
+    """Another volume on the node already has this name."""
 
     code = "volume-name-taken"
 
 
 class VolumeInUseError(DefiniteError):
-    """An allocation of this node uses the volume."""
+    """An allocation on this node is using the volume."""
 
     code = "volume-in-use"
 
 
 class HostVolumes:
-    """The volumes of one node. Work on one name is done one after another, on different names side by side."""
+    """The volumes on one node. Operations on the same name are serialized; others run concurrently."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Remember the servers over a restart of the agent: those of the configuration may all have been replaced since."""
+"""Persist the server list across restarts, because all the configured servers may have been replaced."""
 
 from __future__ import annotations
 

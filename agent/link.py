@@ -1,7 +1,7 @@
-"""Connect this node to every server, and offer the Caller that the node's API uses.
+"""Connect this node to every server, and provide the Caller that the node's API uses.
 
-Every connection is attached to the node, so that any server can call this agent back; whichever node a user asks,
-the answer comes over one of them.
+Each connection is attached to the node, so any server can send RPCs back to this client. Requests for other nodes
+travel over the same connections.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ WRITE_WAIT_S = 10.0
 
 
 class PooledCaller:
-    """The Caller of one server's address."""
+    """A Caller for one server address."""
 
     def __init__(self, pool: Pool, address: str) -> None:
         self._pool = pool
@@ -106,7 +106,7 @@ class Attachments:
 
 
 class ClientCaller:
-    """What the API of a client node calls: its own node here, everything else on the servers."""
+    """The Caller behind a client's API. It handles calls for its own node locally and forwards the rest to the servers."""
 
     def __init__(
         self,
@@ -162,7 +162,7 @@ class ClientCaller:
 
 
 class LocalLink:
-    """How the server in this process calls the agent in this process."""
+    """Lets a server call the client that runs in the same process."""
 
     def __init__(self, dispatcher: Dispatcher, *, region: str) -> None:
         self._dispatcher = dispatcher

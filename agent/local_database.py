@@ -1,8 +1,8 @@
-"""Open the SQLite file of the agent's local state, and protect its values with checksums.
+"""Open the client's SQLite state file, and protect its values with checksums.
 
-A damaged file is moved aside and replaced by an empty one, with an error in the log. Whatever else keeps the file from being
-opened, such as a full disk, may pass, so the file stays as it is then. SQLite finds damage to its own structure, not to what
-it holds; so every value has a checksum of itself and of its key.
+A corrupt file is moved aside and replaced with an empty one, and an error is logged. Other failures, such as a full
+disk, may be temporary, so they leave the file untouched. SQLite detects corruption of its own structures but not of
+the data, so each value has a checksum that covers the value and its key.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ Check = Callable[[sqlite3.Connection], None]
 
 
 class DamagedError(ValueError):
-    """A value is not what was written."""
+    """A stored value is corrupt."""
 
 
 def sealed(value: bytes, *key: str) -> bytes:

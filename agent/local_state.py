@@ -1,9 +1,9 @@
-"""Store what must survive a restart of the agent: the node's identity, allocations, tasks, dynamic metadata.
+"""Persist client state across restarts: node identity, allocations, tasks and dynamic metadata.
 
-Every `put` has reached the disk when it returns (WAL, synchronous FULL); writers that wait at the same time share one
-commit. A node whose file is damaged (local_database.py) joins as a new node, and servers replace its allocations. That costs
-restarts, but an agent that refuses to start costs the node, and nothing in the file is a source of truth for the cluster.
-A single damaged row is left out, with an error in the log; what still runs of it is ended (strays.py).
+Every `put` is durable when it returns (WAL, synchronous FULL), and concurrent writers share one commit. If the file
+is corrupt (local_database.py), the client joins as a new node and the servers replace its allocations. That
+restarts tasks, but refusing to start would lose the whole node, and the file is not a source of truth for the
+cluster. A single corrupt row is logged and skipped, and any tasks it described are stopped (strays.py).
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 
 class NodeIdentity(msgspec.Struct, frozen=True, kw_only=True):
-    """Who this node is. The secret is bound to the id by the first registration."""
+    """The node's identity. The first registration binds the secret to the ID."""
 
     id: str
     secret: str
@@ -48,9 +48,9 @@ class NodeIdentity(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AllocRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """One allocation as it was last known here. since_ns: wall time it came to this node.
+    """An allocation's last known state. since_ns: the wall-clock time it arrived on this node.
 
-    hooks: the states of hooks by task and hook; the allocation's own under the task "".
+    hooks: hook states by task and hook name; allocation hooks use the task name "".
     """
 
     alloc: Allocation
@@ -61,9 +61,10 @@ class AllocRecord(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """One dynamic volume of this node. plugin_id "": it was registered, nobody made it. path: "" until it was made.
+    """A dynamic volume on this node. plugin_id: "" if it was registered rather than created. path: "" until created.
 
-    Capacities in bytes; 0 means no bound. deleting: its removal began and has not ended well."""
+    Capacities are in bytes; 0 means no limit. deleting: deletion started but has not succeeded yet.
+    """
 
     id: str
     name: str
@@ -78,7 +79,7 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LocalState(Protocol):
-    """Where the agent keeps what must survive it."""
+    """Storage for state that must survive an agent restart."""
 
     async def node(self) -> NodeIdentity | None:
         """The node's identity, None before the first `put_node`."""
@@ -156,7 +157,7 @@ class LocalState(Protocol):
 
 
 class MemoryState:
-    """Keeps everything in memory, for the simulator and throw-away agents; outlives the agent that used it."""
+    """In-memory LocalState for the simulator and dev agents. It can be reused by a later agent in the same process."""
 
     def __init__(self) -> None:
         self._node: NodeIdentity | None = None
@@ -255,7 +256,7 @@ class MemoryState:
 
 
 class _Job:
-    """Something to do with the database, and who waits for it."""
+    """A queued database operation and its waiter."""
 
     def __init__(self, work: Callable[[sqlite3.Connection], Any]) -> None:
         self.work = work
@@ -263,7 +264,7 @@ class _Job:
 
 
 class SQLiteState:
-    """LocalState in one SQLite file, used by one thread of its own."""
+    """LocalState in a SQLite file, accessed from one dedicated thread."""
 
     def __init__(self, path: Path, *, fsync: bool = True) -> None:
         """Open or create the file; blocks for milliseconds. Raises OSError when that cannot be done now.

@@ -1,8 +1,8 @@
-"""Read a task's rotated logs as one stream, from an offset at either end, and follow them.
+"""Read and follow a task's rotated logs as one stream, from an offset relative to the start or end.
 
-In:      `<task>.<stdout|stderr>.<n>` files that a supervisor or driver writes, rotates and removes meanwhile.
-Out:     frames as the wire has them, or plain bytes.
-Not here: writing (drivers/supervisor/rotation.py); who may read (endpoints.py); one ordinary file (files.py).
+Reads `<task>.<stdout|stderr>.<n>` files while a supervisor or driver writes, rotates and removes them, and returns
+stream frames or plain bytes. See drivers/supervisor/rotation.py for writing, endpoints.py for access control, and
+files.py for ordinary files.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ def check(kind: str, origin: str, offset: int) -> None:
 
 
 class _Reader:
-    """Walks from file to file; blocking. A file that is open is read to its end even when it has been removed."""
+    """Reads rotated files in sequence; blocking. An open file is read to the end even if it has been deleted."""
 
     def __init__(self, folder: str, name: str) -> None:
         self._folder = folder

@@ -1,7 +1,7 @@
-"""Move an ephemeral disk: the old node sends it as a stream, the new node fetches it before its tasks start.
+"""Migrate an ephemeral disk: the old node streams it, and the new node fetches it before starting tasks.
 
-Best effort, as in Nomad: what goes wrong is said in the tasks' events, and the tasks start without the data. The old
-node has it as long as it keeps the ended allocation.
+Best effort, as in Nomad: a failure is reported in task events, and the tasks start without the data. The data is
+available until the old node garbage collects the allocation.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class BringsDisk(Protocol):
 
 
 class DiskMigration:
-    """BringsDisk over the connections to the servers."""
+    """Implements BringsDisk over the server connections."""
 
     def __init__(
         self, caller: Caller, directories: TaskDirectories, node: Callable[[], NodeIdentity]

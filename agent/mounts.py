@@ -1,4 +1,4 @@
-"""Mount and unmount file systems on the host. Every function blocks and raises OSError."""
+"""Mount and unmount file systems on the host. All functions block and raise OSError."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Say when the node's disk or memory runs full, so that servers place nothing new there.
+"""Report disk or memory pressure, so servers stop placing new allocations on the node.
 
-It is an attribute of the node, which the agent alone sets. What operators say with `node eligibility` stays as it is, and
-both must allow new work.
+Pressure is a node attribute that only the client sets. It is independent of `node eligibility`, and both must allow
+a placement.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ MEASURE_S = 10.0
 
 
 class PressureLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """disk, memory: use in percent from which on the node takes nothing new; 0 is off.
+    """disk, memory: usage percentage at which the node stops accepting allocations; 0 disables the check.
 
-    relief: by how many points the use must fall below that before it takes work again. interval_s: how often to look.
+    relief: how many percentage points usage must drop before it accepts them again. interval_s: how often to check.
     """
 
     disk: float = 95.0
@@ -62,7 +62,7 @@ def used_percent(stats: HostStats) -> dict[str, float]:
 
 
 class Pressure:
-    """Watches a node. changed: called when `text` did."""
+    """Monitors a node's disk and memory. changed: called when `text` changes."""
 
     def __init__(
         self,

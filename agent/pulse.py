@@ -6,7 +6,7 @@ import asyncio
 
 
 class Pulse:
-    """Wakes all who wait for the next change; take `upcoming` before looking, so that no change is missed."""
+    """Wakes all waiters on the next change. Get `upcoming` before checking state, so that no change is missed."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()

@@ -1,7 +1,7 @@
-"""Choose the server to ask next, and the pause before the next attempt.
+"""Choose which server to try next, and how long to back off.
 
-`ServerList` keeps the addresses and their order; `FailoverCaller` asks one after the other. A request that may have
-happened is never repeated here: only errors that say it did not lead to the next server.
+`ServerList` orders the addresses, and `FailoverCaller` tries them in turn. It fails over only on errors that
+guarantee the request had no effect, so a request is never applied twice.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ log = logs.get(__name__)
 
 
 class Backoff:
-    """Growing pauses between tries, spread by chance; `for`-able for ever, `reset` after a success."""
+    """Increasing retry delays with jitter. Iterates forever; call `reset` after a success."""
 
     def __init__(self, entropy: Entropy, *, first_s: float = 0.5, most_s: float = 15.0) -> None:
         self._entropy = entropy
@@ -102,7 +102,7 @@ class ServerList:
 
 
 class FailoverCaller:
-    """A Caller over several servers."""
+    """A Caller that fails over between servers."""
 
     def __init__(self, servers: ServerList, connect: Callable[[str], Caller]) -> None:
         """connect: the caller that reaches one address; asked anew each time, so it should keep connections."""
@@ -145,7 +145,7 @@ class FailoverCaller:
 
 
 class _Opened:
-    """Closes a stream that was entered by hand."""
+    """Closes a stream whose context was entered manually."""
 
     def __init__(self, opening: AbstractAsyncContextManager[Stream]) -> None:
         self._opening = opening

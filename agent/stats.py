@@ -1,6 +1,6 @@
-"""Measure the resource usage of the host and its tasks. Percentages cover the time since the last call.
+"""Measure host and task resource usage. Percentages cover the time since the previous call.
 
-Blocking (psutil reads /proc, a millisecond or a few): call through `asyncio.to_thread` where the loop matters.
+Calls block for a few milliseconds while psutil reads /proc, so use `asyncio.to_thread` from the event loop.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ _VIRTUAL_FILE_SYSTEMS = frozenset(
 
 
 class HostSampler:
-    """The host's use: `sample()` gives the wire struct of `/v1/client/stats`.
+    """Samples host resource usage. `sample()` returns the response for `/v1/client/stats`.
 
-    alloc_dir: whose disk is reported apart. core_mhz: speed of one core, for ticks.
+    alloc_dir: its disk is reported separately. core_mhz: the frequency of one core, for CPU ticks.
     """
 
     def __init__(self, clock: Clock, *, alloc_dir: str, core_mhz: float) -> None:
@@ -87,7 +87,7 @@ class HostSampler:
 
 
 class _Times(NamedTuple):
-    """Processor seconds of a process, and of the children whose end it has waited for."""
+    """CPU seconds used by a process and by the children it has reaped."""
 
     user: float = 0.0
     system: float = 0.0
@@ -96,7 +96,7 @@ class _Times(NamedTuple):
 
 
 class ProcessSampler:
-    """The use of one task's processes, which come and go between calls."""
+    """Samples the resource usage of one task's processes, which may start and exit between calls."""
 
     def __init__(self, clock: Clock, *, core_mhz: float) -> None:
         self._clock = clock

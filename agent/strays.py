@@ -1,7 +1,6 @@
-"""Stop tasks of allocations that the agent does not know, after its local state was damaged or lost.
+"""Stop the tasks of unknown allocations after the client's local state was corrupted or lost.
 
-Servers count such tasks as lost and start them anew, here or elsewhere; what still runs of them would be a second copy
-that nobody watches.
+Servers mark those tasks as lost and reschedule them, so any that kept running would be unmanaged duplicates.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""Create and remove the directories of allocations, with their modes, owners and secrets in memory.
+"""Create and remove allocation directories, with the right modes and owners and an in-memory `secrets`.
 
     <alloc_dir>/<alloc id>/alloc/{data,logs,tmp}      shared by the group's tasks
     <alloc_dir>/<alloc id>/<task>/{local,secrets,tmp} one task's own
 
-The names and modes are Nomad's. `secrets` is a tmpfs where the agent may mount one; else a directory on disk. Nothing here
-follows a symbolic link that a task could have put in the way.
+Names and modes match Nomad's. `secrets` is a tmpfs if the agent can mount one, and a directory on disk otherwise.
+Symlinks that a task could have created are never followed.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ SECRETS_MB = 1
 
 
 class DirectoryError(DefiniteError):
-    """A directory could not be made, written or removed."""
+    """A directory could not be created, written or removed."""
 
     code = "directory"
 
 
 class TaskDirectories(Protocol):
-    """Where the files of allocations live."""
+    """Storage for allocation files."""
 
     def root(self, alloc_id: str) -> str:
         """Absolute path of an allocation's directory."""
@@ -96,7 +96,7 @@ class TaskDirectories(Protocol):
 
 
 class MemoryDirectories:
-    """Paths without directories, files in memory: for the simulator."""
+    """In-memory TaskDirectories for the simulator."""
 
     def __init__(self, base: str = "/allocations") -> None:
         self._base = base
@@ -161,7 +161,7 @@ class MemoryDirectories:
 
 
 class HostDirectories:
-    """TaskDirectories on this host's disk. Blocking work runs in threads. Empty control groups go with a directory."""
+    """TaskDirectories on the host's disk. Blocking work runs in threads. Removing a directory also removes its empty cgroups."""
 
     def __init__(self, base: Path, *, mount_secrets: bool = True) -> None:
         """base: the agent's alloc_dir, made at once. mount_secrets: try a tmpfs (needs root)."""

@@ -1,7 +1,7 @@
-"""Build the environment of a task, and resolve `${...}` in its definition.
+"""Build a task's environment, and interpolate `${...}` in its definition.
 
-Names are Nomad's; NOMAD_TASK_CERT_FILE, NOMAD_TASK_KEY_FILE, NOMAD_TASK_CA_FILE and NOMAD_SPIFFE_ID are ours and come
-from the credentials. Paths are those that the task sees.
+Variable names match Nomad's. NOMAD_TASK_CERT_FILE, NOMAD_TASK_KEY_FILE, NOMAD_TASK_CA_FILE and NOMAD_SPIFFE_ID are
+nomadpy extensions that come from the task's credentials. Paths are as the task sees them.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ _INDEX = re.compile(r"\[(\d+)\]$")
 
 
 class TaskEnvironment(msgspec.Struct, frozen=True, kw_only=True):
-    """variables: what the task gets. names: what `${...}` may refer to, node attributes and metadata included.
+    """variables: the task's environment. names: values for `${...}`, including node attributes and metadata.
 
-    host_names: the same with the host's paths.
-    inherited: the agent's variables that the driver passes on; they are among `names`.
-    template_names: what a template's `env` function sees: `names` without secrets and what templates themselves set.
+    host_names: the same, with host paths. inherited: the agent's variables that the driver passes on, also included
+    in `names`. template_names: what a template's `env` function sees, which is `names` without secrets or values
+    set by templates.
     """
 
     variables: dict[str, str]

@@ -1,4 +1,4 @@
-"""Write a URL as an HTTP request needs it."""
+"""Encode a URL for use in an HTTP request."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Resolve the volume_mount blocks of a task to directories of the node. Pure."""
+"""Resolve a task's volume_mount blocks to host directories. Pure."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Fetch what a task's `artifact` blocks name into its directory, before its first start."""
+"""Download a task's artifacts into its directory before it first starts."""

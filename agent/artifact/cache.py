@@ -1,6 +1,6 @@
-"""Keep downloads that have a checksum, so that the next allocation on the node need not fetch them again.
+"""Cache downloads that have a checksum, so later allocations on the node can reuse them.
 
-A download is found only by who names its whole source, with all headers and options: a checksum alone opens nothing.
+The cache key includes the full source, headers and options, so knowing a checksum is not enough to get a file.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ def key_of(*parts: object) -> str:
 
 
 class ArtifactCache:
-    """A folder with files by key; those not used for longest go first. Every method blocks on the disk, and none raises."""
+    """An on-disk LRU cache of downloads. Methods block and never raise."""
 
     def __init__(self, folder: Path, most_bytes: int) -> None:
         self._folder = folder

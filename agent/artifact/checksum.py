@@ -1,4 +1,4 @@
-"""Check what was fetched against the checksum that the job names."""
+"""Verify a download against the checksum in the job."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _HEX = re.compile(r"[0-9a-fA-F]+")
 
 
 class Checksum(msgspec.Struct, frozen=True):
-    """kind: md5 | sha1 | sha256 | sha512. digest: in small hexadecimal digits."""
+    """kind: md5 | sha1 | sha256 | sha512. digest: lowercase hexadecimal."""
 
     kind: str
     digest: str

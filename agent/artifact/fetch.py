@@ -1,6 +1,7 @@
-"""Fetch one artifact: download, check, unpack, and put it in its place.
+"""Fetch one artifact: download, verify, extract, and move it to its destination.
 
-Everything happens in a folder of the allocation that only the agent can enter. What fails leaves nothing at the destination.
+The work happens in a staging directory that only the agent can access. A failed fetch leaves nothing at the
+destination.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _MOST_SUMS_BYTES = 1 << 20
 
 
 class Fetcher:
-    """Fetches for all tasks of a node."""
+    """Downloads artifacts for all tasks on a node."""
 
     def __init__(self, settings: ArtifactSettings, clock: Clock, cache_dir: Path | None) -> None:
         """cache_dir: None without a cache."""

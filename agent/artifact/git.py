@@ -1,7 +1,7 @@
-"""Fetch a commit of a git repository with the `git` program.
+"""Fetch a commit from a git repository with the `git` command.
 
-The git settings of the host's users do not apply, nothing is asked for, and submodules are not fetched. The agent's SSH keys
-and .netrc are used, as in Nomad, unless the operator sets `artifacts.isolate_git`.
+Git runs without user configuration, prompts or submodules. As in Nomad, it uses the agent's SSH keys and .netrc
+unless the operator sets `artifacts.isolate_git`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Fetch the artifacts of a task before its first start."""
+"""Download a task's artifacts before it first starts."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from nomadpy.models.task_blocks import TaskArtifact
 
 
 class ArtifactHook(TaskHook):
-    """A restart of the task does not fetch again: what the task made of its files stays."""
+    """Artifacts are not downloaded again when a task restarts, so the task's changes to them are kept."""
 
     name = "artifacts"
 

@@ -1,7 +1,7 @@
-"""Move what was fetched to its destination in an allocation's directory.
+"""Move a downloaded artifact to its destination in the allocation directory.
 
-Tasks of the allocation may run already and may have put links anywhere. So each folder on the way is opened without following
-links, and everything is done relative to these descriptors.
+Other tasks in the allocation may already be running and can create symlinks anywhere. Each directory on the path is
+therefore opened without following symlinks, and all operations are relative to those file descriptors.
 """
 
 from __future__ import annotations

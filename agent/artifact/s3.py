@@ -1,6 +1,6 @@
-"""Sign the download of an object from S3, or from a server that speaks the same protocol.
+"""Sign download requests for S3 and S3-compatible servers.
 
-Scheme: AWS Signature Version 4 with an empty body, as Amazon documents it.
+Uses AWS Signature Version 4 with an empty body, as documented by Amazon.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What an operator decides about artifacts, and the error that all steps of a fetch raise."""
+"""Artifact settings, and the error raised by every step of a download."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ GIB = 1 << 30
 
 
 class ArtifactError(DefiniteError):
-    """An artifact cannot be had; `recoverable` says whether the restart policy may try again."""
+    """An artifact could not be fetched. If `recoverable` is true, the restart policy may retry."""
 
     code = "artifact"
 
@@ -25,14 +25,14 @@ class ArtifactError(DefiniteError):
 
 
 class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Limits of a node.
+    """A node's artifact limits.
 
-    most_bytes: of one download. most_unpacked_bytes, most_files: of one archive. denied: networks that nothing is fetched
-    from, link-local ones by default, because cloud providers hand out credentials of the host there. local_paths:
-    directories of the host that jobs may copy from. cache_bytes: for downloads with a checksum, 0 for none.
-    private: never copied, even from local_paths. isolate_git: git gets none of the agent's credentials, connects only to
-    the checked address, and follows no redirects. s3_credential_hosts: globs of the S3 endpoints that get requests signed
-    with the agent's own AWS credentials.
+    most_bytes: per download. most_unpacked_bytes, most_files: per archive. denied: blocked networks; link-local by
+    default, because cloud metadata services there expose the host's credentials. local_paths: host directories that
+    jobs may copy from. cache_bytes: cache size for downloads with a checksum; 0 disables it. private: never copied,
+    even from local_paths. isolate_git: git gets none of the agent's credentials, connects only to the checked
+    address, and follows no redirects. s3_credential_hosts: globs of S3 endpoints whose requests are signed with the
+    agent's AWS credentials.
     """
 
     most_bytes: int = 100 * GIB

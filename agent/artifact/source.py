@@ -1,10 +1,10 @@
-"""Read the `source` of an artifact, which is written as for Nomad's getter.
+"""Parse an artifact's `source`, which uses Nomad's go-getter syntax.
 
     https://HOST/site.tar.gz?checksum=sha256:...     git::https://HOST/repo.git//folder?ref=v1
     s3::https://HOST/bucket/key?region=eu-1          github.com/OWNER/REPO//folder
 
-`KIND::` names the way to fetch; without it the URL's scheme does. `//` parts what is fetched from what is taken of it. Parameters
-that are ours are taken out of the URL; the job's `options` add to them.
+`KIND::` selects the protocol, which defaults to the URL's scheme. `//` separates the download from the subpath to
+take from it. Getter parameters are removed from the URL and merged with the job's `options`.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _REPOSITORIES = ("github.com", "gitlab.com", "bitbucket.org")
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True):
-    """kind: http | git | s3 | file. part: what is taken of it, "" for all. options: parameters that are ours."""
+    """kind: http | git | s3 | file. part: the subpath to take, or "" for everything. options: getter parameters."""
 
     kind: str
     url: str

@@ -1,7 +1,7 @@
-"""Unpack an archive that comes from anywhere into an empty directory of our own.
+"""Extract an untrusted archive into an empty staging directory.
 
-Nothing of it is trusted: names stay inside, links lead nowhere else, devices and pipes are refused, setuid bits are dropped, and
-files and bytes are counted while they are written, so that a small archive cannot fill the disk.
+Paths and links must stay inside the directory, devices and pipes are rejected, and setuid bits are dropped. Files
+and bytes are counted as they are written, so a decompression bomb cannot fill the disk.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ def unpack(
 
 
 class _Target:
-    """Writes entries by their names in the archive, and counts."""
+    """Writes archive entries, counting files and bytes against the limits."""
 
     def __init__(self, root: Path, settings: ArtifactSettings) -> None:
         self._root = root

@@ -1,7 +1,7 @@
-"""Download over http and https, from places that the operator has not denied.
+"""Download over HTTP and HTTPS, enforcing the operator's network denylist.
 
-Every address is checked when it is connected to, also after redirects, so neither a name nor a redirect leads to a denied one. A
-proxy of the agent's environment is used as by other programs; then the proxy decides what it connects to.
+Every address is checked at connect time, so neither DNS nor a redirect can bypass the denylist. The standard proxy
+environment variables are honored; with a proxy, it is the proxy that decides what can be reached.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _OF_ONE_ORIGIN = ("authorization", "cookie", "host", "proxy-authorization", "x-a
 
 
 class _Resolver(AbstractResolver):
-    """Finds the addresses of names, and refuses denied ones."""
+    """A DNS resolver that rejects denied addresses."""
 
     def __init__(self, settings: ArtifactSettings) -> None:
         self._settings = settings

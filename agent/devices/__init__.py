@@ -1,1 +1,1 @@
-"""Devices of this node: plugins that find them, hand them to tasks and measure them."""
+"""Device plugins, which discover the node's devices, reserve them for tasks, and report their stats."""

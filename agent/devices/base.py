@@ -1,7 +1,7 @@
-"""The interface of device plugins, and its values.
+"""The device plugin interface and its data types.
 
-A plugin finds devices and says what a task needs in order to use them. Who gets which device is the scheduler's
-business, and nothing is given back: a reservation is only asked for, as often as a task starts.
+A plugin discovers devices and describes what a task needs to use them. The scheduler assigns the devices. A
+reservation is requested on every task start and is never released.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _UNFIT = re.compile(r"[^A-Za-z0-9]+")
 
 
 class DeviceError(DefiniteError):
-    """The plugin could not do it; `recoverable` says whether the restart policy may try again."""
+    """A device plugin operation failed. If `recoverable` is true, the restart policy may retry."""
 
     code = "device"
 
@@ -35,7 +35,7 @@ class DeviceError(DefiniteError):
 
 
 class Reservation(msgspec.Struct, frozen=True, kw_only=True):
-    """What a task needs to use its devices. env: variables; mounts, devices: for tasks in containers."""
+    """What a task needs to use its devices. `mounts` and `devices` apply only to containers."""
 
     env: dict[str, str] = {}
     mounts: list[TaskMount] = []
@@ -43,7 +43,7 @@ class Reservation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DevicePlugin(Protocol):
-    """A source of devices. Methods may be called at the same time."""
+    """A source of devices. Methods may be called concurrently."""
 
     @property
     def name(self) -> str:
@@ -77,7 +77,7 @@ class DevicePlugin(Protocol):
 
 @runtime_checkable
 class Supervised(Protocol):
-    """A plugin with a life of its own beside the questions."""
+    """A plugin that also needs a background task."""
 
     async def run(self, changed: Callable[[], None]) -> None:
         """Live for ever; cancelled at the end. changed: asks for a fingerprint at once."""
@@ -85,7 +85,7 @@ class Supervised(Protocol):
 
 
 class Held(msgspec.Struct, frozen=True):
-    """What a task has of one model: thousandths of each device, by id."""
+    """A task's share of one device model, in thousandths of each device, by ID."""
 
     vendor: str
     type: str

@@ -1,4 +1,4 @@
-"""Devices that the configuration declares: hardware that needs no program to find it."""
+"""Devices declared in the client configuration, for hardware that needs no discovery."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from nomadpy.models.stats import DeviceGroupStats
 
 
 class DeclaredInstance(msgspec.Struct, frozen=True, kw_only=True):
-    """One device. nodes: its device nodes on the host. pci_bus_id: "" when it is on no PCI bus that matters."""
+    """One device. nodes: its device nodes on the host. pci_bus_id: "" if not applicable."""
 
     id: str
     nodes: list[TaskDevice] = []
@@ -27,8 +27,11 @@ class DeclaredInstance(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DeclaredDevices(msgspec.Struct, frozen=True, kw_only=True):
-    """Devices of one model. nodes, mounts, env: given with any of them; `${device.ids}` and `${device.share}` in values
-    of env are the ids with commas between them and the thousandths of each."""
+    """Devices of one model.
+
+    `nodes`, `mounts` and `env` are provided with any of the devices. In `env` values, `${device.ids}` expands to
+    the comma-separated IDs and `${device.share}` to the share of each device, in thousandths.
+    """
 
     vendor: str
     type: str
@@ -41,7 +44,7 @@ class DeclaredDevices(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DeclaredPlugin:
-    """The devices of the configuration. One is healthy as long as its device nodes exist."""
+    """Devices declared in the configuration. A device is healthy as long as its device nodes exist."""
 
     name = "declared"
     interval_s = 10.0

@@ -1,9 +1,9 @@
-"""Run a device plugin that is an external program: one JSON object per line over standard input and output.
+"""Run an external device plugin, exchanging one JSON object per line over stdin and stdout.
 
-Every request is `{"id": N, "method": NAME, "params": {...}}`, and its answer `{"id": N, "result": {...}}` or
-`{"id": N, "error": TEXT}`, in any order; the shapes are in wire.py. `{"event": "changed"}` asks for a fingerprint at once.
-A program that ends, says nothing in time or what is no JSON is ended and started again after a growing pause. Its
-input ends with the agent, and it must end with that.
+A request is `{"id": N, "method": NAME, "params": {...}}`. Its response is `{"id": N, "result": {...}}` or `{"id":
+N, "error": TEXT}`, and responses may arrive in any order; see wire.py for the schemas. `{"event": "changed"}`
+triggers an immediate fingerprint. A plugin that exits, times out or writes invalid JSON is restarted with backoff.
+Its stdin closes when the agent exits, and it must then exit too.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ T = TypeVar("T")
 
 
 class ExternalSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """One program. interval_s: between fingerprints. timeout_s: for each answer. config: handed to the program."""
+    """Settings for one plugin. interval_s: between fingerprints. timeout_s: per request. config: passed to the plugin."""
 
     name: str
     command: str
@@ -52,7 +52,7 @@ class ExternalSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ExternalPlugin:
-    """One program and its supervision."""
+    """Runs and supervises one plugin executable."""
 
     def __init__(self, settings: ExternalSettings, clock: Clock, entropy: Entropy) -> None:
         self._settings = settings
@@ -175,7 +175,7 @@ class ExternalPlugin:
 
 
 class _Session:
-    """One running program. reason: why it is over, "" while it is not."""
+    """One plugin process. reason: why it stopped, or "" while it is running."""
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
-"""Merge the devices of all plugins, and prepare the ones that a task was given.
+"""Merge the devices from all plugins, and reserve the ones assigned to a task.
 
-Every plugin is looked at on its own period, and at once when it says that something changed. While one fails, its devices stay
-known and are unhealthy: what runs on them goes on, and nothing new comes.
+Each plugin is fingerprinted at its own interval, and immediately when it reports a change. While a plugin is
+failing, its devices are marked unhealthy: running tasks continue, but no new ones are placed on them.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _Key = tuple[str, str, str, str]
 
 
 class Devices:
-    """The node's devices. `run` looks at them; everything else may be asked at any time."""
+    """The node's devices. `run` fingerprints them; other methods may be called at any time."""
 
     def __init__(
         self,

@@ -1,8 +1,7 @@
-"""Find NVIDIA GPUs in the kernel's lists, and measure them with `nvidia-smi` if it is installed.
+"""Discover NVIDIA GPUs through the kernel, and collect stats with `nvidia-smi` if it is installed.
 
-A GPU counts once the NVIDIA driver holds it (/proc/driver/nvidia/gpus); without hardware or driver there is nothing and
-no error. Names and units of attributes and figures are those of Nomad's NVIDIA plugin. GPUs that are cut into
-instances (MIG) are whole GPUs here.
+A GPU is detected once it appears in /proc/driver/nvidia/gpus. Missing hardware or a missing driver is not an error.
+Attribute and stat names and units match Nomad's NVIDIA plugin. GPUs partitioned with MIG are treated as whole GPUs.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ Row = Mapping[str, str]
 
 
 class NvidiaSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """What the operator says. ignored_gpu_ids: GPUs that are not for tasks. period_s: how often to look."""
+    """NVIDIA plugin settings. ignored_gpu_ids: GPUs withheld from tasks. period_s: the fingerprint interval."""
 
     enabled: bool = True
     ignored_gpu_ids: list[str] = []

@@ -1,4 +1,4 @@
-"""Messages between the agent and an external device plugin, protocol 1.
+"""Messages between the client and an external device plugin (protocol version 1).
 
 configure     params {"protocol": 1, "name", "config"}; once, first. Any result.
 fingerprint   result {"devices": [{"vendor", "type", "name", "attributes": {"memory": "16 GiB"}, "instances": [{"id",
@@ -9,7 +9,7 @@ reserve       params {"devices": [{"vendor", "type", "name", "ids", "share"}]}, 
 stats         result {"devices": [{"vendor", "type", "name", "instances": {ID: {"summary": FIGURE, "figures": {NAME:
               FIGURE}}}}]}, FIGURE {"value", "of", "unit", "desc"}
 
-Attributes and figures may be numbers, truth values or text; a text like `16 GiB` is an amount.
+Attributes and stats may be numbers, booleans or strings. A string such as `16 GiB` is a quantity.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ Value = bool | Whole | float | str
 
 
 class Line(msgspec.Struct, frozen=True):
-    """One line of the program. null is as good as nothing here, and everywhere in results."""
+    """One line of plugin output. Here and in all results, null is equivalent to an omitted field."""
 
     id: int | None = None
     result: Any = None
@@ -60,13 +60,13 @@ class Group(msgspec.Struct, frozen=True):
 
 
 class Fingerprint(msgspec.Struct, frozen=True):
-    """The answer to `fingerprint`."""
+    """The response to `fingerprint`."""
 
     devices: list[Group] = []
 
 
 class Mount(msgspec.Struct, frozen=True):
-    """A path of the host that tasks in containers see."""
+    """A host path to mount in a task's container."""
 
     host_path: str
     task_path: str = ""
@@ -74,7 +74,7 @@ class Mount(msgspec.Struct, frozen=True):
 
 
 class Device(msgspec.Struct, frozen=True):
-    """A device node of the host that tasks in containers may use."""
+    """A host device node to expose in a task's container."""
 
     host_path: str
     task_path: str = ""
@@ -82,7 +82,7 @@ class Device(msgspec.Struct, frozen=True):
 
 
 class Reserved(msgspec.Struct, frozen=True):
-    """The answer to `reserve`."""
+    """The response to `reserve`."""
 
     env: dict[str, str] = {}
     mounts: list[Mount] = []
@@ -90,7 +90,7 @@ class Reserved(msgspec.Struct, frozen=True):
 
 
 class Figure(msgspec.Struct, frozen=True):
-    """One measured value, maybe out of a most."""
+    """One measurement, with an optional maximum."""
 
     value: Value
     of: Whole | float | None = None
@@ -99,14 +99,14 @@ class Figure(msgspec.Struct, frozen=True):
 
 
 class InstanceStats(msgspec.Struct, frozen=True):
-    """What one device does."""
+    """Stats for one device."""
 
     summary: Figure | None = None
     figures: dict[str, Figure] = {}
 
 
 class GroupStats(msgspec.Struct, frozen=True):
-    """What the devices of one model do."""
+    """Stats for the devices of one model."""
 
     vendor: str
     type: str
@@ -115,7 +115,7 @@ class GroupStats(msgspec.Struct, frozen=True):
 
 
 class Stats(msgspec.Struct, frozen=True):
-    """The answer to `stats`."""
+    """The response to `stats`."""
 
     devices: list[GroupStats] = []
 

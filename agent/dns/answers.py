@@ -1,4 +1,4 @@
-"""Answer questions for the names of services. Pure."""
+"""Answer DNS queries for service names. Pure."""
 
 from __future__ import annotations
 

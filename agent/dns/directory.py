@@ -1,4 +1,4 @@
-"""Find the instances that a name stands for. Pure.
+"""Resolve a DNS name to service instances. Pure.
 
 | Name | Instances |
 |---|---|
@@ -28,14 +28,14 @@ _PROTOCOLS = ("_tcp", "_udp")
 
 
 class Place(NamedTuple):
-    """Where an instance is reached. port: 0 where only the address is known."""
+    """An instance's address. port: 0 if unknown."""
 
     address: str
     port: int
 
 
 class Entry(NamedTuple):
-    """What there is at a name that exists. ports_only: it answers SRV, and has no addresses itself."""
+    """The records for a name. ports_only: it has SRV records but no address records."""
 
     places: list[Place]
     ports_only: bool = False
@@ -45,7 +45,7 @@ _NOTHING = Entry([])
 
 
 class Directory:
-    """All names of one table. Names are in lower case, as DNS does not tell cases apart."""
+    """All DNS names in one table, in lowercase because DNS is case-insensitive."""
 
     def __init__(
         self,

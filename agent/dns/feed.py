@@ -1,4 +1,4 @@
-"""The agent's part of names: ask servers for them, and add them to the table of the node's proxy process."""
+"""Fetch service names from the servers and add them to the proxy's table. Runs in the agent."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ INSTANCES_PER_S = 2000
 
 
 class NameFeed:
-    """Runs beside NodeProxy."""
+    """Runs alongside NodeProxy."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Ask other name servers what is not ours, with the client's own message."""
+"""Forward queries for other domains, unchanged, to upstream DNS servers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _SERVER_FAILED, _REFUSED = 2, 5
 
 
 class Forwarder:
-    """Prefers the server that answered last."""
+    """Forwards queries, preferring the server that responded last."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, path: str = RESOLV_CONF) -> None:
         """path: the host's resolv.conf."""

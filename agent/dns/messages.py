@@ -1,7 +1,7 @@
-"""Read questions of DNS and write answers (RFC 1035, 2782, 6891). Pure.
+"""Parse DNS queries and encode responses (RFC 1035, 2782, 6891). Pure.
 
-The process that answers relays connections meanwhile, so a message has to take microseconds; a general library takes a hundred times
-as long for an answer with many instances.
+The same process also relays connections, so a message must take only microseconds. A general-purpose library is a
+hundred times slower on responses with many instances.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _QUESTION_AT = b"\xc0\x0c"
 
 
 class MessageError(ValueError):
-    """A message that is no question that can be answered. question: where it could be read all the same."""
+    """A malformed or unsupported query. question: set if it could still be parsed."""
 
     def __init__(self, code: int, question: Question | None = None) -> None:
         super().__init__(f"DNS response code {code}")
@@ -47,7 +47,7 @@ class MessageError(ValueError):
 
 
 class Question(NamedTuple):
-    """One question. labels: of its name, in lower case. payload: of datagrams that the client takes. edns: its version, -1 without."""
+    """A DNS question. labels: lowercase. payload: the client's maximum UDP size. edns: the EDNS version, or -1."""
 
     id: int
     flags: int
@@ -60,7 +60,7 @@ class Question(NamedTuple):
 
 
 class Record(NamedTuple):
-    """owner: a name on the wire; "" is the name that was asked for."""
+    """A resource record. owner: a name in wire format, or "" for the queried name."""
 
     owner: bytes
     kind: int

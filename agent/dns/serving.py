@@ -1,4 +1,4 @@
-"""Answer by UDP and TCP at the sockets of the proxy process."""
+"""Serve DNS over UDP and TCP in the proxy process."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _MAX_DATAGRAM = 65_535
 
 
 class NameServer:
-    """All names, at all its sockets."""
+    """Serves DNS on all configured sockets."""
 
     def __init__(self, tasks: asyncio.TaskGroup) -> None:
         """tasks: for questions that take time; they are cancelled when the process ends."""

@@ -1,4 +1,4 @@
-"""What an operator says of names, and where they are answered."""
+"""DNS settings, including the addresses to listen on."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Address = tuple[str, int]
 
 
 class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """listen: where the process answers. forward: servers for all other names; empty: the host's, None: they are refused."""
+    """listen: addresses to serve on. forward: upstream servers; empty uses the host's, and None refuses other names."""
 
     listen: tuple[Address, ...] = ()
     forward: tuple[Address, ...] | None = ()

@@ -1,7 +1,7 @@
-"""The interface of task drivers, and its values.
+"""The task driver interface and its data types.
 
-The runner knows tasks only through this protocol. A driver keeps nothing that `TaskHandle` does not hold: after an
-agent restart `recover(handle)` must be enough to wait for, signal and stop the task as if nothing had happened.
+The runner manages tasks only through this protocol. All of a driver's persistent state must be in `TaskHandle`:
+after an agent restart, `recover(handle)` must be enough to wait for, signal and stop the task.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from nomadpy.models.stats import ResourceUsage
 
 
 class DriverError(DefiniteError):
-    """The driver could not do it; `recoverable` says whether the restart policy may try again."""
+    """A driver operation failed. If `recoverable` is true, the restart policy may retry."""
 
     code = "driver"
 
@@ -27,7 +27,7 @@ class DriverError(DefiniteError):
 
 
 class TaskNotFoundError(NotFoundError):
-    """The driver has no such task (any more)."""
+    """The driver has no such task, or no longer has it."""
 
     code = "task-not-found"
 
@@ -55,7 +55,7 @@ def translated(path: str, paths: TaskPaths, seen: TaskPaths) -> str:
 
 
 class TaskMount(msgspec.Struct, frozen=True, kw_only=True):
-    """A path of the host that the task is to see. task_path: where; drivers without a file system of their own leave it out."""
+    """A host path to mount at `task_path`. Drivers without file system isolation ignore it."""
 
     host_path: str
     task_path: str
@@ -64,7 +64,7 @@ class TaskMount(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TaskDevice(msgspec.Struct, frozen=True, kw_only=True):
-    """A device node of the host that the task may use. permissions: of `r`, `w` and `m` (mknod)."""
+    """A host device node that the task may use. permissions: any of `r`, `w` and `m` (mknod)."""
 
     host_path: str
     task_path: str
@@ -72,10 +72,11 @@ class TaskDevice(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TaskVolume(msgspec.Struct, frozen=True, kw_only=True):
-    """A directory of the node that the task gets. name: what the node calls it. path: absolute, on the host.
+    """A host volume to mount in the task. name: its name on the node. path: its absolute host path.
 
-    target: where the task wants it, as its driver understands paths. propagation: private | host-to-task | bidirectional.
-    enclosing: another writable volume that contains `path`, whose tasks could replace it with a symlink; "" for none.
+    target: the mount point, as the driver interprets paths. propagation: private | host-to-task | bidirectional.
+    enclosing: another writable volume that contains `path`, whose tasks could replace it with a symlink; "" for
+    none.
     """
 
     name: str
@@ -88,15 +89,18 @@ class TaskVolume(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TaskConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """All that a driver needs to start one task; everything is interpolated already.
+    """Everything a driver needs to start one task, fully interpolated.
 
-    id: ALLOC_ID/TASK, unique on the node over time together with `attempt`. config: the job's free map.
-    env: NAME to value, NOMAD_* included. Paths in both are those that the task sees, see HasOwnFiles.
-    mounts, devices: what others than the job's config give the task: host volumes, device plugins. device_env: those of
-    `env` that came from device plugins.
-    log_max_files, log_max_file_mb: rotation of `<task>.<stdout|stderr>.<n>` under paths.logs.
-    fetched: what the driver's own `make_ready` found, see MakesReady. volumes: only for a start. network_namespace: path of the one that the task starts in, see JoinsNetworks; "" for the
-    driver's choice. hostname: of that network, "" for the driver's choice. kill_timeout_s, kill_signal: for a host shutdown; `stop` has its own.
+    id: ALLOC_ID/TASK, which together with `attempt` is unique on the node. config: the job's driver config. env:
+    environment variables, including NOMAD_*. Paths in both are as the task sees them; see HasOwnFiles.
+
+    mounts, devices: provided by host volumes and device plugins. device_env: the part of `env` that came from
+    device plugins. log_max_files, log_max_file_mb: rotation limits for `<task>.<stdout|stderr>.<n>` under
+    paths.logs. fetched: the result of the driver's `make_ready`; see MakesReady. volumes: set only when starting.
+
+    network_namespace: path of the namespace to start in (see JoinsNetworks). hostname: the hostname in that
+    network. For both, "" lets the driver choose. kill_timeout_s, kill_signal: used at host shutdown; `stop` takes
+    its own.
     """
 
     id: str
@@ -129,7 +133,7 @@ class TaskConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TaskHandle(msgspec.Struct, frozen=True, kw_only=True):
-    """What survives an agent restart; stored in the agent's database. state: the driver's own, JSON values only."""
+    """Task state that the agent persists across restarts. state: driver-specific, and must be JSON-serializable."""
 
     driver: str
     task_id: str
@@ -138,9 +142,9 @@ class TaskHandle(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DriverNetwork(msgspec.Struct, frozen=True, kw_only=True):
-    """Where the task answers, when that is not the host itself. ports: label to port inside.
+    """The task's address, if it is not on the host network. ports: maps labels to ports inside the task.
 
-    auto_advertise: services name this address unless they ask for the host's.
+    auto_advertise: services use this address unless they request the host's.
     """
 
     ip: str = ""
@@ -149,7 +153,7 @@ class DriverNetwork(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Started(msgspec.Struct, frozen=True, kw_only=True):
-    """A task that runs. warnings: what its user should know of the start, as sentences."""
+    """A started task. warnings: messages to show as task events."""
 
     handle: TaskHandle
     network: DriverNetwork | None = None
@@ -157,10 +161,10 @@ class Started(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ExitResult(msgspec.Struct, frozen=True, kw_only=True):
-    """How a task ended. signal: 0 when it was not killed by one. error: "" unless the driver lost track of it.
+    """How a task exited. signal: 0 unless a signal killed it. error: "" unless the driver lost track of it.
 
-    limits_met: which limits it had reached, and what to change, as sentences.
-    interrupted: the host or the container runtime shut down under it, so its exit code says nothing about its work.
+    limits_met: messages describing the limits it reached and what to change. interrupted: the host or container
+    runtime shut down, so the exit code does not indicate whether the task finished its work.
     """
 
     exit_code: int = 0
@@ -181,7 +185,7 @@ PROBE_TIMED_OUT = "Health check timed out; retrying"
 
 
 class DriverFingerprint(msgspec.Struct, frozen=True, kw_only=True):
-    """What the driver finds on this host. attributes: e.g. {"driver.docker.version": "20.10.24"}."""
+    """The driver's status on this host. attributes: for example, {"driver.docker.version": "20.10.24"}."""
 
     detected: bool
     healthy: bool
@@ -190,7 +194,7 @@ class DriverFingerprint(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ExecInput(msgspec.Struct, frozen=True, kw_only=True):
-    """One event from the user of an exec session: bytes, end of input, or a new terminal size."""
+    """An exec session input event: data, end of input, or a terminal resize."""
 
     data: bytes = b""
     closed: bool = False
@@ -199,7 +203,7 @@ class ExecInput(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ExecOutput(msgspec.Struct, frozen=True, kw_only=True):
-    """One event to the user. channel: stdout | stderr | exit. With exit, exit_code is set and nothing follows."""
+    """An exec session output event. channel: stdout | stderr | exit. An exit event sets exit_code and comes last."""
 
     channel: str
     data: bytes = b""
@@ -207,7 +211,7 @@ class ExecOutput(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Driver(Protocol):
-    """A kind of task. Every method may be called concurrently for different tasks."""
+    """A task driver. Any method may be called concurrently for different tasks."""
 
     @property
     def name(self) -> str:
@@ -263,9 +267,10 @@ class Driver(Protocol):
 
 @runtime_checkable
 class HasOwnFiles(Protocol):
-    """A driver whose tasks see their folders at other paths than the host does.
+    """A driver with file system isolation, whose tasks see their directories at different paths than the host.
 
-    host_keys: keys of a task's config that name files of the host; `${...}` in them stands for the host's paths."""
+    host_keys: config keys that refer to host files; `${...}` in their values expands to host paths.
+    """
 
     host_keys: frozenset[str]
 
@@ -276,7 +281,7 @@ class HasOwnFiles(Protocol):
 
 @runtime_checkable
 class MapsPorts(Protocol):
-    """A driver whose tasks may listen at other ports than the job's network block says."""
+    """A driver whose tasks may listen on different ports than the job's network block specifies."""
 
     def ports_inside(self, config: dict[str, Any]) -> dict[str, int]:
         """Label to port inside, where a task's config names one. A config with faults is no error here."""
@@ -285,14 +290,14 @@ class MapsPorts(Protocol):
 
 @runtime_checkable
 class JoinsNetworks(Protocol):
-    """A driver that starts tasks in a network namespace that exists already: `TaskConfig.network_namespace`."""
+    """A driver that can start tasks in an existing network namespace, `TaskConfig.network_namespace`."""
 
     joins_networks: bool
 
 
 @runtime_checkable
 class HasDefaultUser(Protocol):
-    """A driver whose tasks run as a certain user of the host when their job names none."""
+    """A driver that runs tasks as a default host user when the job does not set one."""
 
     default_user: str
 
@@ -313,7 +318,7 @@ class AssignsUsers(Protocol):
 
 
 class Preparing(Protocol):
-    """What a driver may do for a task that it makes ready."""
+    """Services available to a driver while it prepares a task."""
 
     def tell(self, message: str) -> None:
         """Add an event for the task's users."""
@@ -326,7 +331,7 @@ class Preparing(Protocol):
 
 @runtime_checkable
 class MakesReady(Protocol):
-    """A driver that has to fetch something before a start, which may take minutes."""
+    """A driver that must download something before starting a task, which may take minutes."""
 
     async def make_ready(self, task: TaskConfig, preparing: Preparing) -> TaskConfig:
         """Fetch it; returns the config for `start`. Raises DriverError. It is cancelled when the task is to end.
@@ -337,7 +342,7 @@ class MakesReady(Protocol):
 
 @runtime_checkable
 class GivesNotice(Protocol):
-    """A driver that sees when a running task reaches a limit, or when its health changes."""
+    """A driver that reports when a running task reaches a limit or its health changes."""
 
     def notices(self, task_id: str) -> AsyncIterator[str]:
         """A sentence for the task's users each time; goes on until it is cancelled or has nothing more to tell."""
@@ -346,7 +351,7 @@ class GivesNotice(Protocol):
 
 @runtime_checkable
 class ChecksHealth(Protocol):
-    """A driver whose tasks may bring a health check of their own. It gives notice when the result changes."""
+    """A driver whose tasks may have a built-in health check. It sends a notice when the result changes."""
 
     def failing_check(self, task_id: str) -> str:
         """Why the check of a running task has not passed; "" when it has, or when there is none."""
@@ -355,7 +360,7 @@ class ChecksHealth(Protocol):
 
 @runtime_checkable
 class HandsOnVariables(Protocol):
-    """A driver whose tasks inherit environment variables of the agent."""
+    """A driver whose tasks inherit the agent's environment variables."""
 
     def inherited(self, user: str) -> dict[str, str]:
         """What a task of this user inherits; blocks a little. An unknown user is no error here."""
@@ -364,7 +369,7 @@ class HandsOnVariables(Protocol):
 
 @runtime_checkable
 class EndsStrays(Protocol):
-    """A driver whose tasks outlive the agent and can be found by their allocation alone."""
+    """A driver whose tasks outlive the agent and can be found from their allocation ID alone."""
 
     async def end_strays(self, alloc_id: str, root: str) -> int:
         """End what runs of an allocation that the agent has forgotten; root: its directory. Returns how many tasks ran.

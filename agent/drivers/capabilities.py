@@ -1,4 +1,4 @@
-"""Decide which Linux capabilities a task has, from its job and from what the operator allows."""
+"""Compute a task's Linux capabilities from its job and the operator's allowlist."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _ALL = (
 
 
 class Granted(msgspec.Struct, frozen=True, kw_only=True):
-    """kept: all that the task may ever have. added: those that its job asked for by name. Lower case, without CAP_."""
+    """kept: the task's bounding set. added: capabilities that the job requested. Names are lowercase, without CAP_."""
 
     kept: list[str]
     added: list[str]

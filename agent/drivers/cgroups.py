@@ -1,7 +1,7 @@
-"""Find where on this host a task's control group can be, version 1, 2 or both mounted.
+"""Locate a task's cgroup on hosts with cgroup v1, v2 or both.
 
-Out: the folders that a task joins so that none of its processes can hide. Making, joining and killing is the
-supervisor's (drivers/supervisor/process.py); CPU limits are set in cpu_control.py.
+Returns the cgroup directories that a task joins so that all its processes can be tracked. The supervisor creates,
+joins and kills them (drivers/supervisor/process.py), and cpu_control.py sets CPU limits.
 """
 
 from __future__ import annotations
@@ -25,10 +25,11 @@ _NAMED = "name=systemd"
 
 
 class Hierarchies(msgspec.Struct, frozen=True, kw_only=True):
-    """The mounted hierarchies. unified: mount point of version 2, "" when absent; legacy: controller to mount point.
+    """The mounted cgroup hierarchies.
 
-    mounts: every mount point of both versions. named: mount point of the one without controllers in which systemd keeps its services, "" when absent.
-    own: hierarchy to the path of this process in it ("" names version 2).
+    unified: the v2 mount point, or "". legacy: maps v1 controllers to mount points. mounts: all mount points of
+    both versions. named: the mount point of systemd's named hierarchy, or "". own: maps each hierarchy to this
+    process's cgroup, with the key "" for v2.
     """
 
     unified: str = ""

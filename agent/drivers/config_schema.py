@@ -1,7 +1,7 @@
-"""Read a task's free config map as a typed struct, with every fault named.
+"""Decode a task's untyped config map into a struct, reporting every error.
 
-HCL blocks arrive as a list of maps even when there is one. Scalars convert to the type of their field, in both
-directions: "5" is a number where one is wanted, and 5, 1.5 and true are text where text is wanted.
+An HCL block arrives as a list of maps, even if there is only one. Scalars are coerced to the field's type in both
+directions: "5" is accepted as a number, and 5, 1.5 and true are accepted as strings.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""The `exec` driver: processes of the host's own programs in a container, without an image.
+"""The `exec` driver: runs host programs in a container, without an image.
 
-The container's `/` is the task's directory, with the host's programs in it read-only (exec_root.py). The allocation's supervisor
-starts it through an OCI runtime and is then its parent, as of plain processes: it holds the logs, and outlives the agent.
+The container's root is the task directory, with the host's programs mounted read-only (exec_root.py). The
+allocation's supervisor starts the container through an OCI runtime and becomes its parent, as it does for plain
+processes. The supervisor writes the logs and outlives the agent.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ _ADVICE_PIDS = "check for runaway process creation, or raise `pids_limit` in the
 
 
 class ExecDriver(SupervisedDriver):
-    """Isolated processes. chroot: host path to path in the container; empty for the usual directories."""
+    """Runs isolated processes. chroot: maps host paths to container paths; empty for the default directories."""
 
     name = "exec"
     default_user = "nobody"

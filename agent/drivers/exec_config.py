@@ -1,4 +1,4 @@
-"""What a job may say in the config of an `exec` task. The command line checks files with it, so it imports little."""
+"""The config schema for `exec` tasks. The CLI uses it to validate job files, so keep its imports small."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ import msgspec
 
 
 class ExecTaskConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What a job may say. command: a path as the task sees it, or a name.
+    """The config of an `exec` task. command: a path as the task sees it, or a program name.
 
-    pid_mode, ipc_mode: private | host, "" for the operator's default. work_dir: as the task sees it. pids_limit: 0 for the
-    operator's.
+    pid_mode, ipc_mode: private | host, or "" for the client's default. work_dir: as the task sees it. pids_limit: 0
+    for the client's default.
     """
 
     command: str

@@ -1,7 +1,7 @@
-"""Load the drivers that other packages bring, so that no fault of theirs reaches the agent.
+"""Load third-party drivers and isolate the agent from their bugs.
 
-A package that cannot be imported, or whose class refuses its configuration, is a driver that is not there; the node says
-why. Whatever a method raises becomes a DriverError with the driver's name, and so does an answer of the wrong type.
+If a package fails to import or rejects its configuration, its driver is reported as undetected, with the reason.
+Exceptions and return values of the wrong type become a DriverError that names the driver.
 """
 
 from __future__ import annotations
@@ -152,7 +152,7 @@ def _blamed(driver: TaskDriver, name: str, error: BaseException) -> DriverError:
 
 
 class UnusableDriver(TaskDriver):
-    """Stands for a driver that could not be loaded, and says why."""
+    """A placeholder for a driver that failed to load, which reports the reason."""
 
     def __init__(self, name: str, reason: str) -> None:
         super().__init__(name, {})

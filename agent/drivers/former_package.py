@@ -1,4 +1,4 @@
-"""Let drivers of other packages import `nomadpy.agent` by the name it had in earlier releases, `agent`."""
+"""Let third-party drivers import `nomadpy.agent` under its former name, `agent`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _OURS = Path(nomadpy.agent.__file__).resolve()
 
 
 class _Alias(Loader):
-    """Answers the import of a former name with the module that has the new one."""
+    """An import loader that returns the renamed module for its former name."""
 
     def __init__(self, name: str) -> None:
         self._module = import_module(f"nomadpy.{name}")
@@ -32,7 +32,7 @@ class _Alias(Loader):
 
 
 class _FormerName(MetaPathFinder):
-    """Knows `agent` and what is below it, unless another package has that name."""
+    """An import finder for `agent` and its submodules, unless another package has that name."""
 
     def find_spec(
         self,

@@ -1,4 +1,4 @@
-"""Decide what a container gets when it mounts a host path. Everything here blocks."""
+"""Decide what a container can see when it mounts a host path. All functions block."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The `mock_driver`: simulated tasks for tests and the simulator.
 
-What a task will do is written in its config; see MockTaskConfig.
+A task's config scripts its behavior; see MockTaskConfig.
 """
 
 from __future__ import annotations
@@ -31,10 +31,11 @@ Duration = str | float
 
 
 class MockTaskConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """What a task will do. Durations are Go texts or seconds.
+    """A mock task's scripted behavior. Durations are Go duration strings or seconds.
 
-    run_for: "" runs until it is stopped. exit_err_msg: the driver "lost" the task. kill_after: how long it takes to
-    die when asked; a kill beyond its timeout ends it at once. exec_command: what an exec session answers.
+    run_for: "" runs until stopped. exit_err_msg: simulates the driver losing the task. kill_after: how long it
+    takes to exit when stopped; it is killed immediately when the kill timeout expires. exec_command: the output of
+    an exec session.
     """
 
     start_error: str = ""
@@ -55,7 +56,7 @@ class MockTaskConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Task:
-    """A task in the driver's imagination."""
+    """A simulated task."""
 
     def __init__(self, config: MockTaskConfig, started_at: float, run_for_s: float | None) -> None:
         self.config = config
@@ -76,10 +77,10 @@ class _Task:
 
 
 class MockDriver:
-    """Imagined tasks. write_logs: whether stdout_string goes to real files (the simulator has no disk).
+    """Runs simulated tasks. write_logs: whether stdout_string is written to real files (the simulator has no disk).
 
-    `recover` works when this very object started the task, or from the handle, whose state has the wall time of the
-    start: the task then ends when it would have ended.
+    `recover` works if this instance started the task, or from the start time in the handle. A recovered task exits
+    at its originally scheduled time.
     """
 
     def __init__(self, clock: Clock, *, write_logs: bool = True) -> None:

@@ -1,7 +1,4 @@
-"""Describe a container as an OCI bundle.
-
-Input:  what the task is to see and to have. Output: the bundle's config.json, as values.
-"""
+"""Build the config.json of an OCI bundle from a task's mounts, limits and privileges."""
 
 from __future__ import annotations
 
@@ -49,7 +46,7 @@ _PROPAGATION = {"host-to-task": "rslave", "bidirectional": "rshared"}
 
 
 class Bind(msgspec.Struct, frozen=True, kw_only=True):
-    """A path of the host at a path of the container. propagation: as mounts have it, or as volumes have it."""
+    """A bind mount. propagation: in either the mount or the volume spelling."""
 
     source: str
     target: str
@@ -58,7 +55,7 @@ class Bind(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
-    """memory_mb: the hard one, 0 for none. reserved_mb: what the container keeps when the host is short of memory."""
+    """memory_mb: the hard limit, or 0 for none. reserved_mb: memory that the container keeps under host memory pressure."""
 
     memory_mb: int = 0
     reserved_mb: int = 0
@@ -68,9 +65,10 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Container(msgspec.Struct, frozen=True, kw_only=True):
-    """One container. root: directory that is its `/`. binds: in the order of mounting.
+    """One container. root: its root directory. binds: in mount order.
 
-    network: path of the network namespace that it joins, "" for the host's. hostname: "" for the host's, too. cgroup: absolute, in every hierarchy.
+    network: path of the network namespace to join. hostname: its hostname. For both, "" uses the host's. cgroup: an
+    absolute path, used in every hierarchy.
     """
 
     args: list[str]

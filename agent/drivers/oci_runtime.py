@@ -1,4 +1,4 @@
-"""Find an OCI runtime that works on this host, by running a container with it."""
+"""Find a working OCI runtime by running a test container."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _NAME = "probe"
 
 
 class NoRuntimeError(Exception):
-    """No runtime works here; the text says why each one does not."""
+    """No OCI runtime works on this host. The message gives the reason for each."""
 
 
 async def find_runtime(cgroup_parent: str, *, no_pivot: bool = False) -> str:

@@ -1,8 +1,9 @@
-"""The base class of task drivers in packages of others.
+"""The base class for third-party task drivers.
 
-A package offers its driver as an entry point of the group `nomadpy.drivers`; the name of the entry point is what jobs
-write as `driver`. One object serves all tasks of the node. All methods run in the agent's event loop, so blocking calls
-go to a thread (`asyncio.to_thread`). Interfaces for more, such as files at other paths, are in agent/drivers/base.py.
+A package registers its driver as an entry point in the `nomadpy.drivers` group, and jobs use the entry point's name
+as their `driver`. One instance serves all tasks on the node. Methods run in the agent's event loop, so move
+blocking calls to a thread with `asyncio.to_thread`. Optional interfaces, such as file system isolation, are in
+agent/drivers/base.py.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from nomadpy.models.stats import ResourceUsage
 
 
 class TaskDriver(abc.ABC):
-    """A kind of task. `start`, `recover`, `wait` and `stop` are a driver's own; the others have a plain meaning here."""
+    """A task driver. Subclasses implement `start`, `recover`, `wait` and `stop`; the other methods have defaults."""
 
     def __init__(self, name: str, config: dict[str, Any]) -> None:
         """name: of the entry point. config: what stands in `plugin "NAME" { config { } }`; raise ValueError for a fault."""

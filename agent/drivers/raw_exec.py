@@ -1,7 +1,7 @@
-"""The `raw_exec` driver: processes on the host without isolation, started by the allocation's supervisor.
+"""The `raw_exec` driver: runs host processes without isolation, under the allocation's supervisor.
 
-Off unless the operator turns it on. All that must survive the agent lies in `.nomadpy/` of the allocation's
-directory: the supervisor's socket and one record per start of a task.
+Disabled by default. State that must survive an agent restart is in `.nomadpy/` in the allocation directory: the
+supervisor's socket and one record per task start.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from nomadpy.clock import Clock
 
 
 class RawExecPolicy(msgspec.Struct, frozen=True, kw_only=True):
-    """What the operator set: `plugin "raw_exec"`. denied_*_ids: "0,10-20"."""
+    """`plugin "raw_exec"`. denied_*_ids: ranges such as "0,10-20"."""
 
     enabled: bool = False
     denied_envvars: list[str] = []
@@ -41,7 +41,7 @@ class RawExecPolicy(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RawExecDriver(SupervisedDriver):
-    """Plain processes."""
+    """Runs processes without isolation."""
 
     name = "raw_exec"
     joins_networks = True

@@ -1,4 +1,4 @@
-"""What a job may say in the config of a `raw_exec` task. The command line checks files with it, so it imports little."""
+"""The config schema for `raw_exec` tasks. The CLI uses it to validate job files, so keep its imports small."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import msgspec
 
 
 class RawExecTaskConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What a job may say. command: absolute, relative to the task's directory, or a name looked up in PATH."""
+    """The config of a `raw_exec` task. command: absolute, relative to the task directory, or a name in PATH."""
 
     command: str
     args: list[str] = []

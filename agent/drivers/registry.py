@@ -1,4 +1,4 @@
-"""The drivers of this node by name, built from the client's configuration: our own, and those of installed packages."""
+"""The node's built-in and third-party drivers, by name, created from the client configuration."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ P = TypeVar("P", bound=msgspec.Struct)
 
 
 class Drivers(Mapping[str, Driver]):
-    """What this node can run: a mapping of driver names, also of those that are turned off."""
+    """The node's drivers by name, including disabled ones."""
 
     def __init__(self, drivers: Mapping[str, Driver]) -> None:
         self._drivers = dict(drivers)

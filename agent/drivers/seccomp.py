@@ -1,8 +1,8 @@
-"""The system calls that isolated tasks cannot make.
+"""The seccomp filter for isolated tasks.
 
-The filter names what is refused, so that programs written for a plain host run unchanged, those built for a newer kernel
-too. What a capability stands for is open to a task that has it; the rest serves attacks on the kernel far more often than
-programs.
+The filter is a denylist, so ordinary programs run unchanged, including those built for a newer kernel. System calls
+guarded by a capability are allowed if the task has that capability. The remaining blocked calls are used far more
+often by kernel exploits than by applications.
 """
 
 from __future__ import annotations

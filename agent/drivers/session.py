@@ -1,4 +1,4 @@
-"""Merge the outputs and the end of an exec session into one stream of events."""
+"""Merge an exec session's output and exit status into one event stream."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What drivers of plain and of isolated processes share: tasks under the supervisor of their allocation.
+"""Shared base for the `raw_exec` and `exec` drivers, whose tasks run under the allocation's supervisor.
 
-All that must survive the agent lies in `.nomadpy/` of the allocation's directory: the supervisor's socket and one
-record per start of a task.
+State that must survive an agent restart is in `.nomadpy/` in the allocation directory: the supervisor's socket and
+one record per task start.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class HostPolicy(Protocol):
 
 
 class SupervisedTask:
-    """A task of this driver, whoever started it."""
+    """A task of this driver, started by this or an earlier agent process."""
 
     def __init__(
         self, client: SupervisorClient, key: str, task: TaskConfig, sampler: ProcessSampler
@@ -97,7 +97,7 @@ class SupervisedTask:
 
 
 class SupervisedDriver:
-    """Everything but the start. core_mhz: speed of one core. cgroup_parent: below which tasks get their groups."""
+    """Implements everything except `start`. core_mhz: the frequency of one core. cgroup_parent: the parent of task cgroups."""
 
     name = ""
 

@@ -1,4 +1,4 @@
-"""Run a program on a terminal or on pipes, and pass its input and output as events."""
+"""Run a program on a pseudoterminal or pipes, and exchange its input and output as events."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ async def _on_pipes(
 
 
 class _Output:
-    """Copies one output of the program to the user."""
+    """Copies one of the program's output streams to the user."""
 
     def __init__(self, group: asyncio.TaskGroup, fd: int, channel: str, put: Put) -> None:
         self._copied = 0

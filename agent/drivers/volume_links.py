@@ -1,7 +1,7 @@
-"""Mount volumes as symbolic links in the task's directory, for drivers without a file system of their own.
+"""Mount volumes as symlinks in the task directory, for drivers without file system isolation.
 
-A link and no bind mount: whatever removes the task's directory can then never reach into the volume. It also cannot be
-read-only, so a task that asks for that is refused rather than trusted.
+Unlike a bind mount, a symlink cannot cause the volume's contents to be deleted with the task directory. A symlink
+cannot be read-only, so read-only mounts are rejected.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Find the cores, their speed and NUMA nodes, and compute the MHz that tasks may have.
+"""Detect CPU cores, frequency and NUMA nodes, and compute the MHz available to tasks.
 
-The speed is the rated or the highest one: the clock of the moment follows the load, and what a node has must not.
+Uses the rated or maximum frequency, because the current frequency varies with load and a node's capacity must not.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Report health and attributes of the drivers."""
+"""Fingerprint driver health and attributes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Report kernel, operating system, control groups, names, signals and the version of this software."""
+"""Fingerprint the kernel, operating system, cgroups, hostname, signals and nomadpy version."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The host's memory."""
+"""Fingerprint the host's memory."""
 
 from __future__ import annotations
 

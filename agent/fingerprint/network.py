@@ -1,4 +1,4 @@
-"""Find the interface and addresses for tasks, its speed, and the operator's host networks."""
+"""Fingerprint the network interface that tasks use, its addresses and speed, and the configured host networks."""
 
 from __future__ import annotations
 

@@ -19,12 +19,12 @@ from nomadpy.models.resources import NetworkResource
 
 
 class FingerprintConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """What an operator says about this host; zero and "" mean: look.
+    """Operator overrides for fingerprinting. Zero and "" mean autodetect.
 
-    data_dir: whose disk tasks use. network_interface: "" takes the default route's; dev mode says "lo".
-    network_speed: Mbit/s. cpu_total_compute: MHz. reservable_cores: "0-3,6". reserved_*: kept from tasks, in MHz and
-    MiB; reserved_ports: "22,8000-8010". host_networks, host_volumes: by name. http_addr: what the node advertises.
-    version: what `nomad.version` says, so that tools that compare versions work.
+    data_dir: a directory on the disk that tasks use. network_interface: "" uses the default route's; dev mode sets
+    "lo". network_speed: Mbit/s. cpu_total_compute: MHz. reservable_cores: "0-3,6". reserved_*: withheld from tasks,
+    in MHz and MiB. reserved_ports: "22,8000-8010". host_networks, host_volumes: by name. http_addr: the advertised
+    address. version: the value of `nomad.version`, for tools that compare versions.
     """
 
     data_dir: str = "/"
@@ -49,7 +49,7 @@ class FingerprintConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True):
-    """What one fingerprinter found; None where it has nothing to say."""
+    """One fingerprinter's result. Fields that it does not set are None."""
 
     attributes: dict[str, str] = {}
     cpu: NodeCpuResources | None = None
@@ -62,7 +62,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FingerprintResult(msgspec.Struct, frozen=True, kw_only=True):
-    """All that was found. failed: names of the fingerprinters that broke."""
+    """The merged fingerprint. failed: names of the fingerprinters that raised an error."""
 
     attributes: dict[str, str]
     resources: NodeResources

@@ -1,6 +1,6 @@
-"""Run all fingerprinters and merge what they find.
+"""Run all fingerprinters and merge their results.
 
-A fingerprinter that fails is named in the log and left out: it never keeps the agent from starting.
+A fingerprinter that fails is logged and skipped, so it never prevents the agent from starting.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ FINGERPRINTERS: dict[str, Fingerprinter] = {
 
 
 class FingerprintsDrivers(Protocol):
-    """The node's drivers, as far as they are needed here (agent.drivers.registry.Drivers)."""
+    """The part of agent.drivers.registry.Drivers that fingerprinting needs."""
 
     async def fingerprint_all(self) -> dict[str, DriverFingerprint]:
         """Every driver's state; never raises."""
@@ -53,7 +53,7 @@ class FingerprintsDrivers(Protocol):
 
 
 class HostFingerprint:
-    """Looks at this host whenever it is called; the agent calls it at start and on its period."""
+    """Fingerprints the host on each call. The agent calls it at startup and then periodically."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The disk that allocations use, and the host volumes that jobs may mount."""
+"""Fingerprint the allocation disk and the host volumes available to jobs."""
 
 from __future__ import annotations
 

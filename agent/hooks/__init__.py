@@ -1,1 +1,1 @@
-"""Hooks: steps around the start and end of tasks and allocations. One module per concern; the order is in order.py."""
+"""Hooks that run when tasks and allocations start and stop. Each module has one concern; order.py sets the order."""

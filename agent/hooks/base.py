@@ -1,4 +1,4 @@
-"""The interface of hooks, and its values.
+"""The hook interface and its data types.
 
 | Step | When it is called | What it is for |
 |---|---|---|
@@ -8,9 +8,10 @@
 | `before_stop` | before a kill or restart, and before `shutdown_delay`; not when the task ends by itself | taking the task out of service |
 | `stop` | after the end, and after a `prepare` that failed | undoing what `prepare` did; may be called twice |
 
-`prepare` is called in the order of order.py, `before_stop` and `stop` in the reverse order. A hook keeps nothing in itself:
-one object serves all tasks of the node. What it must know after a restart of the agent is in its `HookState`, saved before
-the side effect that it describes. A state that is left when the agent starts leads to a `stop` or to the next `prepare`.
+`prepare` runs in the order given in order.py; `before_stop` and `stop` run in reverse. Hooks are stateless, because
+one instance serves all tasks on the node. Anything a hook needs after an agent restart goes in its `HookState`,
+which must be saved before the side effect it describes. State found at agent startup results in a `stop` or is
+passed to the next `prepare`.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ from nomadpy.rpc.method import Method
 
 
 class SetupError(DefiniteError):
-    """A step before the start failed; `recoverable` says whether the restart policy may try again."""
+    """A setup step failed. If `recoverable` is true, the restart policy may retry."""
 
     code = "task-setup"
 
@@ -50,9 +51,9 @@ class SetupError(DefiniteError):
 
 
 class HookNetwork(msgspec.Struct, frozen=True, kw_only=True):
-    """A network of the allocation's own. namespace: path of the network namespace. status: what the API shows of it.
+    """An allocation's own network. namespace: path of the network namespace. status: as shown in the API.
 
-    hostname: what its tasks are called, where their driver can have it so; "" for the driver's choice.
+    hostname: the tasks' hostname, if their driver supports setting it; "" lets the driver choose.
     """
 
     namespace: str
@@ -61,12 +62,12 @@ class HookNetwork(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Prepared(msgspec.Struct, frozen=True, kw_only=True):
-    """What a task gets from hooks.
+    """What hooks provide to a task.
 
-    env: variables; the job's own `Env` wins over them. chosen_env: variables that the job has from elsewhere, which win over
-    its `Env`. device_env: variables that the job cannot change.
-    names: what `${...}` in the task's definition may refer to besides; the task gets only what its definition uses.
-    network: of an allocation hook; its tasks start in that namespace.
+    env: environment variables that the job's `Env` overrides. chosen_env: variables that the job loads from
+    elsewhere, which override its `Env`. device_env: variables that the job cannot override. names: extra values for
+    `${...}` interpolation; the task gets only those that its definition uses. network: set by an allocation hook;
+    tasks start in that namespace.
     """
 
     env: dict[str, str] = {}
@@ -95,7 +96,7 @@ def combined(parts: Iterable[Prepared]) -> Prepared:
 
 
 class HookState:
-    """What one hook knows of one task or allocation after a restart of the agent: a few kilobytes at most."""
+    """A hook's persistent state for one task or allocation, at most a few kilobytes. It survives agent restarts."""
 
     def __init__(self, saved: bytes, put: Callable[[bytes], Awaitable[None]]) -> None:
         """put: stores the state; it is on disk when that returns."""
@@ -119,7 +120,7 @@ class HookState:
 
 
 class HookedTask(Protocol):
-    """The task that a hook works for. Its values follow updates in place, and `updates` tells of each."""
+    """A hook's view of its task. Values reflect in-place updates, and `updates` yields each one."""
 
     updates: Pulse
 
@@ -184,7 +185,7 @@ class HookedTask(Protocol):
 
 
 class HookedAlloc(Protocol):
-    """The allocation that a hook works for. Its value follows updates in place, and `updates` tells of each."""
+    """A hook's view of its allocation. The value reflects in-place updates, and `updates` yields each one."""
 
     alloc: Allocation
     updates: Pulse
@@ -222,9 +223,9 @@ Subject = TypeVar("Subject")
 
 
 class Hook(Generic[Subject]):
-    """A hook that does nothing; see the module for the steps.
+    """Base class whose steps do nothing; see the module docstring.
 
-    name: of its stored state, so it never changes. limit_s: how long `before_stop` and `stop` may take.
+    name: the key of its stored state, so it must never change. limit_s: the timeout for `before_stop` and `stop`.
     """
 
     name: str
@@ -249,8 +250,8 @@ class Hook(Generic[Subject]):
 
 
 class TaskHook(Hook[HookedTask]):
-    """A hook of each task."""
+    """A hook that runs for each task."""
 
 
 class AllocHook(Hook[HookedAlloc]):
-    """A hook of each allocation: before its first task, and after its last one."""
+    """A hook that runs for each allocation, before its first task and after its last."""

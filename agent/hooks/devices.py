@@ -1,6 +1,6 @@
-"""Prepare the devices that the scheduler gave to a task.
+"""Reserve the devices that the scheduler assigned to a task.
 
-Asked for at every start, and not when a task that runs is taken up again. Nothing has to be given back.
+Runs on every start, but not when a running task is restored. Reservations do not need to be released.
 """
 
 from __future__ import annotations

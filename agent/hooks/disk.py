@@ -1,4 +1,4 @@
-"""Take over the ephemeral disk of the previous allocation if the group asks for it. Best effort."""
+"""Reuse or migrate the previous allocation's ephemeral disk if the group requests it. Best effort."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Warn about allocations that use more disk than their group asked for, and evict them if the operator wants that.
+"""Warn about allocations that exceed their ephemeral disk size, and evict them if enforcement is on.
 
-The allocation's directory is counted: `alloc`, logs included, and each task's files. The client option
-`ephemeral_disk.enforce` chooses what follows the warning:
+Usage covers the whole allocation directory: `alloc`, including logs, and each task's files. The client option
+`ephemeral_disk.enforce` controls what happens after the warning:
 
 | Value | An allocation over its size fails |
 |---|---|
@@ -34,7 +34,7 @@ _MIB = 1024 * 1024
 
 
 class DiskUse:
-    """What one allocation takes. Counting its files is dear, asking how full the disk is costs nothing."""
+    """One allocation's disk usage. Walking its files is expensive, but checking how full the disk is costs almost nothing."""
 
     def __init__(self, directories: TaskDirectories, clock: Clock, alloc_id: str) -> None:
         self._directories = directories

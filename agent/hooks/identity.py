@@ -1,4 +1,4 @@
-"""Fetch the certificate and the identity tokens of a task before its start, and renew them while it runs."""
+"""Fetch a task's certificate and identity tokens before it starts, and renew them while it runs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nomadpy.models.task_blocks import WorkloadIdentity
 
 
 class IdentityHook(TaskHook):
-    """Puts what `Credentials` gives into the task's directory and environment."""
+    """Adds the task's credentials to its directory and environment."""
 
     name = "identity"
 

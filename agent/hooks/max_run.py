@@ -1,7 +1,7 @@
-"""End allocations of batch jobs that have run for longer than their group's `max_run_duration`.
+"""Stop batch allocations that exceed their group's `max_run_duration`.
 
-The time counts from the allocation's arrival on the node, so preparing and waiting for a turn belong to it, and so does the time in
-which no agent runs. `shutdown_delay` and `kill_timeout` come on top. A changed limit holds at once.
+The clock starts when the allocation reaches the node, so it includes setup, waiting for other tasks, and agent
+downtime. `shutdown_delay` and `kill_timeout` are additional. A changed limit takes effect immediately.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ REASON = "allocation exceeded max_run_duration"
 
 
 class MaxRunHook(AllocHook):
-    """Its tasks end as if they had been stopped, and `poststop` tasks do not run."""
+    """Stops the tasks gracefully when time runs out. `poststop` tasks do not run."""
 
     name = "max-run"
 

@@ -1,4 +1,4 @@
-"""Give an allocation a network of its own, shared by all its tasks: the group's `network` block.
+"""Set up the network that an allocation's tasks share, from the group's `network` block.
 
 | Mode | What the tasks get |
 |---|---|

@@ -1,7 +1,7 @@
-"""List the hooks of the agent in order. Each may use what the ones before it have prepared.
+"""The client's hooks, in order. Each hook can use what earlier hooks prepared.
 
-The order of concerns is identity, secrets, network, artifacts, templates, services. Allocation hooks come before those of its
-tasks, so what all tasks share, such as a network, is there for each of them.
+The order is identity, secrets, network, artifacts, templates, services. Allocation hooks run before task hooks, so
+shared resources such as the network are ready for every task.
 """
 
 from __future__ import annotations

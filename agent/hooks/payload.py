@@ -1,4 +1,4 @@
-"""Write the payload of a dispatched job to `local/<file>` of the task that asks for it."""
+"""Write a dispatched job's payload to `local/<file>` in each task that requests it."""
 
 from __future__ import annotations
 

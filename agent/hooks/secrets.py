@@ -1,6 +1,6 @@
-"""Read what a task's `secret` blocks name, so that its definition may refer to it as `${secret.NAME.KEY}`.
+"""Read the variables in a task's `secret` blocks, so the task definition can use `${secret.NAME.KEY}`.
 
-The values are in no job, plan or event: only the started task has them, where its definition puts them.
+The values never appear in a job, plan or event. Only the running task gets them, wherever its definition uses them.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _decoder = msgspec.json.Decoder(Variable)
 
 
 class SecretsHook(TaskHook):
-    """Variables of the cluster, read with the task's identity before each start."""
+    """Reads Nomad variables with the task's identity before each start."""
 
     name = "secrets"
 

@@ -1,4 +1,4 @@
-"""Register services while they can be reached, and run their checks."""
+"""Register services while they are reachable, and run their health checks."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PROXIES_S = 0.5
 
 
 class NodeServices:
-    """The services of all allocations of the node."""
+    """The services of all allocations on the node."""
 
     def __init__(
         self, reports: ServiceReports, checks: Checks, clock: Clock, host_ip: Callable[[], str]
@@ -68,7 +68,7 @@ class NodeServices:
 
 
 class AllocServicesHook(AllocHook):
-    """Services of the group, and the end of all of them."""
+    """Registers group services, and deregisters all services when the allocation stops."""
 
     name = "services"
 

@@ -1,4 +1,4 @@
-"""Serve the HTTP API on a socket in each task's `secrets` directory, for tasks that use the cluster with their identity."""
+"""Serve the HTTP API on a Unix socket in each task's `secrets` directory, for use with its workload identity."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ SOCKET = "api.sock"
 
 
 class TaskSockets(Protocol):
-    """Opens and closes sockets of the API."""
+    """Opens and closes Task API sockets."""
 
     async def open(self, folder: str, name: str) -> None:
         """Serve on a socket in this directory; one that is served already stays. Raises OSError."""
@@ -23,7 +23,7 @@ class TaskSockets(Protocol):
 
 
 class TaskApiHook(TaskHook):
-    """The socket is there from before the task's start to its end, also when a new agent process takes the task up."""
+    """Keeps the socket open from before the task starts until it exits, and reopens it after an agent restart."""
 
     name = "task-api"
 

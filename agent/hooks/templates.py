@@ -1,4 +1,4 @@
-"""Render a task's templates before its start, and again when what they read changes."""
+"""Render a task's templates before it starts, and again when their inputs change."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from nomadpy.agent.template.task_templates import TaskTemplates, TemplateParts
 
 
 class AllocTemplatesHook(AllocHook):
-    """Drops what is kept for tasks that start again."""
+    """Clears the template state that is cached for task restarts."""
 
     name = "templates"
 

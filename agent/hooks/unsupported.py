@@ -1,6 +1,6 @@
-"""Refuse tasks with blocks that no hook handles.
+"""Reject tasks with blocks that no hook handles.
 
-Such a block fails the task with a clear event: a task that runs without its template or secret would be worse.
+Failing with a clear event is better than running a task without its template or secret.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError
 
 
 class UnsupportedBlocks(TaskHook):
-    """The first hook, so that nothing is prepared in vain."""
+    """Runs first, so that nothing is prepared for a task that cannot start."""
 
     name = "unsupported"
 

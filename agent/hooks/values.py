@@ -30,7 +30,7 @@ class _Values(msgspec.Struct, frozen=True):
 
 
 class ValuesHook(TaskHook):
-    """Comes after every hook that provides variables."""
+    """Must run after every hook that provides variables."""
 
     name = "values"
 

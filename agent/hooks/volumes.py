@@ -1,4 +1,4 @@
-"""Mount the directories of the node that a task asks for."""
+"""Mount the host volumes that a task requests."""
 
 from __future__ import annotations
 

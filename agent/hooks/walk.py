@@ -1,4 +1,4 @@
-"""Run the hooks of one task or allocation in order, each with its time limit."""
+"""Run the hooks of one task or allocation in order, each with its own timeout."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Networks of allocations: namespaces, CNI plugins, firewall rules, names."""
+"""Allocation networking: namespaces, CNI plugins, firewall rules and name resolution."""

@@ -1,12 +1,12 @@
-"""Connect the namespace of an allocation to a network, look after it, and take it away again. Everything here blocks.
+"""Set up, repair and tear down an allocation's network namespace. All functions block.
 
     <run_dir>/<allocation>/netns                 the namespace
     <run_dir>/<allocation>/{hosts,resolv.conf}   files of its tasks
     <run_dir>/<allocation>/lock                  held while a plugin works on it, also by one whose agent has died
     <run_dir>/<allocation>/record                how to undo it, for an agent that has lost its own notes
 
-The record of an attachment is kept by the caller, who saves it before each step. What it says is enough to undo the step,
-also after a restart of the host.
+The caller stores the attachment record and saves it before each step. The record is enough to undo the step, even
+after a reboot.
 """
 
 from __future__ import annotations
@@ -44,12 +44,12 @@ _RECORD = "record"
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True):
-    """One namespace and how it is connected; stored by the agent, so new fields have defaults.
+    """A namespace and its network attachment. It is persisted, so new fields need defaults.
 
-    container: the allocation's id. isolated: False when there are only files, for tasks in the host's network.
-    chain: None for a namespace without a network. runtime: capabilities of the plugins.
-    result: of the last plugin that worked. bridge: name of the interface that is ours, "" in the operator's networks.
-    name_server: the node's own, in the tasks' resolv.conf; "" for the host's.
+    container: the allocation ID. isolated: False if there are only files, for tasks on the host network. chain:
+    None for a namespace without a network. runtime: CNI capability arguments. result: from the last plugin that
+    succeeded. bridge: the managed bridge interface, or "" for the operator's networks. name_server: the node's DNS
+    server in the tasks' resolv.conf, or "" for the host's.
     """
 
     container: str

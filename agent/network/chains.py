@@ -1,7 +1,7 @@
-"""Describe networks as chains of CNI plugins: the bridge's, and those of the operator's files.
+"""Describe the bridge network and the operator's CNI networks as plugin chains.
 
-A chain is a CNI network configuration list: {"name", "cniVersion", "plugins": [...]}. Each plugin gets the result of the one
-before it. Pure, but for `load`.
+A chain is a CNI network configuration list: {"name", "cniVersion", "plugins": [...]}. Each plugin receives the
+previous plugin's result. Pure, except for `load`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Find out which networks this node can give to allocations.
+"""Detect which network modes this node supports.
 
-Whether bridge networks work depends on plugins, the kernel, the rights of the agent and the firewall program. So the whole chain is
-tried once, between two namespaces that are made for it: one stands for the host, whose own rules are left alone.
+Bridge networking depends on the CNI plugins, the kernel, the agent's privileges and iptables. The whole chain is
+therefore tested once between two temporary namespaces. One stands in for the host, so the host's rules are not
+touched.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ _TRY_NAMESPACES = ("host", "task")
 
 
 class NetworkFingerprint:
-    """A fingerprinter, see agent/fingerprint/run.py. What worked is tried again only when the plugins have changed."""
+    """A fingerprinter (see agent/fingerprint/run.py). A successful test is repeated only if the plugins change."""
 
     def __init__(self, settings: NetworkSettings, plugins: Plugins, firewall: Firewall) -> None:
         self._settings = settings

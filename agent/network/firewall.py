@@ -1,6 +1,7 @@
-"""Keep the firewall rules of a bridge, and find out which `iptables` of the host works. Everything here blocks.
+"""Maintain a bridge's firewall rules, and detect which `iptables` variant works on the host. All functions block.
 
-The rules of one allocation are the plugins' work. A bridge has two more, shared by all who use it, other agents included:
+CNI plugins manage per-allocation rules. Each bridge needs two more, shared by all its users, including other
+agents:
 
 | Table | Rule | Why |
 |---|---|---|
@@ -40,7 +41,7 @@ _SHARED_CHAINS = {
 
 
 class Firewall:
-    """The host's firewall. folder: where to keep a lock, and the choice among several programs."""
+    """The host's firewall. folder: holds the lock file and the chosen iptables variant."""
 
     def __init__(self, folder: str) -> None:
         self._folder = folder

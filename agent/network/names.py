@@ -1,4 +1,4 @@
-"""Write the files by which the tasks of an allocation's network find others by name. Pure, but for `host_resolv_conf`."""
+"""Generate the hosts and resolv.conf files for an allocation's network. Pure, except for `host_resolv_conf`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Make network namespaces that stay without a process in them, and remove them.
+"""Create and remove persistent network namespaces.
 
-A namespace is held by a mount on a file. `unshare` and `umount` of util-linux do that, so no thread of the agent ever
-leaves its own namespace. Everything here blocks.
+A bind mount on a file keeps a namespace alive without a process. util-linux's `unshare` and `umount` do the work,
+so no agent thread ever leaves its own namespace. All functions block.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _LOOPBACK_UP = (
 
 
 class NamespaceError(DefiniteError):
-    """A network namespace could not be made or removed."""
+    """A network namespace could not be created or removed."""
 
     code = "network-namespace"
 

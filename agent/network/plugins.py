@@ -1,7 +1,7 @@
-"""Find CNI plugins and run them. Everything here blocks.
+"""Find and run CNI plugins. All functions block.
 
-Source: the CNI specification 0.4.0, which the plugins of every distribution speak. A plugin is a program: its parameters are
-environment variables, its configuration is JSON on standard input, and its result is JSON on standard output.
+Implements CNI specification 0.4.0, which every distribution's plugins support. A plugin takes parameters from
+environment variables and JSON configuration from stdin, and prints its result as JSON to stdout.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ def search_path(first: str) -> str:
 
 
 class PluginError(DefiniteError):
-    """A CNI plugin is not there, or it refused."""
+    """A CNI plugin is missing or returned an error."""
 
     code = "cni"
 
 
 class PluginTimeoutError(PluginError):
-    """A plugin or iptables took too long, which says nothing about whether it works."""
+    """A plugin or iptables timed out, which does not mean that it is broken."""
 
 
 class Attachment(msgspec.Struct, frozen=True, kw_only=True):
-    """What a plugin is to connect. container: unique id. namespace: path, "" when it is gone. arguments: as CNI_ARGS has them."""
+    """What a plugin should attach. container: a unique ID. namespace: its path, or "" if gone. arguments: for CNI_ARGS."""
 
     container: str
     namespace: str
@@ -49,7 +49,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Plugins:
-    """The plugins of some folders; the first folder that has a plugin counts."""
+    """The CNI plugins in a list of directories. The first match wins."""
 
     def __init__(self, folders: Sequence[str]) -> None:
         self._folders = list(folders)

@@ -1,4 +1,4 @@
-"""What an operator says about the networks of allocations."""
+"""Client settings for allocation networking."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ PACKAGED = "/usr/lib/cni"
 class NetworkSettings(msgspec.Struct, frozen=True, kw_only=True):
     """See the `client` block in docs/reference/configuration.md.
 
-    plugin_dirs: searched in order for CNI plugins. config_dir: the operator's CNI networks. bridge: name of the interface and of
-    the CNI network. subnet, subnet_ipv6: CIDR; "" for no IPv6. hairpin: whether tasks reach themselves by a mapped port.
-    any_address: map ports of every address of the host, and not only of the one that the scheduler chose.
-    run_dir: for namespaces and files of running allocations; it may be lost when the host restarts.
+    plugin_dirs: searched in order for CNI plugins. config_dir: holds the operator's CNI networks. bridge: the name
+    of both the interface and the CNI network. subnet, subnet_ipv6: CIDR; "" disables IPv6. hairpin: whether tasks
+    can reach themselves through a mapped port. any_address: map ports on all host addresses, not just the one that
+    the scheduler chose. run_dir: holds namespaces and files of running allocations; it need not survive a reboot.
     """
 
     plugin_dirs: tuple[str, ...] = (PACKAGED,)

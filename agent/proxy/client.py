@@ -1,4 +1,4 @@
-"""The agent's side of the proxy process: find it, start it, ask it. One whose code is older than ours is replaced."""
+"""The agent's client for the proxy process: finds, starts and queries it, and replaces it if its code is outdated."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _SCRIPT = os.path.abspath(process.__file__)
 
 
 class ProxyError(DefiniteError):
-    """The node's proxy process does not run, or does not answer."""
+    """The proxy process is not running or not responding."""
 
     code = "proxy-process"
 

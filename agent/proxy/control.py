@@ -1,4 +1,4 @@
-"""The proxy process' side of its Unix socket, and the request with which a new process takes over from it."""
+"""The proxy's control socket, and the handover request that a new process sends to replace the old one."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _encode = msgspec.json.encode
 
 
 class Control:
-    """Answers requests, one to a connection."""
+    """Serves control requests, one per connection."""
 
     def __init__(self, handle: Handle, keep: Callable[[], None]) -> None:
         """keep: called when sockets that `handle` returned did not arrive."""

@@ -1,4 +1,4 @@
-"""Pass UDP datagrams on: those of one client go to one instance, and its answers back, until both have been silent for a while."""
+"""Relay UDP datagrams. Each client sticks to one instance until the flow has been idle for a while."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Address = tuple[str, int] | tuple[str, int, int, int]
 
 
 class Flow:
-    """A client and its instance. came_to: the node's address that the client used, as ancillary data for the answers."""
+    """A client and its instance. came_to: the node address that the client used, as ancillary data for replies."""
 
     __slots__ = ("came_to", "client", "ended", "instance", "sock", "spoke", "used_s")
 

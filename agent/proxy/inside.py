@@ -1,4 +1,4 @@
-"""Open sockets in the network namespaces of allocations. They stay there, and whoever opened them goes on where it was."""
+"""Open sockets inside an allocation's network namespace, leaving the caller in its own namespace."""
 
 from __future__ import annotations
 

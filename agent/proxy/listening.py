@@ -1,4 +1,4 @@
-"""Open the sockets at which services are reached, hand them on to another process, and say which could not be opened."""
+"""Open service listeners, hand them over to a new process, and report the ones that failed to open."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Accept = Callable[[ServiceKey, socket.socket, Listener, str], None]
 
 
 class Datagrams(Protocol):
-    """Who reads a UDP socket."""
+    """The reader of a UDP socket."""
 
     def close(self) -> None:
         """Read nothing more. The socket stays open."""

@@ -1,8 +1,8 @@
-"""An event loop whose selector moves the data of connections itself.
+"""An event loop whose selector relays connection data directly.
 
-asyncio needs some microseconds to call back for each event, as long as a read takes. So the descriptors of relayed connections have
-handlers here, called straight from `epoll`, and asyncio sees only the events of everything else. `bench/README.md` has the
-figures of both.
+asyncio's callback overhead is a few microseconds per event, about as much as a read. Relayed connections therefore
+use handlers called directly from `epoll`, and asyncio sees only the remaining events. `bench/README.md` compares
+the two.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Handler = Callable[[int], None]
 
 
 class RelaySelector(selectors.BaseSelector):
-    """asyncio's selector, with handlers of its own."""
+    """An asyncio selector that also dispatches directly to its own handlers."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         """now: seconds, as the loop's own clock."""

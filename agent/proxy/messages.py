@@ -1,7 +1,8 @@
-"""What the agent and the proxy process say to each other, over a Unix socket in the agent's data folder.
+"""Messages between the agent and the proxy process, sent over a Unix socket in the data directory.
 
-One request to a connection: four bytes of length, big-endian, then JSON; the answer has the same form. `hand_over` is answered
-with the listening sockets beside it. Fields are only added, because an older process may run beside a newer agent.
+Each connection carries one request: a four-byte big-endian length followed by JSON. Responses use the same format,
+and the response to `hand_over` also carries the listening sockets. Only add fields, because a newer agent may talk
+to an older proxy process.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ FDS_AT_ONCE = 200
 class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """op: table | status | hand_over | stop.
 
-    `status` waits for up to wait_s, until the process has another number of alarms than the given one.
+    `status` blocks for up to wait_s, until the alarm count differs from the given one.
     """
 
     op: str
@@ -42,10 +43,10 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """version: of the process' code. alarms: how often a connection began to wait for a service without instances.
+    """version: the proxy's code version. alarms: how many times a connection had to wait for a service with no instances.
 
-    names_at: addresses whose port 53 answers names. name_faults: listeners for names that could not be opened.
-    table, listeners: in the answer to `hand_over` only; the listeners are in the order of the descriptors.
+    names_at: addresses that serve DNS on port 53. name_faults: DNS listeners that failed to open. table, listeners:
+    only in the response to `hand_over`; listeners are in the same order as the file descriptors.
     """
 
     version: str

@@ -1,4 +1,4 @@
-"""Read which host a client asks for in the first bytes of its connection: of a TLS handshake, or of an HTTP request. Pure."""
+"""Extract the requested hostname from the start of a TLS handshake (SNI) or an HTTP request. Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _METHOD_LETTERS = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZ")
 
 
 class NoNameError(ValueError):
-    """The client names no host, or speaks neither TLS nor HTTP/1."""
+    """The client sent no hostname, or is using neither TLS nor HTTP/1."""
 
 
 def host_of(data: bytes) -> str | None:

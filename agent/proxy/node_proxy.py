@@ -1,7 +1,7 @@
-"""The agent's part of the service proxy: follow the servers' table, and keep the node's proxy process fed with it.
+"""The agent's side of the service proxy: watches the servers' table and pushes it to the proxy process.
 
-The process serves on without the agent. So nothing is sent before servers have answered, and the process is only ended by a
-development agent, which takes everything with it.
+The process keeps serving without the agent. So nothing is pushed until the servers have responded, and only a dev
+agent stops the process on exit.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ SETTLE_STEP_S, SETTLE_STEPS = 0.1, 600
 
 
 class NodeProxy:
-    """Runs beside the agent."""
+    """Manages the proxy process from within the agent."""
 
     def __init__(
         self,

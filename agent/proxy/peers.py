@@ -1,9 +1,10 @@
-"""Connections between the proxies of two nodes, for services that only some jobs may reach.
+"""Mutual TLS between the proxies of two nodes, for services restricted to certain jobs.
 
-Both sides show certificates of tasks: the caller's, and the instance's. After the handshake the caller's proxy sends one line, the
-allocation and the service; the other one answers `+` when the caller may connect and the instance accepts, else `-`. Then follows
-what client and instance say, in chunks: four bytes of length, big-endian, and so many bytes. TLS cannot end one direction alone, and
-a client that has said all may still wait for the answer; so a chunk of length 0 says that its side sends no more.
+The two sides present the task certificates of the caller and the instance. After the handshake, the caller's proxy
+sends one line with the allocation and the service. The peer replies `+` if the caller is authorized and the
+instance accepts, or `-` otherwise. Data then flows in chunks, each with a four-byte big-endian length. TLS has no
+half-close, but a client that has finished sending may still be waiting for a response, so a zero-length chunk
+signals end of stream.
 """
 
 from __future__ import annotations
@@ -35,11 +36,11 @@ _YES = b"+\n"
 
 
 class PeerError(OSError):
-    """The other node's proxy did not let the connection through."""
+    """The peer proxy rejected the connection."""
 
 
 class Certificates:
-    """TLS contexts with the certificates of tasks, each made again when its file was renewed."""
+    """TLS contexts for task certificates, reloaded when a certificate is renewed."""
 
     def __init__(self) -> None:
         self._made: dict[tuple[str, bool], tuple[int, ssl.SSLContext]] = {}
@@ -135,7 +136,7 @@ async def _connect(host: str, port: int) -> socket.socket:
 
 
 class Peers:
-    """Lets the proxies of other nodes through to the instances here."""
+    """Accepts connections from other nodes' proxies and relays them to local instances."""
 
     def __init__(
         self,

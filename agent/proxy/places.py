@@ -1,4 +1,4 @@
-"""Find where the node's proxy listens and what it connects to: gateways of bridge networks, and addresses behind names."""
+"""Determine the proxy's listen addresses, such as bridge gateways, and resolve instance hostnames."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def local_addresses(bridge: str) -> tuple[str, ...]:
 
 
 class Names:
-    """Looks up instances that are registered with a name, such as that of a load balancer."""
+    """Resolves instances that are registered with a hostname, such as a load balancer's."""
 
     def __init__(self) -> None:
         self._known: dict[str, tuple[float, str]] = {}

@@ -1,7 +1,8 @@
-"""The proxy process: `python -I process.py DIRECTORY`, one for each node.
+"""The proxy process (`python -I process.py DIRECTORY`), one per node.
 
-It serves its last table while the agent or the servers are away. A new process, started when the code has changed, takes the
-listening sockets over; the old one ends with its last connection. Without the directory, which is the agent's, it ends at once.
+It keeps serving its last table while the agent or the servers are down. When the code changes, a new process takes
+over the listening sockets, and the old one exits after its last connection closes. It exits immediately if the
+agent's directory is removed.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ IDLE_S = 30.0
 
 
 class ProxyProcess:
-    """The parts of the process."""
+    """The components of the proxy process."""
 
     def __init__(self, selector: RelaySelector, directory: str, tasks: asyncio.TaskGroup) -> None:
         """tasks: for connections through other proxies; they are cancelled when the process ends."""

@@ -1,11 +1,11 @@
-"""Move bytes between a client and an instance, both ways, until both have ended.
+"""Relay bytes in both directions between a client and an instance until both have closed.
 
-A read goes into one buffer of the process and from there to the other side in the same step. What the other side cannot take now
-is kept, and nothing more is read until it has gone; so a slow reader holds at most one buffer.
+Data is read into one shared buffer and written to the other side in the same step. Whatever cannot be written yet
+is kept, and reading pauses until it drains, so a slow reader holds at most one buffer.
 
-An instance can end in the moment in which a request reaches it. An HTTP/1 request that may be repeated by its definition is therefore
-kept until the first byte of the answer. It can also end just before: the kernel accepted the connection, and the client has not
-sent anything yet. Another instance can then take over, whatever the protocol.
+An instance can exit just as a request reaches it, so an idempotent HTTP/1 request is kept for retry until the first
+byte of the response arrives. An instance can also exit after the kernel accepts the connection but before the
+client sends anything. In that case another instance can take over, whatever the protocol.
 """
 
 from __future__ import annotations
@@ -206,10 +206,10 @@ def _repeatable(count: int) -> bytes:
 
 
 class Relay:
-    """A client's connection and the instance's.
+    """A client connection paired with an instance connection.
 
-    can_repeat: whether another instance may be asked. request: what the client has asked and may ask again, while nothing of the
-    answer has come. can_reopen: whether another instance may take over because no byte has been passed on yet.
+    can_repeat: whether the request may be retried on another instance. request: the buffered request, kept until
+    the response starts. can_reopen: whether another instance may take over because no bytes have been relayed yet.
     """
 
     __slots__ = (

@@ -1,6 +1,6 @@
-"""The allocations of this node that have networks of their own, as its proxy has to know them.
+"""Track the allocations on this node that have their own network namespace, for the proxy.
 
-The hook that makes such a network says so before the first task starts. Upstreams are open then.
+The network hook registers an allocation before its first task starts, so its upstreams are listening by then.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _REDIRECTED = re.compile(re.escape(REDIRECTED_PREFIX) + r"[0-9]{1,3}\.[0-9]{1,3}
 
 
 class Residents:
-    """Built once by the agent."""
+    """The allocations that have their own network. The agent creates one instance."""
 
     def __init__(self, region: str, alloc_dir: str, *, names: bool = False) -> None:
         """alloc_dir: where the folders of tasks are, in which their certificates are. names: whether the proxy answers names of services."""

@@ -1,6 +1,6 @@
-"""TLS between the proxies of two nodes, read and written where epoll reports it.
+"""TLS between the proxies of two nodes, driven directly by epoll.
 
-asyncio's streams need several times the processor time for each message. `docs/reference/benchmarks.md` has the figures.
+asyncio streams use several times as much CPU per message; see `docs/reference/benchmarks.md`.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ async def step(sock: ssl.SSLSocket, act: Callable[[], _T]) -> _T:
 
 
 class SecureEnd(End):
-    """The side of a relayed connection that is another proxy. What is said comes in chunks, as peers.py describes."""
+    """The side of a relayed connection that faces another proxy. Data is framed in chunks; see peers.py."""
 
     __slots__ = ("_left", "_length", "_said_all", "_tls")
 

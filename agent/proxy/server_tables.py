@@ -1,4 +1,4 @@
-"""Ask servers for a table of services again and again, each time until it differs from the last one."""
+"""Watch a service table on the servers with blocking queries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bring accepted connections to an instance: choose one, connect, try another, or wait until there is one."""
+"""Route accepted connections: choose an instance, connect, retry another, or wait for one to appear."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ _LATE = 0
 
 
 class Surroundings:
-    """What the services of the process share.
+    """State shared by all services in the proxy process.
 
-    tasks: for connections to other proxies. alarm: called when a connection waits for a service without instances.
-    residents: allocations of this node by their ids. identities: see Table.
+    tasks: runs connections to other proxies. alarm: called when a connection waits for a service with no instances.
+    residents: this node's allocations by ID. identities: see Table.
     """
 
     def __init__(
@@ -51,7 +51,7 @@ class Surroundings:
 
 
 class Service:
-    """One service as this process serves it."""
+    """The proxy's state for one service."""
 
     def __init__(self, spec: ProxiedService, stats: ServiceStats, around: Surroundings) -> None:
         self.spec = spec
@@ -187,7 +187,7 @@ class Service:
 
 
 class Opening:
-    """A client that has no instance yet."""
+    """A client connection that is waiting for an instance."""
 
     __slots__ = (
         "_caller",

@@ -1,4 +1,4 @@
-"""What the proxy counts of each service."""
+"""The proxy's per-service counters."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ import msgspec
 
 
 class ServiceStats(msgspec.Struct, kw_only=True):
-    """Totals since the service came to this node, also across processes.
+    """Totals since the service first appeared on this node, preserved across process handovers.
 
-    connections: that reached an instance. failures: connects to instances that failed. refused: connections that got no instance in
-    time. denied: those of callers that the service's rule leaves out. bytes_in: from clients. requests: how often a client sent something after the service had answered, which for HTTP/1
-    is the number of requests unless a client sends them ahead.
-    open, waiting: connections now.
+    connections: reached an instance. failures: failed attempts to connect to an instance. refused: timed out
+    waiting for an instance. denied: rejected by the service's access rule. bytes_in: received from clients.
+    requests: how many times a client sent data after the service responded, which equals the number of HTTP/1
+    requests unless they are pipelined. open, waiting: current connection counts.
     """
 
     connections: int = 0
@@ -26,7 +26,7 @@ class ServiceStats(msgspec.Struct, kw_only=True):
 
 
 class ServiceFigures(ServiceStats, kw_only=True):
-    """The same with the service's key."""
+    """A service's stats together with its key."""
 
     namespace: str
     name: str

@@ -1,7 +1,7 @@
-"""What the proxy process is to do: services, where it listens for them, and who of this node may reach them. Pure.
+"""The proxy's configuration table: services, their listeners, and which local callers may reach them. Pure.
 
-The agent sends a whole table at each change; `changes` says which listeners open and close. A listener stays open while any
-service has its address and port, so no connection is refused when a service changes.
+The agent sends the full table on every change, and `changes` computes which listeners to open and close. A listener
+stays open as long as any service uses its address and port, so updating a service never refuses a connection.
 """
 
 from __future__ import annotations
@@ -25,8 +25,11 @@ NAMES: ServiceKey = ("", "dns")
 
 
 class Listener(msgspec.Struct, frozen=True, order=True):
-    """A socket that accepts. protocol: tcp | udp. inside: path of a network namespace, "" the node's own; made: its number, because
-    another one may be there later."""
+    """A listening socket. protocol: tcp | udp.
+
+    inside: the path of a network namespace, or "" for the node's. made: the namespace's number, because the path
+    may be reused.
+    """
 
     protocol: str
     address: str
@@ -40,7 +43,7 @@ class Listener(msgspec.Struct, frozen=True, order=True):
 
 
 class Upstream(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A service that tasks of an allocation reach at an address of their own network."""
+    """A service that an allocation's tasks reach at an address inside their own network."""
 
     address: str
     port: int
@@ -49,11 +52,12 @@ class Upstream(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Resident(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """An allocation of this node that has a network of its own.
+    """An allocation on this node that has its own network.
 
-    identity: how the names of its tasks' certificates begin. inside, made: its network namespace, as in Listener. addresses: in it.
-    ports: inside, by the names of its services. secrets: folders of its tasks, of which one has a certificate.
-    namespace, job, group, tasks: what workload policies are bound to; job is the parent of a dispatched or periodic job.
+    identity: the name prefix of its task certificates. inside, made: its network namespace, as in Listener.
+    addresses: its addresses in that namespace. ports: internal ports by service name. secrets: its tasks' secrets
+    directories, one of which has a certificate. namespace, job, group, tasks: what workload policies are bound to;
+    job is the parent of a dispatched or periodic job.
     """
 
     alloc_id: str
@@ -71,14 +75,17 @@ class Resident(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """addresses: where services listen that are not published: those that only the node and its tasks reach.
+    """The proxy's configuration.
 
-    The `allow` of services has identities, as Resident.identity. identities: of jobs, by allocation, for instances on other nodes.
-    kept: ports of the agent itself. Were it away for a moment, a service could take one, and the agent could not come back.
-    web_port: for services with host names. web_certificate: see web.py. peers: where the proxies of other nodes connect to, None without any need.
-    dns: where names of services are answered, None nowhere. names: all registered services, for that.
-    lookups: None unless service lookups are restricted. unattributed: the namespaces then open to callers that are not residents.
-    partial: the agent is still restoring allocations, so residents may be missing; see `completed`.
+    addresses: where unpublished services listen, reachable only by the node and its tasks. A service's `allow`
+    lists identities, as in Resident.identity. identities: job identities by allocation, for instances on other
+    nodes. kept: the agent's own ports, reserved so that a service cannot take one while the agent restarts.
+
+    web_port: for services with hostnames. web_certificate: see web.py. peers: the listener for other nodes'
+    proxies, or None if unneeded. dns: where to serve DNS, or None. names: all registered services, for DNS.
+
+    lookups: None unless service lookups are restricted. unattributed: the namespaces then open to callers that are
+    not residents. partial: the agent is still restoring allocations, so residents may be missing; see `completed`.
     """
 
     services: list[ProxiedService] = []

@@ -1,4 +1,4 @@
-"""Tell the servers how much goes through the node's proxy, so that groups can be scaled by it."""
+"""Report the proxy's traffic to the servers, for autoscaling."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Rates = Mapping[ServiceKey, float]
 
 
 class TrafficReports:
-    """Sends the newest figures; what they replace is not sent."""
+    """Sends the latest traffic stats, dropping any that were superseded."""
 
     def __init__(self, caller: Caller, proof: Callable[[], NodeProof]) -> None:
         self._caller = caller

@@ -1,7 +1,8 @@
-"""One port for all services that have host names: a connection goes to the service whose name the client asks for.
+"""Route connections on one shared port to services by hostname.
 
-The first bytes are looked at and stay in the socket. TLS goes through to the instance, which has the certificate; with a
-certificate of the operator's the node's proxy ends it, and instances get plain HTTP.
+The proxy peeks at the first bytes without consuming them. By default, TLS passes through to the instance, which has
+the certificate. If the operator configures a certificate, the proxy terminates TLS and instances receive plain
+HTTP.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ _Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class WebPort:
-    """Takes the connections of the port."""
+    """Accepts connections on the shared web port."""
 
     def __init__(
         self, around: Surroundings, find: Find, permits: Permits = lambda _service, _caller: True

@@ -1,1 +1,1 @@
-"""Run allocations: pure state machines that decide, and runners that act."""
+"""Run allocations: pure state machines make the decisions, and runners carry them out."""

@@ -1,4 +1,4 @@
-"""Remove what an allocation has on its node: workloads, side effects of hooks, directories and stored state."""
+"""Remove an allocation from its node: workloads, hook side effects, directories and stored state."""
 
 from __future__ import annotations
 

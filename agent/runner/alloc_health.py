@@ -1,4 +1,4 @@
-"""Watch an allocation until its health is decided, and store the result. The rule is in health.py."""
+"""Watch an allocation until its health is determined, and store the result. The rules are in health.py."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ log = logs.get(__name__)
 
 
 class Watched(Protocol):
-    """What AllocHealth uses of an AllocRunner."""
+    """The part of AllocRunner that AllocHealth uses."""
 
     alloc: Allocation
     tasks: dict[str, TaskRunner]

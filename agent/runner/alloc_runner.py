@@ -1,8 +1,8 @@
-"""Run one allocation: its tasks in order, its status, its end.
+"""Run one allocation: start its tasks in order, report its status, and stop it.
 
-The runner lives from the allocation's arrival until servers forget it or it is collected; `run` ends when every task is
-dead for good. Cancelling `run` leaves the workloads alone: the next agent process takes them up by what is stored.
-Not here: its health (alloc_health.py); removing what it leaves (alloc_cleanup.py).
+The runner exists from the allocation's arrival until the servers remove it or it is garbage collected. `run`
+returns when every task is permanently dead. Canceling `run` leaves the workloads running, and the next agent
+process restores them from local state. See alloc_health.py for health and alloc_cleanup.py for cleanup.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ Predecessors = Callable[[Allocation], Awaitable[list[str]]]
 
 
 class UnknownTaskError(DefiniteError):
-    """The allocation has no such task; Nomad answers 500."""
+    """The allocation has no such task. Nomad returns HTTP 500 for this."""
 
     code = "unknown-task-runner"
 

@@ -1,4 +1,4 @@
-"""What all runners of a node share."""
+"""Dependencies shared by all runners on a node."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from nomadpy.models.task import Task
 
 @dataclass(frozen=True, kw_only=True)
 class RunnerContext:
-    """Built once by the agent. contacted: set when servers were heard of since this agent process began.
+    """Created once by the agent. contacted: set once this agent process has reached a server.
 
-    unhealthy_check: describes a check that an allocation's health has to wait for; "" for none.
+    unhealthy_check: describes a check that is keeping an allocation from becoming healthy, or returns "".
     """
 
     drivers: Mapping[str, Driver]

@@ -1,7 +1,7 @@
-"""Task events with the texts that clients know; one constructor per type.
+"""Constructors for task events, with the messages that Nomad's API clients expect.
 
-Source of types, details and messages: recordings of a real Nomad, and its documentation. Times are wall
-nanoseconds since 1970; `Details` repeats the fields of the event as strings, as older clients read them there.
+Types, details and messages come from Nomad's documentation and from recordings of Nomad. Times are Unix
+nanoseconds. `Details` repeats the event's fields as strings, because older API clients read them there.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Decide whether an allocation is healthy for its deployment or migration. Pure.
 
-Healthy: every task that should live has run without a restart for min_healthy_time (tasks that only prepare have ended
-well), and so long the checks of its services and images have passed, where the job asks for that. Unhealthy: a task failed, or the
-deadline passed first. Decided once.
+It is healthy once every long-running task has run for min_healthy_time without restarting, setup tasks have
+succeeded, and, if the job requires it, service and image checks have passed for the same period. It is unhealthy if
+a task fails or the deadline passes first. The decision is final.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _SECOND = 1_000_000_000
 
 
 class HealthRule(msgspec.Struct, frozen=True, kw_only=True):
-    """How long tasks must have run, and when it is too late; both from the start of watching. checks: must pass too."""
+    """The minimum healthy time and the deadline, both from when watching starts. checks: whether checks must pass too."""
 
     min_healthy_ns: int
     deadline_ns: int
@@ -29,7 +29,7 @@ class HealthRule(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
-    """healthy: None is undecided; then look again after wait_s, or when a state changes."""
+    """healthy: None if undecided, in which case check again after wait_s or when a task state changes."""
 
     healthy: bool | None = None
     reason: str = ""
@@ -69,7 +69,7 @@ def is_decided(status: AllocDeploymentStatus | None) -> bool:
 
 
 class HealthWatch:
-    """Judges by what it is shown; times are monotonic seconds."""
+    """Determines health from the states it is given. Times are monotonic seconds."""
 
     def __init__(self, rule: HealthRule, tasks: Sequence[Task], now_s: float) -> None:
         self._rule = rule

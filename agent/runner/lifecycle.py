@@ -1,8 +1,8 @@
-"""Decide the order in which the tasks of a group start and end. Pure.
+"""Decide the order in which a group's tasks start and stop. Pure.
 
-Order: prestart tasks; main tasks when those have ended well (sidecars: run); poststart tasks when every main task has
-started; poststop tasks when all others are dead. A failed task, a dead leader, or main tasks that are all dead end
-what is left.
+Prestart tasks run first. Main tasks start when those have succeeded (or, for sidecars, are running). Poststart
+tasks start when every main task has started, and poststop tasks when all others are dead. The remaining tasks are
+stopped if a task fails, the leader dies, or all main tasks are dead.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ MAIN_DEAD = "main"
 
 
 class KillCause(msgspec.Struct, frozen=True, kw_only=True):
-    """Why the live tasks of a group must end. kind: sibling | leader | main; task: the one that died."""
+    """Why a group's remaining tasks must stop. kind: sibling | leader | main. task: the one that died."""
 
     kind: str
     task: str = ""

@@ -1,7 +1,7 @@
-"""Decide whether and when a task that ended is started again. Pure.
+"""Decide whether and when to restart a task that exited. Pure.
 
-Source: the `restart` block's documented meaning. `attempts` restarts are allowed within `interval`; beyond them
-mode `fail` gives up and mode `delay` waits for the interval's end. Up to a quarter is added to each delay by chance.
+Follows Nomad's documented `restart` block: `attempts` restarts are allowed per `interval`. After that, mode `fail`
+gives up and mode `delay` waits until the interval ends. Each delay gets up to 25% jitter.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ COMPLETE = "complete"
 
 
 class RestartHistory(msgspec.Struct, frozen=True, kw_only=True):
-    """What the policy remembers. window_start_ns: wall time the current interval began; count: ends within it."""
+    """Restart policy state. window_start_ns: wall-clock start of the current interval. count: exits within it."""
 
     window_start_ns: int = 0
     count: int = 0
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
-    """action: restart | fail | complete. delay_ns and reason belong to restart; reason to fail."""
+    """action: restart | fail | complete. A restart sets delay_ns and reason; a failure sets reason."""
 
     action: str
     history: RestartHistory

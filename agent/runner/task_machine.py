@@ -1,10 +1,10 @@
-"""The state machine of one task: events in, instructions out. Pure.
+"""The task state machine: takes events and returns instructions. Pure.
 
-Phases: waiting (for its turn) -> preparing (directories, hooks) -> launching (the driver starts it) -> running
--> backing off (before a restart) or dead. A kill leads through leaving (hooks take the task out of service), draining
-(shutdown_delay) and stopping; so does a restart, but a failed task is not drained. After an agent restart a task whose handle is known
-begins in `recovering`.
-The shell (task_runner.py) stores `record` whenever it changed, before it carries out the instructions that came with it.
+Phases: waiting (for its turn) -> preparing (directories, hooks) -> launching (the driver starts it) -> running ->
+backing off (before a restart) or dead. A kill goes through leaving (hooks take the task out of service), draining
+(shutdown_delay) and stopping. So does a restart, except that a failed task is not drained. After an agent restart,
+a task with a stored handle starts in `recovering`. The runner (task_runner.py) persists every change to `record`
+before executing the accompanying instructions.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ from nomadpy.models.task_blocks import RestartPolicy
 
 
 class TaskSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """What the machine knows of the task's definition. kill_timeout_ns is capped by the agent already."""
+    """The parts of a task definition that the state machine needs. kill_timeout_ns is already capped by the client."""
 
     restart_policy: RestartPolicy = RestartPolicy()
     restart_on_success: bool = True
@@ -64,12 +64,12 @@ class TaskSpec(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TaskRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """All of a task that survives an agent restart.
+    """The task state that survives an agent restart.
 
-    attempt: counts starts. launching: the driver was told to start it and has not answered; after a crash the
-    task may or may not run, so the driver is asked for it by its id. network: as the driver reported it at the start.
-    remains: the task has ended, and the driver may still keep it. restart_at_ns: wall time at which its restart delay
-    ends; 0 outside of one.
+    attempt: the number of starts. launching: the driver was told to start the task and has not responded; after a
+    crash the task may or may not be running, so the driver must look it up by ID. network: as reported by the
+    driver at start. remains: the task has exited, but the driver may still hold it. restart_at_ns: wall-clock end
+    of the restart delay, or 0.
     """
 
     state: TaskState
@@ -83,7 +83,7 @@ class TaskRecord(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Phase(enum.Enum):
-    """Where in its life the task is."""
+    """The task's lifecycle phase."""
 
     WAITING = "waiting"
     PREPARING = "preparing"
@@ -102,7 +102,7 @@ LIVE = (Phase.RUNNING, Phase.LEAVING, Phase.DRAINING, Phase.STOPPING)
 
 
 class TaskMachine:
-    """Decides; `record` is the outcome so far, `phase` where it stands."""
+    """The state machine. `record` is its persistent state and `phase` its current phase."""
 
     def __init__(self, spec: TaskSpec, record: TaskRecord, entropy: Entropy) -> None:
         """Take up a task new or restored; `begin` gives the first instructions."""

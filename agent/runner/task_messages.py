@@ -11,15 +11,15 @@ from nomadpy.models.allocation import TaskEvent
 
 
 class Allowed(msgspec.Struct, frozen=True):
-    """Its turn in the group's order has come."""
+    """The group's lifecycle order allows the task to start."""
 
 
 class Prepared(msgspec.Struct, frozen=True):
-    """Directories, environment and credentials are there."""
+    """Directories, environment and credentials are ready."""
 
 
 class PrepareFailed(msgspec.Struct, frozen=True, kw_only=True):
-    """They are not. by_driver: it was the driver that could not, which counts as an attempt to start."""
+    """Setup failed. by_driver: the driver failed, which counts as a start attempt."""
 
     message: str
     recoverable: bool
@@ -27,51 +27,52 @@ class PrepareFailed(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Launched(msgspec.Struct, frozen=True, kw_only=True):
-    """The driver started it. network: where it answers, None for the host's network."""
+    """The driver started the task. network: its address, or None for the host network."""
 
     handle: TaskHandle
     network: DriverNetwork | None = None
 
 
 class LaunchFailed(msgspec.Struct, frozen=True, kw_only=True):
-    """The driver could not, and left nothing behind."""
+    """The driver failed to start the task and left nothing behind."""
 
     message: str
     recoverable: bool
 
 
 class Recovered(msgspec.Struct, frozen=True, kw_only=True):
-    """The driver holds the task of an earlier agent process again."""
+    """The driver reattached to a task that an earlier agent process started."""
 
     handle: TaskHandle
 
 
 class RecoverFailed(msgspec.Struct, frozen=True, kw_only=True):
-    """The driver does not know it any more."""
+    """The driver no longer knows the task."""
 
     message: str
 
 
 class Exited(msgspec.Struct, frozen=True, kw_only=True):
-    """The task ended."""
+    """The task exited."""
 
     result: ExitResult
 
 
 class StopFailed(msgspec.Struct, frozen=True, kw_only=True):
-    """The driver could not stop it; the shell goes on trying."""
+    """The driver failed to stop the task; the runner keeps retrying."""
 
     message: str
 
 
 class TimerFired(msgspec.Struct, frozen=True):
-    """The delay of the last `StartTimer` is over."""
+    """The last `StartTimer` delay has elapsed."""
 
 
 class Kill(msgspec.Struct, frozen=True, kw_only=True):
-    """End it for good. reason: shown to users; "" says nothing. no_delay: do not hold the signal back.
+    """Stop the task permanently. reason: shown to users, if set. no_delay: skip the shutdown delay.
 
-    failed: the task has failed, and did not just end."""
+    failed: mark the task as failed.
+    """
 
     reason: str = ""
     no_delay: bool = False
@@ -79,9 +80,10 @@ class Kill(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Restart(msgspec.Struct, frozen=True, kw_only=True):
-    """End it and start it again. revive: also when it is dead already.
+    """Stop the task and start it again. revive: restart it even if it is already dead.
 
-    failed: only what runs, and its end counts as a failure for the restart policy; else that is not asked.
+    failed: applies only to a running task, and counts as a failure for the restart policy. Otherwise the policy is
+    bypassed.
     """
 
     reason: str
@@ -97,11 +99,11 @@ class Signal(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ReadyToStop(msgspec.Struct, frozen=True):
-    """Hooks have done what comes before a stop, or their time is over."""
+    """The `before_stop` hooks have finished or timed out."""
 
 
 class Note(msgspec.Struct, frozen=True, kw_only=True):
-    """Something for the task's list of events."""
+    """A task event to record."""
 
     event: TaskEvent
 
@@ -129,56 +131,56 @@ Event = (
 
 
 class Prepare(msgspec.Struct, frozen=True):
-    """Make ready; answer Prepared or PrepareFailed."""
+    """Set up the task; reply with Prepared or PrepareFailed."""
 
 
 class CancelPrepare(msgspec.Struct, frozen=True):
-    """Stop making ready, and undo what was done; no answer."""
+    """Cancel setup and undo it; no reply."""
 
 
 class Launch(msgspec.Struct, frozen=True):
-    """Have the driver start it; answer Launched or LaunchFailed."""
+    """Start the task with its driver; reply with Launched or LaunchFailed."""
 
 
 class Recover(msgspec.Struct, frozen=True, kw_only=True):
-    """Have the driver take it up; answer Recovered or RecoverFailed. handle: None when its start was not seen through."""
+    """Reattach to the task; reply with Recovered or RecoverFailed. handle: None if its start was interrupted."""
 
     handle: TaskHandle | None
 
 
 class Watch(msgspec.Struct, frozen=True):
-    """Wait for its end; answer Exited."""
+    """Wait for the task to exit; reply with Exited."""
 
 
 class BeforeStop(msgspec.Struct, frozen=True):
-    """Have hooks do what comes before a stop; answer ReadyToStop."""
+    """Run the `before_stop` hooks; reply with ReadyToStop."""
 
 
 class SendSignal(msgspec.Struct, frozen=True, kw_only=True):
-    """Have the driver send it; no answer."""
+    """Send a signal through the driver; no reply."""
 
     signal: str
 
 
 class Stop(msgspec.Struct, frozen=True, kw_only=True):
-    """Have the driver stop it; the end comes as Exited, StopFailed may come before."""
+    """Stop the task through the driver; reply with Exited, possibly after StopFailed."""
 
     signal: str
     timeout_ns: int
 
 
 class StartTimer(msgspec.Struct, frozen=True, kw_only=True):
-    """Answer TimerFired after the delay; replaces a timer that runs."""
+    """Reply with TimerFired after the delay. Replaces any running timer."""
 
     delay_ns: int
 
 
 class CancelTimer(msgspec.Struct, frozen=True):
-    """No TimerFired any more."""
+    """Cancel the running timer."""
 
 
 class Discard(msgspec.Struct, frozen=True):
-    """Have the driver remove the ended task, and hooks undo what they prepared; done before anything that follows."""
+    """Remove the exited task from its driver and undo its hooks. Completes before any later instruction."""
 
 
 Instruction = (

@@ -1,8 +1,8 @@
-"""Run one task: carry out the instructions of the state machine, and report events to it.
+"""Run one task: execute the state machine's instructions and feed it the resulting events.
 
-Every event passes one inbox and is handled in order. Whatever takes time runs as a child task that answers with an event.
-What the machine remembers is on disk before its instructions are carried out, so that an agent that dies at any
-point finds out afterwards what may have happened.
+All events go through one queue and are handled in order. Slow operations run as child tasks that post an event when
+they finish. The machine's state is persisted before its instructions run, so after a crash at any point the agent
+can tell what may have happened.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ _END_WAIT_S = 10.0
 
 @runtime_checkable
 class MeasuresProcesses(Protocol):
-    """A driver that can tell the processes of a task apart."""
+    """A driver that can report stats for each process in a task."""
 
     async def usage(self, task_id: str) -> TaskResourceUsage:
         """As `stats`, with every process."""
@@ -60,13 +60,13 @@ class MeasuresProcesses(Protocol):
 
 
 class TaskNotRunningError(DefiniteError):
-    """Only a running task can do that."""
+    """The operation requires a running task."""
 
     code = "task-not-running"
 
 
 class TaskRunner:
-    """Runs one task of an allocation until its allocation is over; cancelling `run` leaves the workload alone."""
+    """Runs one task until its allocation finishes. Canceling `run` leaves the workload running."""
 
     def __init__(
         self,

@@ -1,6 +1,6 @@
-"""Prepare the start of a task: its hooks, its environment, and the driver's configuration.
+"""Prepare a task to start: run its hooks, and build its environment and driver config.
 
-This is also what hooks see of the task (HookedTask).
+Also implements HookedTask, the view of the task that hooks get.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ from nomadpy.rpc.methods import variables
 
 
 class _Variable(msgspec.Struct, rename={"items": "Items"}):
-    """What counts of a variable here."""
+    """The fields of a variable that drivers need."""
 
     items: dict[str, str] = {}
 
 
 class TaskSetup:
-    """One task between its definition and its driver."""
+    """Turns a task definition into a driver config."""
 
     def __init__(
         self,

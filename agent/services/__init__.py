@@ -1,1 +1,1 @@
-"""Certificates and identities of tasks."""
+"""Service registration, health checks, task certificates and workload identities."""

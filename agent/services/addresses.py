@@ -1,4 +1,4 @@
-"""Say where a service of an allocation is reached, and where its checks may connect to. Pure.
+"""Determine a service's address, and which addresses its checks may connect to. Pure.
 
 | `address_mode` | Address | Port of a label |
 |---|---|---|
@@ -24,15 +24,16 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class AddressError(DefiniteError):
-    """The service asks for an address that this allocation does not have."""
+    """The service requests an address that this allocation does not have."""
 
     code = "service-address"
 
 
 class Place(msgspec.Struct, frozen=True, kw_only=True):
-    """The networks of an allocation, as one task sees them.
+    """An allocation's networks, as seen by one task.
 
-    host_ip: of the node. ports: those that the scheduler gave. driver, network: None where there is none of its own.
+    host_ip: the node's address. ports: assigned by the scheduler. driver, network: None if the task or allocation
+    has no network of its own.
     """
 
     host_ip: str

@@ -1,8 +1,8 @@
-"""The services of one allocation: which are registered now, and which checks run.
+"""Track which of an allocation's services are registered and which checks are running.
 
-A task's service is registered while the task runs. A group's service is registered once all main tasks have started, or
-earlier where a prestart task may be waiting for it. Both end when the allocation begins to stop, so that traffic leaves
-before the tasks do.
+A task service is registered while its task runs. A group service is registered once all main tasks have started, or
+earlier if a prestart task may be waiting for it. Both are deregistered when the allocation starts to stop, so
+traffic drains before the tasks exit.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from nomadpy.models.service import AllocCheckStatus, Service, ServiceRegistratio
 
 
 class Running(msgspec.Struct, frozen=True):
-    """A task that runs, and its environment."""
+    """A running task and its environment."""
 
     task: HookedTask
     environment: TaskEnvironment
 
 
 class AllocServices:
-    """Its hooks tell it what happens; it tells the reports and the checks of the node."""
+    """Receives lifecycle events from hooks, and updates the node's service reports and checks."""
 
     def __init__(
         self,

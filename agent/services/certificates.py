@@ -1,8 +1,9 @@
-"""Credentials of a task: its certificate and its workload identity tokens, fetched before the start and kept fresh.
+"""Fetch a task's certificate and workload identity tokens before it starts, and keep them renewed.
 
-The key is made on this node and never leaves it. A certificate is renewed when two thirds of its life are over; tokens are in
-tokens.py. Each file is replaced atomically, `cert.pem` last; a reader that finds it does not fit `key.pem` reads again.
-Not here: who may have which identity (the servers decide by the allocation that this node holds).
+The private key is generated on this node and never leaves it. A certificate is renewed after two thirds of its
+lifetime; see tokens.py for tokens. Each file is replaced atomically, `cert.pem` last, so a reader that finds a
+mismatch with `key.pem` should read again. The servers decide which identity a task gets, based on the node's
+allocation.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ _CALL_TIMEOUT_S = 10.0
 
 
 class CredentialsError(DefiniteError):
-    """The task cannot have its credentials; `recoverable` says whether a later try may succeed."""
+    """The task's credentials could not be issued. If `recoverable` is true, a retry may succeed."""
 
     code = "credentials"
 
@@ -67,7 +68,7 @@ class CredentialsError(DefiniteError):
 
 
 class NodeProof(msgspec.Struct, frozen=True, kw_only=True):
-    """What servers ask of a node that wants something for its tasks."""
+    """The node ID and secret that servers require before issuing task credentials."""
 
     node_id: str
     secret_id: str
@@ -78,7 +79,7 @@ class NodeProof(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Credentials(Protocol):
-    """Gives tasks their credentials."""
+    """Provides credentials to tasks."""
 
     async def prepare(
         self,
@@ -106,7 +107,7 @@ class Credentials(Protocol):
 
 
 class NoCredentials:
-    """Gives nothing: for clusters without an authority, and for the simulator."""
+    """Provides no credentials, for clusters without a CA and for the simulator."""
 
     async def prepare(
         self,

@@ -1,6 +1,6 @@
-"""What a health check of a service asks, and what its results add up to. Pure.
+"""Define a service health check, and compute its status from its results. Pure.
 
-Statuses are Nomad's `success`, `failure` and `pending`, and `warning` for what it does not know: a script that exits with 1.
+The statuses are Nomad's `success`, `failure` and `pending`, plus `warning` for a script that exits with code 1.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ _SECOND = 1_000_000_000
 
 
 class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """One check, everything in it interpolated.
+    """One check, fully interpolated.
 
-    id: names the check in the API. alloc: the allocation's name. task: whose script and restart it is, "" for none.
-    address, port: where it connects. fault: why it cannot run, "" when it can. definition: the rest of the job's block.
+    id: its ID in the API. alloc: the allocation name. task: the task to run scripts in and to restart, or "".
+    address, port: the target. fault: why it cannot run, or "". definition: the rest of the `check` block.
     """
 
     id: str
@@ -58,7 +58,7 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
-    """What one run found. code: of an HTTP response, 0 without one."""
+    """The result of one run. code: the HTTP status, or 0."""
 
     status: Status
     output: str
@@ -66,8 +66,10 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True):
-    """What the runs so far add up to. in_a_row: runs with the newest outcome's status. bad: failures in a row that count
-    for check_restart."""
+    """A check's accumulated results.
+
+    in_a_row: consecutive runs with the latest status. bad: consecutive failures that count toward check_restart.
+    """
 
     status: Status
     outcome: Outcome

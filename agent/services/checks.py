@@ -1,9 +1,8 @@
-"""Run the health checks of all services of a node, each at its interval.
+"""Run the health checks for all services on a node, each at its own interval.
 
-One task plans them all; a run is a short task of its own, of which at most MOST_AT_ONCE exist. First runs are spread, and
-every pause is a little longer or shorter than the interval, so that checks that began together do not stay together.
-An http check costs half a millisecond of CPU, a tcp check a quarter: a thousand of them every ten seconds take a
-twentieth of a core.
+One asyncio task schedules the checks, and each run is a short-lived task, with at most MOST_AT_ONCE running
+concurrently. First runs are staggered and intervals are jittered, so checks do not run in lockstep. An HTTP check
+costs 0.5 ms of CPU and a TCP check 0.25 ms, so 1,000 checks every ten seconds use 5% of a core.
 """
 
 from __future__ import annotations
@@ -49,10 +48,10 @@ _SECOND = 1_000_000_000
 
 
 class Check:
-    """One check while it is wanted. script: how to run a command in its task, None while the task does not run.
+    """An active check. script: runs a command in its task; None while the task is not running.
 
-    changed: called when the status has changed. restart: restarts what the check is about. has_target: whether
-    that is running; failures count toward a restart only then.
+    changed: called when the status changes. restart: restarts the check's target. has_target: whether the target is
+    running; failures count toward a restart only then.
     """
 
     def __init__(
@@ -123,7 +122,7 @@ class Check:
 
 
 class Checks:
-    """All checks of the node."""
+    """All checks on the node."""
 
     def __init__(
         self,

@@ -1,6 +1,6 @@
-"""Read from the cluster for hooks, with the identity of the task that the hook works for.
+"""Query the cluster on behalf of hooks, using the task's workload identity.
 
-Without that, a hook would read with the agent's own rights, and a template could show a task what its job may not see.
+With the agent's own permissions, a template could expose data that the job is not allowed to read.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _CALL_TIMEOUT_S = 15.0
 
 
 class ClusterReads:
-    """Built once by the agent."""
+    """Runs queries with a task's identity. The agent creates one instance."""
 
     def __init__(self, caller: Caller, credentials: Credentials) -> None:
         self._caller = caller

@@ -1,4 +1,4 @@
-"""Keep the node's own signed identity, and renew it before it ends."""
+"""Hold the node's signed identity token, and renew it before it expires."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _CALL_TIMEOUT_S = 15.0
 
 
 class NodeIdentityToken:
-    """Asked for when the node has registered, and anew after half of its time."""
+    """Requested after the node registers, and renewed halfway through its lifetime."""
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
-"""Run a health check once: http, tcp, grpc, or a script in the task.
+"""Run one HTTP, TCP, gRPC or script health check.
 
-Redirects are not followed, proxies of the environment are not used, and a path cannot name another host: a check connects to
-the address that it was allowed to, and nowhere else.
+A check connects only to its approved address: redirects are not followed, proxy environment variables are ignored,
+and the path cannot specify another host.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _PROTOCOL_FAULTS = (OSError, EOFError, ValueError, aiohttp.ClientError, NomadErr
 
 
 class Probes:
-    """Runs checks; has the connections of the HTTP client."""
+    """Runs checks, and owns the HTTP client's connections."""
 
     def __init__(self, inside: Callable[[str], str] = lambda _: "") -> None:
         """inside: the network namespace from which alone an address is reached, "" for others."""

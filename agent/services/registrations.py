@@ -1,8 +1,8 @@
-"""Build the registrations of an allocation's services, and report them to the servers.
+"""Build an allocation's service registrations and report them to the servers.
 
-The agent reports all registrations of an allocation at once, and again whatever servers do not hold as it was reported: a
-heartbeat's reply has a mark of what they hold (nomadpy/state/services.py). So nothing is lost when servers were away, when
-the node counted as down, or when an operator restored an older state.
+The client reports all of an allocation's registrations together. Each heartbeat response has a digest of the
+servers' copy (nomadpy/state/services.py), and the client resends if it differs. This recovers from server outages,
+a node being marked down, and snapshot restores.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def registration_of(
 
 
 class ServiceReports:
-    """What the servers are to know of this node's services."""
+    """The service registrations that this node reports to the servers."""
 
     def __init__(
         self,

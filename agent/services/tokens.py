@@ -1,7 +1,7 @@
-"""Workload identity tokens of a task, as files and variables: put in place before the start, each renewed in time.
+"""Provide a task's workload identity tokens as files and environment variables, and renew them.
 
-A token is renewed when about two thirds of its own life are over. When that is, is kept in the state of the task's hook, so a new
-agent process renews at once what became due while there was none.
+A token is renewed after about two thirds of its lifetime. The renewal time is stored in the hook's state, so a
+restarted agent immediately renews tokens that came due while it was down.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ Changed = Callable[[Sequence[WorkloadIdentity]], None]
 
 
 class Lives:
-    """When the tokens of a task are due, by the identities' names: nanoseconds since 1970."""
+    """When a task's tokens are due, in Unix nanoseconds, by identity name."""
 
     def __init__(self, state: HookState | None = None) -> None:
         """state: where they outlast the agent process; None keeps them in memory."""
@@ -55,7 +55,7 @@ class Lives:
 
 
 class TaskTokens:
-    """Tokens of all tasks of the node."""
+    """The tokens of all tasks on the node."""
 
     def __init__(
         self, sign: Sign, directories: TaskDirectories, clock: Clock, entropy: Entropy

@@ -1,1 +1,1 @@
-"""Templates of tasks: their language, what they read, and where they are written."""
+"""Task templates: reading their inputs, rendering them, and writing the output."""

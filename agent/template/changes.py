@@ -1,4 +1,4 @@
-"""Decide what a task is told when some of its templates have changed. Pure."""
+"""Decide how to notify a task when its templates change. Pure."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from nomadpy.models.task_blocks import ChangeScript
 
 
 class Reaction(msgspec.Struct, frozen=True, kw_only=True):
-    """restart: once for all templates; signals and scripts are nothing then. splay_s: the longest pause before it."""
+    """restart: one restart for all templates, which supersedes signals and scripts. splay_s: the maximum delay before acting."""
 
     restart: bool = False
     signals: list[str] = []

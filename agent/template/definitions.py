@@ -1,4 +1,4 @@
-"""Make a task's template blocks ready: where their text comes from, and where it goes."""
+"""Resolve the source and destination of a task's template blocks."""
 
 from __future__ import annotations
 
@@ -20,10 +20,9 @@ _READ_WRITE_EXECUTE = 0o777
 
 
 class Definition(msgspec.Struct, frozen=True, kw_only=True):
-    """One template block of a task. name: its destination as the job says it; of two with one name, the last counts.
+    """One template block. name: its destination as written in the job; if two are the same, the last wins.
 
-    mode: permissions; the bits that give a program its owner's rights are left out. user: the file's owner, as TaskDirectories
-    has it.
+    mode: permissions, without the setuid and setgid bits. user: the file's owner, as in TaskDirectories.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""Read `KEY=value` lines as Nomad does for templates with `env = true`. Pure.
+"""Parse `KEY=value` lines as Nomad does for templates with `env = true`. Pure.
 
 | Part of a value | Means |
 |---|---|
@@ -6,7 +6,7 @@
 | `'in single quotes'` | itself |
 | `"in double quotes"` | as in JSON, with `\\n` and the other escapes; so `toJSON` writes any text into one line |
 
-The parts follow each other: `a'b'"c"` is `abc`. Empty lines, comments and `export ` before a key are left out.
+Adjacent parts are concatenated: `a'b'"c"` is `abc`. Blank lines, comments and a leading `export ` are ignored.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _PART = re.compile(r"""("(?:[^"\\]|\\.)*")|'([^']*)'|([^"'#]+)""")
 
 
 class EnvironmentFileError(ValueError):
-    """A line is not understood. The message has nothing of the text, which may be secret."""
+    """A line could not be parsed. The message never quotes the text, which may be secret."""
 
 
 def parse(text: str) -> dict[str, str]:

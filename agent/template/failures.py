@@ -31,7 +31,7 @@ _PUNCTUATION = ".,:;()[]"
 
 
 class FailedCall:
-    """Watches the functions of one rendering, and remembers the call that raised."""
+    """Wraps the template functions for one render, and records the call that raised."""
 
     def __init__(self) -> None:
         self.name = ""

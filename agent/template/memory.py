@@ -1,4 +1,4 @@
-"""What is kept of a task's templates while the task runs, so that the next agent process knows what the task has seen."""
+"""Template state for a running task, persisted so that a restarted agent knows what the task has already seen."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from nomadpy.jobspec.template.inputs import Input
 
 
 class Memory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """seed: of random numbers, and the key of the digests. started_ns: the time that templates see.
+    """seed: the random seed, and the key for digests. started_ns: the time that templates see.
 
-    environment: variables of the task's start that templates asked for. inputs: what they read; read: a digest of it. outputs:
-    digests by destination of what the task has been told of. reported: of what waits for a deployment. greeted: scripts that
-    run after the first rendering have run.
+    environment: the task's variables that templates used. inputs: what they read. read: a digest of those inputs.
+    outputs: by destination, digests of the output that the task was notified about. reported: digests of changes
+    awaiting a deployment. greeted: whether the first-render scripts have run.
     """
 
     seed: bytes

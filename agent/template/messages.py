@@ -1,4 +1,4 @@
-"""What the agent and the renderer's process say to each other."""
+"""Messages between the agent and the renderer process."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from nomadpy.jobspec.template.inputs import Input
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A template. left, right: what encloses actions. strict: a key that a map does not have is an error."""
+    """A template. left, right: action delimiters. strict: a missing map key is an error."""
 
     text: str
     left: str = "{{"
@@ -23,10 +23,10 @@ class Source(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RenderRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """All that a template's output depends on.
+    """Everything that a template's output depends on.
 
-    known: values by input, as on the wire, None for what does not exist. namespace: the job's. denied: functions that the
-    operator forbids. seed: of its random numbers.
+    known: wire-format values by input, or None for inputs that do not exist. namespace: the job's. denied:
+    functions that the operator disabled. seed: the random seed.
     """
 
     source: Source
@@ -43,10 +43,10 @@ class RenderRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
 
 class Rendered(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What came of it.
+    """The result of a render.
 
-    error: why there is no output; it has no value that was read. missing: inputs that must be read first, or must exist;
-    then output means nothing. names: variables of the environment that it asked for.
+    error: why it failed; never contains input values. missing: inputs that have not been read yet or do not exist;
+    if there are any, the output is invalid. names: the environment variables that it used.
     """
 
     output: bytes = b""

@@ -1,7 +1,8 @@
-"""Say where within an allocation a path of a template leads. Pure.
+"""Resolve a template path to a location in the allocation. Pure.
 
-A path may be relative to the task's directory, a path as the task sees it (`/local/x`, `/alloc/data/x`), or the host's path of
-one of the task's directories, as `${NOMAD_TASK_DIR}` gives it to tasks that are processes of the host.
+A path may be relative to the task directory, absolute as the task sees it (`/local/x`, `/alloc/data/x`), or the
+host path of one of the task's directories, which is what `${NOMAD_TASK_DIR}` expands to for tasks without
+isolation.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from nomadpy.agent.task_dir import SHARED
 
 
 class Place(msgspec.Struct, frozen=True, kw_only=True):
-    """A file. folder: the task's name, or SHARED for the directory that the group shares. name: relative to it."""
+    """A file location. folder: the task name, or SHARED for the group's shared directory. name: relative to it."""
 
     folder: str
     name: str

@@ -1,4 +1,4 @@
-"""Read the inputs of templates: variables and services with the task's identity, files of its directories."""
+"""Read template inputs: variables and services with the task's identity, and files from its directories."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ FILES_S = 2.0
 
 
 class TaskReads:
-    """What one task's templates may read."""
+    """Reads template inputs on behalf of one task."""
 
     def __init__(
         self, subject: HookedTask, directories: TaskDirectories, settings: TemplateSettings

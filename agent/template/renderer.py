@@ -1,4 +1,4 @@
-"""Have templates rendered, in processes that are started when they are needed and end when they are idle."""
+"""Render templates in worker processes that start on demand and exit when idle."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class DirectRenderer:
 
 
 class ProcessRenderer:
-    """Renders in processes of its own, see worker.py."""
+    """Renders in separate processes; see worker.py."""
 
     def __init__(self, *, max_s: float = limits.MAX_SECONDS, idle_s: float = IDLE_S) -> None:
         """max_s: how long one template may take. idle_s: for how long a process waits for the next one."""

@@ -1,6 +1,6 @@
-"""Render one template. Pure: everything that it reads is in the request.
+"""Render one template. Pure: all inputs are in the request.
 
-Imported only by the renderer's process and by tests: the template language takes a quarter of a second to load.
+Only the renderer process and tests import this module, because the template engine takes 250 ms to load.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What an operator says about templates."""
+"""Client settings for templates."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from nomadpy.agent.private_paths import PrivatePaths
 
 
 class Wait(msgspec.Struct, frozen=True, kw_only=True):
-    """How long inputs must rest before a changed template is written: at least least_s, and most_s at most."""
+    """The quiet period before a changed template is written: at least least_s and at most most_s."""
 
     least_s: float = 5.0
     most_s: float = 240.0
@@ -17,10 +17,10 @@ class Wait(msgspec.Struct, frozen=True, kw_only=True):
 class TemplateSettings(msgspec.Struct, frozen=True, kw_only=True):
     """See the `client` block in docs/reference/configuration.md.
 
-    wait: of templates that say nothing about it. bounds: the least and the most that a template may ask for, None for any.
-    denied: functions that are refused. host_files: whether `file` reads outside the task's directories. query_s: how long a
-    server holds a read that waits for a change. retry_s, retry_most_s: pauses between reads that failed.
-    private: never read, even with host_files.
+    wait: the default for templates that do not set one. bounds: the range that a template may request, or None for
+    any. denied: disabled functions. host_files: whether `file` can read outside the task's directories. query_s:
+    the blocking query wait time. retry_s, retry_most_s: backoff after failed reads. private: never read, even with
+    host_files.
     """
 
     wait: Wait = Wait()

@@ -47,7 +47,7 @@ _SECOND = 1_000_000_000
 
 @dataclass(frozen=True, kw_only=True)
 class TemplateParts:
-    """What all templates of a node share."""
+    """State shared by all templates on a node."""
 
     settings: TemplateSettings
     watches: Watches
@@ -69,7 +69,7 @@ class TemplateParts:
 
 
 class TaskTemplates:
-    """One object for each start and each time that a task is taken up. Close it after use."""
+    """A task's templates. Create one each time the task is started or restored, and close it after use."""
 
     def __init__(self, parts: TemplateParts, subject: HookedTask, state: HookState) -> None:
         """state: where Memory is kept."""

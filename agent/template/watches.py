@@ -1,7 +1,7 @@
-"""Keep the inputs of templates up to date: one watch for each input and right to read it, however many templates use it.
+"""Keep template inputs up to date, with one shared watch per input and set of permissions.
 
-A watch begins with its first user and ends with its last. It reads with the identity of one of them. While servers cannot be
-reached its value stays what it was.
+A watch starts with its first subscriber, stops with its last, and reads with the identity of one of them. It keeps
+its last value while the servers are unreachable.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ nothing has changed in it; then the pause grows."""
 
 
 class Reading(msgspec.Struct, frozen=True, kw_only=True):
-    """What a read found. value: None for what does not exist. index: to wait for the next change with."""
+    """A read result. value: None if the input does not exist. index: for the next blocking query."""
 
     value: Any
     index: int
@@ -40,7 +40,7 @@ Read = Callable[[Input, int], Awaitable[Reading]]
 
 
 class _Watch:
-    """One input. known: whether it has been read. fault: why it cannot be read now. away: because servers do not answer."""
+    """One input. known: whether it has been read. fault: the current read error. away: the servers are unreachable."""
 
     def __init__(self, wanted: Input) -> None:
         self.wanted = wanted
@@ -53,7 +53,7 @@ class _Watch:
 
 
 class Watches:
-    """All watches of the node."""
+    """All template watches on the node."""
 
     def __init__(self, settings: TemplateSettings, entropy: Entropy) -> None:
         self._settings = settings
@@ -143,7 +143,7 @@ class Watches:
 
 
 class Followed:
-    """The inputs that the templates of one task use now. changes: beats when one of them changed."""
+    """The inputs that one task's templates currently use. changes: fires when one of them changes."""
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
-"""The process that renders templates.
+"""The template renderer process.
 
-A template that computes for ever or takes all memory must harm neither the agent nor other tasks. So this process has a
-limit of memory, and the agent ends it when it takes too long.
+A template that loops forever or exhausts memory must not affect the agent or other tasks. This process therefore
+has a memory limit, and the agent kills it on timeout.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Find the credentials for an image's registry, as the header that the daemon wants.
+"""Resolve registry credentials for an image and encode them as Docker's auth header.
 
-The docker SDK knows config files and credential helpers; it is large, so it is imported only here and when asked.
+The Docker SDK handles config files and credential helpers. It is large, so it is imported lazily, and only here.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Translate a task into the body of the Docker Engine's "create container" call; pure.
+"""Translate a task into a Docker Engine "create container" request. Pure.
 
-In:      the task, the operator's policy, and a function that resolves symbolic links of the host.
-Out:     the JSON body, and the mapped ports.
-Errors:  ConfigRefusedError names what the policy forbids or the config contradicts.
+Takes the task, the operator's policy, and a function that resolves symlinks on the host. Returns the JSON body and
+the port mappings. Raises ConfigRefusedError if the policy forbids the config or its options conflict.
 """
 
 from __future__ import annotations
@@ -64,9 +63,9 @@ HOST_KEYS = frozenset(("devices", "load", "logging", "mount", "mounts", "volumes
 
 
 class ContainerSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """The body of the create call and what the driver needs to know of it.
+    """A "create container" request body and related details.
 
-    ports: label to port inside.
+    ports: maps labels to container ports.
     """
 
     body: dict[str, Any]

@@ -1,7 +1,7 @@
-"""The raw connection of an exec session, whose input can end while its output goes on.
+"""A raw connection for exec sessions that supports half-close.
 
-The daemon closes a command's stdin when the client closes its sending side. asyncio's TLS transport can only close both
-sides, so TLS runs here on a plain stream.
+The daemon closes a command's stdin when the client shuts down its write side. asyncio's TLS transport cannot
+half-close, so this module runs TLS over a plain stream.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _CHUNK = 32768
 
 
 class Connection:
-    """One task may read while another writes. Methods raise OSError, of which ssl.SSLError is a kind."""
+    """One task may read while another writes. Methods raise OSError, including ssl.SSLError."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader

@@ -1,7 +1,7 @@
-"""Remove containers whose allocation this node has no directory of any more, e.g. after its data was deleted.
+"""Remove containers whose allocation directory no longer exists, for example after the data directory was wiped.
 
-Servers count such allocations as lost and start them elsewhere, while the old containers keep their ports and memory. Containers of
-allocations whose directory is still there are ended by agent/strays.py.
+Servers mark those allocations as lost and reschedule them, but the old containers still hold ports and memory. If
+the directory still exists, agent/strays.py stops the containers instead.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ log = logs.get(__name__)
 
 
 class DanglingContainers:
-    """alloc_dir: where this agent keeps allocations; "" when it has none, and then nothing is removed."""
+    """Removes dangling containers. Does nothing if `alloc_dir`, the client's allocation directory, is ""."""
 
     def __init__(
         self, engine: DockerEngine, policy: DanglingPolicy, clock: Clock, alloc_dir: str

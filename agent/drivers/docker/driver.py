@@ -1,4 +1,4 @@
-"""The `docker` driver: one container for a task, which outlives the agent and the daemon's restarts."""
+"""The `docker` driver: runs each task in a container that survives agent and Docker daemon restarts."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ HEALTH_QUIET_S = 600.0
 
 
 class _Task:
-    """A container of ours and who follows its log. image: its id, "" when that is not known. health: None without a check."""
+    """A managed container and its log follower. image: the image ID, or "" if unknown. health: None without a check."""
 
     def __init__(
         self,
@@ -102,7 +102,7 @@ class _Task:
 
 
 class DockerDriver:
-    """Containers of one daemon. core_mhz: speed of one core."""
+    """Runs containers on one Docker daemon. core_mhz: the frequency of one core."""
 
     host_keys = docker_config.HOST_KEYS
     joins_networks = True
@@ -591,7 +591,7 @@ class DockerDriver:
 
 
 class _Alone:
-    """For a start whose image was removed after it was fetched."""
+    """Used to pull an image again if it was removed before the task started."""
 
     def tell(self, message: str) -> None:
         """See Preparing."""

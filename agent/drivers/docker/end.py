@@ -1,4 +1,4 @@
-"""Learn how a container ended, also when Docker itself stops, restarts or is away meanwhile."""
+"""Determine how a container exited, even if Docker stopped, restarted or was unreachable at the time."""
 
 from __future__ import annotations
 
@@ -38,9 +38,9 @@ INTERRUPTED = (
 
 
 class Ending(Protocol):
-    """A container of ours. signalled: whether we asked it to stop; then an end is no surprise.
+    """A managed container. signalled: whether the driver told it to stop, so an exit is expected.
 
-    seen_running: whether this agent process has seen it run.
+    seen_running: whether this agent process has seen it running.
     """
 
     container: str

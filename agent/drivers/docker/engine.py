@@ -1,7 +1,7 @@
-"""The Docker Engine's HTTP API, as much of it as the driver needs, over its Unix socket or TCP.
+"""A minimal client for the Docker Engine API (version 1.41), over a Unix socket or TCP.
 
-Every call can be cancelled, also those that last as long as a container lives; a daemon that hangs holds no thread.
-Works against podman's compatible socket too. Source: Docker Engine API 1.41.
+Every call can be canceled, including those that last for the life of a container, and a hung daemon never blocks a
+thread. Also works with Podman's Docker-compatible socket.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _STAMP = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d+))?(Z|[+-]\d\d:\d
 
 
 class EngineUnreachableError(DriverError):
-    """No daemon answers at the endpoint, or it went away in the middle."""
+    """The daemon is unreachable, or the connection dropped during a request."""
 
     code = "docker-unreachable"
 
@@ -51,7 +51,7 @@ class EngineUnreachableError(DriverError):
 
 
 class EngineError(DriverError):
-    """The daemon answered with an error. `answer_status`: its HTTP status."""
+    """The daemon returned an error. `answer_status` is the HTTP status."""
 
     code = "docker-engine"
 
@@ -63,7 +63,7 @@ class EngineError(DriverError):
 
 
 class LogFrame(msgspec.Struct, frozen=True):
-    """One message of a container's log: a line with its newline, or a part of a very long one."""
+    """A container log message: a line with its newline, or part of a very long line."""
 
     stream: str
     timestamp_ns: int
@@ -71,7 +71,7 @@ class LogFrame(msgspec.Struct, frozen=True):
 
 
 class DockerEngine:
-    """A daemon at `endpoint` (unix:///path, tcp://host:port); "" takes DOCKER_HOST, then the usual socket."""
+    """A client for the daemon at `endpoint` (unix:///path or tcp://host:port); "" uses DOCKER_HOST or the default socket."""
 
     def __init__(self, endpoint: str = "", tls: TLSPolicy | None = None) -> None:
         self.endpoint = endpoint or os.environ.get("DOCKER_HOST", "") or DEFAULT_ENDPOINT
@@ -484,10 +484,10 @@ class _FramedLog:
 
 
 class _TerminalLog:
-    """The log of a container with a terminal: plain lines, each with its time.
+    """The log of a container with a TTY: plain lines, each with a timestamp.
 
-    The daemon cuts long lines into messages (of 16 KiB, as a rule), which follow each other without a line break. All of one line have the
-    same time, to the nanosecond; where it comes again, the next message begins.
+    The daemon splits long lines into messages, usually of 16 KiB, with no line break between them. All messages of
+    a line have the same nanosecond timestamp, so a repeated timestamp marks the start of the next message.
     """
 
     def __init__(self) -> None:

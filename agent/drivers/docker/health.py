@@ -1,4 +1,4 @@
-"""Read the result of an image's own health check (HEALTHCHECK) from what the daemon says of a container. Pure."""
+"""Read an image's HEALTHCHECK result from Docker's container inspect output. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _MOST_OUTPUT = 200
 
 
 class Health(msgspec.Struct, frozen=True):
-    """status: starting | healthy | unhealthy | unknown. why: what the last run said, when it failed."""
+    """status: starting | healthy | unhealthy | unknown. why: the output of the last check, if it failed."""
 
     status: str
     why: str = ""

@@ -1,4 +1,4 @@
-"""What the host knows about a local container and Docker does not: its cgroup, OOM kills and daemon shutdowns."""
+"""Read container details from the host that Docker does not report: cgroup, OOM kills and daemon shutdowns."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Pull images before tasks start, and remove images that no task has used for a while.
+"""Pull images before tasks start, and garbage collect unused ones.
 
-Only images that this agent pulled are ever removed, so they are written down in a file that outlives it. An image that any container
-uses stays, and so does one that has got another name meanwhile.
+Only images that this client pulled are removed, so they are recorded in a file that survives restarts. An image is
+kept if any container uses it or if it has since been given another tag.
 """
 
 from __future__ import annotations
@@ -35,16 +35,16 @@ _SECOND = 1_000_000_000
 
 
 class Found(msgspec.Struct, frozen=True):
-    """An image for a task. warning: why it may not be the newest, "" when it is."""
+    """An image for a task. warning: why it may be outdated, or ""."""
 
     id: str
     warning: str = ""
 
 
 class Pulled(msgspec.Struct, frozen=True, kw_only=True):
-    """An image that this agent pulled. unused_since_ns: wall time, 0 while it is used.
+    """An image that this client pulled. unused_since_ns: wall-clock time, or 0 while in use.
 
-    namespaces: for an image that a job's credentials brought here, those that have pulled it; empty for other images.
+    namespaces: if it was pulled with a job's credentials, the namespaces that have pulled it; otherwise empty.
     """
 
     names: list[str]
@@ -53,7 +53,7 @@ class Pulled(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Images:
-    """What tasks use is counted from `have` or `hold` until `release`."""
+    """Reference-counts images: a task uses one from `have` or `hold` until `release`."""
 
     def __init__(
         self, engine: DockerEngine, policy: DockerPolicy, clock: Clock, folder: str = ""

@@ -1,8 +1,8 @@
-"""Have a container join a network namespace that Docker did not make.
+"""Attach a container to a network namespace that Docker did not create.
 
-Docker starts containers in a namespace of its own, in the host's, or in that of another container. So a helper container
-beside the task's enters the namespace, and the task's container shares the helper's. The helper is made of the task's own
-image, holds nothing but a program of two hundred bytes, and lives as long as the task's container.
+Docker can start a container only in a new namespace, the host's, or another container's. So a helper container
+enters the namespace, and the task's container shares the helper's network. The helper uses the task's image, runs
+only a 200-byte program, and lives as long as the task's container.
 
 | Part | What it is |
 |---|---|

@@ -1,8 +1,8 @@
-"""Copy a container's log to the task's rotated files, each line once, across restarts of the agent.
+"""Copy a container's logs to the task's rotated log files exactly once, even across agent restarts.
 
-The position file says up to which message of each stream the files hold everything, and how long the files were
-then. It may lag behind the files: what they hold beyond it is skipped byte for byte when the messages come again, so
-an agent may be killed between any two writes.
+The position file records the last message written for each stream, and the file sizes at that point. It may lag
+behind the log files. When messages are replayed, bytes that were already written are skipped, so the agent can be
+killed safely between any two writes.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _STAMPS = 8192
 
 
 class StreamPosition(msgspec.Struct, kw_only=True):
-    """Messages up to number `count` of those stamped `timestamp_ns` are in the files, which end at (index, size)."""
+    """A log position: the first `count` messages with `timestamp_ns` are written, and the files end at (index, size)."""
 
     timestamp_ns: int = 0
     count: int = 0
@@ -49,7 +49,7 @@ class StreamPosition(msgspec.Struct, kw_only=True):
 
 
 class _Stamps:
-    """The times of the last messages, which are ascending unless the host's clock is set back."""
+    """Timestamps of recent messages. They increase unless the host's clock is set back."""
 
     def __init__(self) -> None:
         self._kept = array("q")
@@ -70,7 +70,7 @@ class _Stamps:
 
 
 class _Stream:
-    """One of a container's two outputs on its way to its files."""
+    """Copies a container's stdout or stderr to its log files."""
 
     def __init__(self, prefix: str, max_files: int, max_bytes: int, at: StreamPosition) -> None:
         self._prefix = prefix

@@ -26,7 +26,7 @@ LABEL_PREFIX = "com.hashicorp.nomad."
 
 
 class _Block(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A block within a config: a key that it does not have is an error."""
+    """A nested config block. Unknown keys are errors."""
 
 
 class LoggingConfig(_Block, frozen=True, kw_only=True):
@@ -45,7 +45,7 @@ class VolumesPolicy(_Block, frozen=True, kw_only=True):
 
 
 class DanglingPolicy(_Block, frozen=True, kw_only=True):
-    """`dangling_containers`: whether containers of allocations that are not on this node any more are removed."""
+    """`dangling_containers`: whether to remove containers whose allocation is no longer on this node."""
 
     enabled: bool = True
     dry_run: bool = False
@@ -54,7 +54,7 @@ class DanglingPolicy(_Block, frozen=True, kw_only=True):
 
 
 class GCPolicy(_Block, frozen=True, kw_only=True):
-    """`gc`: whether an ended container is removed, and an image that was pulled for tasks once none has used it for image_delay."""
+    """`gc`: whether to remove exited containers, and pulled images that have been unused for image_delay."""
 
     image: bool = True
     image_delay: str = "3m"
@@ -70,7 +70,7 @@ class AuthPolicy(_Block, frozen=True, kw_only=True):
 
 
 class TLSPolicy(_Block, frozen=True, kw_only=True):
-    """`tls`: files for a daemon behind TCP."""
+    """`tls`: certificate files for connecting to the daemon over TCP."""
 
     cert: str = ""
     key: str = ""
@@ -91,14 +91,19 @@ class AllowedModes(_Block, frozen=True, kw_only=True):
 
 
 class DockerPolicy(msgspec.Struct, frozen=True, kw_only=True):
-    """`plugin "docker"`. endpoint: "" takes DOCKER_HOST, then the usual socket. nvidia_runtime: of tasks with NVIDIA GPUs.
+    """`plugin "docker"`.
 
-    allow_log_drivers: what a task's `logging` may name. allow_security_opts: patterns for `security_opt` besides
-    no-new-privileges. Both allow all when None. private_images: whether an image pulled with a job's credentials
-    runs only in namespaces that have pulled it themselves.
-    extra_labels: which labels containers have beside the allocation's id, such as `job_name` or `task*`; None for all.
-    infra_image, infra_image_pull_timeout, windows_allow_insecure_container_admin: without effect, as networks need no container
-    of their own image and nodes run Linux; taken so that Nomad's files work."""
+    endpoint: "" uses DOCKER_HOST or the default socket. nvidia_runtime: the runtime for tasks with NVIDIA GPUs.
+    allow_log_drivers: the drivers allowed in a task's `logging`. allow_security_opts: patterns allowed in
+    `security_opt`, in addition to no-new-privileges. For both, None allows everything.
+
+    private_images: whether an image pulled with a job's credentials is restricted to namespaces that have pulled it
+    themselves. extra_labels: container labels in addition to the allocation ID, such as `job_name` or `task*`; None
+    for all.
+
+    infra_image, infra_image_pull_timeout and windows_allow_insecure_container_admin are accepted for compatibility
+    with Nomad but have no effect, because networks need no infra image and nodes run Linux.
+    """
 
     endpoint: str = ""
     allow_privileged: bool = False
@@ -128,7 +133,7 @@ class DockerPolicy(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TaskAuth(_Block, frozen=True, kw_only=True):
-    """`auth`: credentials for the image's registry. variable: the path of one that holds them, instead of `password`."""
+    """`auth`: registry credentials. variable: the path of a variable that holds them, as an alternative to `password`."""
 
     username: str = ""
     password: str = ""
@@ -141,7 +146,7 @@ class TaskAuth(_Block, frozen=True, kw_only=True):
 
 
 class Device(_Block, frozen=True, kw_only=True):
-    """`devices`: a device node of the host."""
+    """`devices`: a host device node."""
 
     host_path: str
     container_path: str = ""
@@ -189,13 +194,13 @@ class Mount(_Block, frozen=True, kw_only=True):
 
 
 class Healthchecks(_Block, frozen=True, kw_only=True):
-    """`healthchecks`: the image's own."""
+    """`healthchecks`: settings for the image's built-in health check."""
 
     disable: bool = False
 
 
 class DockerTaskConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """What a job may say of a container. Sizes in MiB for memory, bytes elsewhere."""
+    """The config of a `docker` task. Memory sizes are in MiB, and other sizes in bytes."""
 
     image: str
     advertise_ipv6_address: bool = False

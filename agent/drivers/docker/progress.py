@@ -1,6 +1,7 @@
-"""Sum up the progress that the daemon reports of a pull. Pure.
+"""Summarize the progress of an image pull from the daemon's messages. Pure.
 
-The daemon names the size of a layer when its download begins, so the total is a lower bound until all have begun.
+The daemon reports a layer's size only when its download starts, so the total is a lower bound until all have
+started.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ _BEGUN = ("Pulling fs layer", "Waiting", "Downloading", *_DOWNLOADED)
 
 
 class _Layer:
-    """One layer that is not here. total: 0 while its size is unknown."""
+    """A layer that must be downloaded. total: 0 while its size is unknown."""
 
     def __init__(self) -> None:
         self.current = 0

@@ -1,7 +1,7 @@
-"""Pull each image once at a time, for all tasks that wait for it.
+"""Share one pull of an image among all tasks that need it.
 
-A pull goes on while somebody waits for it, and ends when its last task is stopped or out of time. What fails with one task's
-credentials is tried again with another's.
+A pull is canceled when the last waiting task stops or times out. If it fails with one task's credentials, it is
+retried with another's.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Fetch = Callable[[str, str], AsyncIterator[dict[str, Any]]]
 
 
 class Pulls:
-    """The pulls of one daemon. idle_s: how long one may stand still."""
+    """The active pulls on one daemon. idle_s: how long a pull may stall."""
 
     def __init__(self, fetch: Fetch, idle_s: float) -> None:
         self._fetch = fetch
@@ -92,7 +92,7 @@ class Pulls:
 
 
 class _Listener:
-    """A task that waits. Its users hear first what is pulled, then how far it is."""
+    """A task waiting for a pull. It gets an event when the pull starts, followed by progress events."""
 
     def __init__(self, tell: Tell, *, quiet: bool) -> None:
         self._tell = tell
@@ -122,7 +122,7 @@ class _Listener:
 
 
 class _Pull:
-    """One pull and who waits for it."""
+    """One pull and the tasks waiting for it."""
 
     def __init__(self, name: str, header: str, fetch: Fetch, idle_s: float) -> None:
         self.name = name

@@ -1,4 +1,4 @@
-"""Read the seccomp profiles that a task names in `security_opt`: the daemon takes their content, not a path."""
+"""Load the seccomp profiles in a task's `security_opt`, because the daemon expects their contents rather than a path."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Replace the bind sources in a container's "create" body with ones that are safe to mount. Everything here blocks."""
+"""Replace the bind sources in a "create container" request with ones that are safe to mount. All functions block."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ _NS = 1_000_000_000
 
 
 class Meter:
-    """Turns the counters of one container into rates; 100 percent is one core. core_mhz: speed of one core."""
+    """Converts a container's counters to rates; 100 percent is one core. core_mhz: the frequency of one core."""
 
     def __init__(self, clock: Clock, core_mhz: float) -> None:
         self._clock = clock

@@ -1,6 +1,6 @@
-"""Give a task's secrets directory to the user that its container runs as.
+"""Change the owner of a task's secrets directory to the container's user.
 
-That user may come from the image, and a name means what the image's /etc/passwd says, not the host's.
+The user may come from the image, and names are resolved with the image's /etc/passwd, not the host's.
 """
 
 from __future__ import annotations

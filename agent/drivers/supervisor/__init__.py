@@ -1,5 +1,5 @@
-"""The supervisor: a small parent process of the plain tasks of an allocation, which outlives the agent.
+"""The supervisor: a small process that is the parent of an allocation's tasks and outlives the agent.
 
-`main`, `tasks`, `process` and `rotation` are the supervisor, which `fork_server` starts: the smallest part of the standard
-library and nothing else, so that it stays under 12 MB. `client` and `fork_client` are the agent's side.
+`main`, `tasks`, `process` and `rotation` run in the supervisor, which `fork_server` starts. They import only a
+minimal part of the standard library, to keep it under 12 MB. `client` and `fork_client` run in the agent.
 """

@@ -1,6 +1,6 @@
-"""The agent's connection to a supervisor: start one if none runs, send requests, read the files of a dead one.
+"""The agent's supervisor client: starts a supervisor if needed, sends requests, and reads a dead supervisor's files.
 
-Every request has its own connection, so giving up on an answer is closing a socket.
+Each request has its own connection, so canceling a request just closes a socket.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ CONNECT_ATTEMPTS = 500
 
 
 class SupervisorGoneError(DriverError):
-    """No supervisor listens, or it died before it answered."""
+    """No supervisor is listening, or it died before responding."""
 
     code = "supervisor-gone"
 
 
 class SupervisorClient:
-    """Talks to the supervisor of one allocation, whose files are in `directory`.
+    """A client for one allocation's supervisor, whose files are in `directory`.
 
-    cgroups: where a new supervisor moves itself. fork_server: starts it.
+    cgroups: the cgroups that a new supervisor joins. fork_server: starts the supervisor.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""The agent's side of the fork server: have supervisors started."""
+"""The agent's client for the fork server, which starts supervisors."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _SCRIPT = os.path.abspath(fork_server.__file__)
 
 
 class ForkServer:
-    """One process that starts the supervisors of all drivers; it is started with the first of them."""
+    """The process that starts supervisors for all drivers. It is launched on first use."""
 
     def __init__(self) -> None:
         self._connection: socket.socket | None = None

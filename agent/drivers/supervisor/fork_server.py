@@ -1,8 +1,8 @@
-"""The fork server: `python -I -S fork_server.py FD`, one process for each agent, which starts its supervisors.
+"""The fork server (`python -I -S fork_server.py FD`): one process per agent that starts its supervisors.
 
-It has loaded what a supervisor needs, so each one is a fork of 2 ms instead of a new Python of 40 ms, and they share
-memory. FD is a socket of the agent's; the server ends when the agent closes it. Requests and answers are one message each:
-{directory, cgroups} and {status, said}, as `main` of main.py takes and returns them.
+It preloads the supervisor's code, so starting one takes a 2 ms fork instead of a 40 ms interpreter startup, and
+supervisors share memory. FD is a socket to the agent; the server exits when the agent closes it. A request is
+{directory, cgroups} and a response is {status, said}, matching the arguments and result of `main` in main.py.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""The supervisor's process, one for each allocation that needs it.
+"""The supervisor process, one per allocation that needs it.
 
-It holds the pipes of the allocation's plain tasks, writes their logs, reaps them and writes down how they ended,
-whether or not an agent runs. The fork server calls `main` in a process of its own.
+It owns the tasks' output pipes, writes their logs, reaps them and records their exit status, whether or not the
+agent is running. The fork server calls `main` in a new process.
 
-Requests come one to a connection: four bytes of length, big-endian, then JSON, with file descriptors beside it for
-`exec`. Answers have the same form.
+Each connection carries one request: a four-byte big-endian length followed by JSON, plus file descriptors for
+`exec`. Responses use the same format.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ MAX_FDS = 3
 
 
 class Connection:
-    """One request being read or waiting for its answer."""
+    """A request that is being read or is waiting for its response."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
@@ -61,7 +61,7 @@ class Connection:
 
 
 class Supervisor:
-    """The loop and its tasks. Single-threaded: nothing in here may wait for long."""
+    """The supervisor's event loop and tasks. It is single-threaded, so nothing here may block for long."""
 
     def __init__(self, listener: socket.socket) -> None:
         self._listener = listener

@@ -1,6 +1,6 @@
-"""Start a process in its own session, recognize it later, and kill it with all its descendants.
+"""Start a process in its own session, identify it later, and kill it with all its descendants.
 
-Runs inside the supervisor and, when that has died, in the agent: imports must stay tiny.
+Runs in the supervisor, or in the agent if the supervisor has died. Keep imports minimal.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ _HARMLESS = frozenset(
 
 
 class StartError(Exception):
-    """The process could not be started; the text says which step failed and why."""
+    """The process failed to start. The message says which step failed and why."""
 
 
 class Identity:
-    """pid and kernel start time: together they never name another process until the next boot."""
+    """A PID and its kernel start time, which together identify a process until the next reboot."""
 
     def __init__(self, pid: int, start_ticks: int) -> None:
         self.pid = pid
@@ -97,8 +97,10 @@ def adopt_orphans() -> bool:
 
 
 class Network:
-    """A network that exists already. namespace: its path. hostname: "" for the host's. files: the host's path to that
-    of the file which it replaces, such as /etc/resolv.conf."""
+    """An existing network. namespace: its path. hostname: "" for the host's.
+
+    files: maps host paths to the files they replace, such as /etc/resolv.conf.
+    """
 
     def __init__(self, namespace: str, hostname: str, files: dict[str, str]) -> None:
         self.namespace = namespace
@@ -107,10 +109,11 @@ class Network:
 
 
 class Spec:
-    """How a process is to run.
+    """How to run a process.
 
-    uid < 0: as the supervisor itself. cgroups: folders of its own, killed and removed with it. join: folders of
-    others, entered only. mark: names its descendants, see `family`. network: None for the supervisor's own.
+    uid: negative to run as the supervisor's user. cgroups: its own cgroups, killed and removed with it. join:
+    existing cgroups that it only joins. mark: identifies its descendants; see `family`. network: None for the
+    supervisor's network.
     """
 
     def __init__(
@@ -144,7 +147,7 @@ class Spec:
 
 
 class Held:
-    """A forked child that has not yet run its program, so that it can be written down first."""
+    """A forked child that is paused before exec, so that it can be recorded first."""
 
     def __init__(self, pid: int, go: int, failure: int) -> None:
         facts = read_stat(pid)

@@ -1,6 +1,6 @@
-"""Append the output of a task to `<prefix>.<n>` files, limited in number and size.
+"""Write a task's output to rotated `<prefix>.<n>` files, limited in number and size.
 
-Used inside the supervisor process and by drivers that follow a daemon's log; imports must stay tiny.
+Used by the supervisor and by drivers that follow a daemon's logs. Keep imports minimal.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ _FLAGS = os.O_WRONLY | os.O_APPEND | os.O_CREAT | _SAFE
 class RotatingLog:
     """One output stream of one task.
 
-    prefix: absolute path up to the index, e.g. `/a/alloc/logs/web.stdout`; links are not followed. A later attempt of the task goes on in
-    the newest file. An error of the disk never reaches the caller: up to PENDING_LIMIT bytes wait for better times,
-    more are dropped, counted in `lost_bytes`, and a line in the log says so.
+    prefix: the absolute path without the index, such as `/a/alloc/logs/web.stdout`; symlinks are not followed. A
+    restarted task appends to the newest file. Disk errors never reach the caller: up to PENDING_LIMIT bytes are
+    buffered for retry, and the rest are dropped, counted in `lost_bytes`, and noted in the log.
     """
 
     def __init__(self, prefix: str, *, max_files: int, max_bytes: int) -> None:

@@ -1,7 +1,7 @@
-"""One task inside the supervisor: its process, its log pipes, and the record of both on disk.
+"""A task in the supervisor: its process, its log pipes, and its record on disk.
 
-The record is written before the program runs and again when it has ended, so whoever finds it knows either how the
-task ended or which process to look for.
+The record is written before the program starts and again when it exits, so a reader always finds either the exit
+status or the process to look for.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ DRAIN_S = 1.0
 
 
 class Stream:
-    """The reading end of a task's stdout or stderr, and the log it goes to."""
+    """The read end of a task's stdout or stderr pipe, and its log."""
 
     def __init__(self, fd: int, log: RotatingLog) -> None:
         self.fd = fd
@@ -49,10 +49,11 @@ class Stream:
 
 
 class Task:
-    """A task from its start until it is forgotten. `exit` is None while it runs or is being drained.
+    """A task, from its start until it is removed. `exit` is None while it is running or its output is draining.
 
-    bundle: the folder of a container, "" for a plain process; `config` of the request goes there. Its program is a runtime that makes the container, writes the
-    pid of its first process to PID_FILE, and ends; this process is then the container's parent. launcher: that runtime.
+    bundle: the OCI bundle directory, which receives the request's `config`; "" for a plain process. For a
+    container, the program is a runtime (`launcher`) that creates the container, writes its init PID to PID_FILE and
+    exits, which makes the supervisor the container's parent.
     """
 
     def __init__(self, key: str, request: dict[str, Any]) -> None:
