@@ -244,7 +244,7 @@ async def test_the_data_comes_from_the_other_node(tmp_path: Path) -> None:
     two = Two(tmp_path)
     async with two.running():
         reported = await two.follow(READ)
-    assert any("Took over 11 bytes of ephemeral disk" in line for line in lines(reported))
+    assert any("Migrated 11 bytes of ephemeral disk" in line for line in lines(reported))
 
 
 @pytest.mark.real_time

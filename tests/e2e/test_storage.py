@@ -139,7 +139,7 @@ def test_a_drained_groups_disk_follows_it_to_the_other_node(cluster: RealCluster
         assert second["NodeID"] != first["NodeID"]
         cluster.wait_log(second, "born before 3000000")
         said = [e["DisplayMessage"] for e in second["TaskStates"]["main"]["Events"]]
-        assert any("Took over 3000007 bytes" in line for line in said), said
+        assert any("Migrated 3000007 bytes" in line for line in said), said
     finally:
         back = {"Eligibility": "eligible"}
         cluster.any_api.put(f"/v1/node/{first['NodeID']}/eligibility", back)

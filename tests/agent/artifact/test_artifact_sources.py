@@ -143,7 +143,7 @@ def test_destinations_elsewhere_are_refused(text) -> None:
     "ip", ["169.254.169.254", "::ffff:169.254.169.254", "fe80::1%eth0", "fd00:ec2::254"]
 )
 def test_addresses_with_credentials_of_the_host_are_denied(ip) -> None:
-    with pytest.raises(ArtifactError, match="denies"):
+    with pytest.raises(ArtifactError, match="are blocked on this node"):
         ArtifactSettings().check_address(ip)
     ArtifactSettings(denied=()).check_address(ip)
     ArtifactSettings().check_address("10.0.0.1")

@@ -192,7 +192,7 @@ async def test_denied_addresses_are_asked_neither_directly_nor_by_name_or_redire
 
 async def test_more_than_the_node_allows_is_refused(place: Place) -> None:
     place.web.files["/x"] = b"x" * 1000
-    with pytest.raises(ArtifactError, match="more than 999 bytes"):
+    with pytest.raises(ArtifactError, match="exceeds 999 bytes"):
         await place.fetch("x", {"most_bytes": 999})
     assert os.listdir(place.local) == []
 

@@ -118,7 +118,7 @@ async def test_two_models_may_name_their_devices_in_one_variable() -> None:
 async def test_what_the_configuration_does_not_declare_cannot_be_reserved(tmp_path: Path) -> None:
     with pytest.raises(DeviceError, match="device 'g9' is not declared"):
         await plugin().reserve([given("g9")])
-    with pytest.raises(DeviceError, match="no devices acme/gpu/V100"):
+    with pytest.raises(DeviceError, match="no acme/gpu/V100 devices"):
         await plugin().reserve([given("g1", name="V100")])
     with pytest.raises(DeviceError, match="No such file"):
         await plugin(nodes=[node(f"{tmp_path}/ctl")]).reserve([given("g1")])

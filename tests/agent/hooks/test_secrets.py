@@ -9,6 +9,8 @@ import pytest
 from agent_world import LoopClock, World, allocation, task
 
 from nomadpy.acl.policy import check_rules, parse_rules
+from nomadpy.agent.drivers.docker.auth import find_header
+from nomadpy.agent.drivers.docker.policy import AuthPolicy, DockerTaskConfig, TaskAuth
 from nomadpy.agent.services.certificates import NodeProof, ServerCredentials
 from nomadpy.agent.variable_access import explain_denial
 from nomadpy.entropy import SeededEntropy
@@ -145,6 +147,20 @@ async def test_a_denied_secret_names_the_path_and_a_policy_that_allows_it(monkey
         }
         """
     )
+
+
+async def test_denied_registry_credentials_name_the_path_and_a_policy(monkeypatch) -> None:
+    config = DockerTaskConfig(image="private", auth=TaskAuth(variable="registry/login"))
+
+    async def make_ready(task, preparing):
+        await find_header(config.image, config, AuthPolicy(), preparing)
+        return task
+
+    world = a_world()
+    monkeypatch.setattr(world.driver, "make_ready", make_ready, raising=False)
+    message = await failure_when_denied(world, monkeypatch, allocation(task()))
+    assert "cannot read registry credentials" in message
+    assert 'path "registry/login" { capabilities = ["read"] }' in message
 
 
 def test_the_policy_for_a_dispatched_job_is_bound_to_its_parent() -> None:

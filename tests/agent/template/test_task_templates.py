@@ -139,7 +139,7 @@ async def test_a_change_script_runs_in_the_task(monkeypatch: pytest.MonkeyPatch)
         world.shelf.put(color="red")
         # The second run fails, which fails the task.
         await world.servers.until(lambda: world.starts() == 2)
-        assert "Template change script /reload ended with 1" in said(world, alloc)
+        assert "Template change script /reload exited with code 1" in said(world, alloc)
 
 
 async def test_changes_wait_until_inputs_rest_but_not_for_ever() -> None:
