@@ -24,7 +24,7 @@ from nomadpy.rpc.methods import access
 log = logs.get(__name__)
 
 FRESH_S = 2.0
-"""How old an answer may be while servers can be asked."""
+"""How long a resolved token is cached while servers are reachable."""
 MOST_KNOWN = 10_000
 ASK_TIMEOUT_S = 5.0
 
@@ -40,7 +40,7 @@ class TokenCheck:
     def __init__(
         self, caller: Caller, state: LocalState, clock: Clock, *, enabled: bool, ttl_s: float
     ) -> None:
-        """enabled: the agent's own configuration. ttl_s: for how long rights are good that no server can confirm."""
+        """enabled: from the agent's own configuration. ttl_s: how long cached permissions last without a server."""
         self._caller = caller
         self._state = state
         self._clock = clock
@@ -51,11 +51,11 @@ class TokenCheck:
         self._known: dict[str, _Known] = {}
 
     async def load(self) -> None:
-        """Take up what servers had said before the agent's last end."""
+        """Load the ACL status stored by the previous agent process."""
         self._told = await self._state.access_control()
 
     async def hear(self, on: bool) -> None:
-        """A server says whether the cluster has access control. Raises OSError when that cannot be stored."""
+        """Record whether the cluster has ACLs enabled. Raises OSError if that cannot be stored."""
         if on == self._told:
             return
         await self._state.put_access_control(on)
@@ -64,11 +64,11 @@ class TokenCheck:
 
     @property
     def required(self) -> bool:
-        """Whether access control is on; also as long as it is not known."""
+        """Whether ACLs are enforced. True while the status is unknown."""
         return self._enabled or self._told is not False
 
     def trusts(self, peer: Identity) -> bool:
-        """Servers, which have checked what they send on."""
+        """Trust servers, which authorize requests before forwarding them."""
         return peer.role == "server"
 
     def known(self, token: str, *, live: bool) -> Principal | None:  # noqa: ARG002 - all calls here are live
@@ -124,5 +124,5 @@ class TokenCheck:
 
 
 def _identified(principal: Principal | None, *, newest: bool) -> Identified:
-    """For a token that a server has known."""
+    """Build the result for a token that a server has resolved."""
     return Identified(principal, newest, expired=principal is None)

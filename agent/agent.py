@@ -62,9 +62,9 @@ from nomadpy.rpc.caller import Caller
 log = logs.get(__name__)
 
 DISK_OPTION = "ephemeral_disk.enforce"
-"""In `client { options }`: "false" has allocations that use more disk than their group asked for only told so."""
+"""The client option that controls eviction; "false" only warns allocations that exceed their disk size."""
 CHECKS_ALLOWED = "service_checks.allow"
-"""The client option that names networks which checks may connect to besides their allocation's own addresses."""
+"""The client option that lists networks that checks may reach in addition to their allocation's addresses."""
 ADDRESS_ATTRIBUTE = "unique.network.ip-address"
 
 
@@ -127,7 +127,7 @@ class Metadata:
         self._changed = changed
 
     async def load(self) -> None:
-        """Take up what was stored."""
+        """Load the stored metadata."""
         self._dynamic = await self._state.meta()
 
     @property
@@ -187,10 +187,11 @@ class Agent:
         inside: Callable[[str], str] = lambda _: "",
         local_addresses: Callable[[], list[str]] = list,
     ) -> None:
-        """state, directories, credentials, renderer: None takes the real ones on this host; the simulator has its own.
+        """state, directories, credentials, renderer: None uses the real ones; the simulator passes its own.
 
-        caller: reaches the servers. servers: told of the addresses that heartbeats bring.
-        fingerprint: looks at the host. more_hooks: after those that every agent has. inside: see agent/services/probes.py. Raises OSError when a directory cannot be used.
+        caller: connects to the servers. servers: updated with addresses from heartbeats. fingerprint: fingerprints
+        the host. more_hooks: run after the standard hooks. inside: see agent/services/probes.py. Raises OSError if
+        a directory is unusable.
         """
         self.config = config
         self._drivers = drivers
@@ -355,13 +356,13 @@ class Agent:
         self.volumes.serve(registry)
 
     def say(self, part: str, attributes: dict[str, str]) -> None:
-        """Have the node show attributes of a part that runs beside the agent, instead of those it said before."""
+        """Replace the node attributes published by a component that runs alongside the agent."""
         if self._said.get(part, {}) != attributes:
             self._said[part] = attributes
             self._changed()
 
     def stats(self) -> dict[str, str]:
-        """Figures for `/v1/agent/self`, durations in Go's text. Which servers are known, the caller knows better."""
+        """Return stats for `/v1/agent/self`, with Go-formatted durations. The caller adds the known servers."""
         registration = self.registration
         return {
             "node_id": self.node_id,
@@ -373,7 +374,7 @@ class Agent:
     # -- life -------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Take up what ran before, join the cluster, serve for ever. Cancel to stop."""
+        """Restore earlier allocations, join the cluster, and serve until canceled."""
         try:
             await self._load()
             async with asyncio.TaskGroup() as group:
@@ -381,7 +382,7 @@ class Agent:
                 group.create_task(self.devices.run(self._changed), name="devices")
                 group.create_task(self._templates.watches.run(), name="template inputs")
                 group.create_task(self.sync.run(), name="alloc-sync")
-                # Servers must not hear of this node before it knows what it runs, and what it has.
+                # Do not register until the node's allocations and resources are known.
                 await self.sync.restored.wait()
                 await self.volumes.until_restored()
                 await self.devices.ready()
@@ -423,7 +424,7 @@ class Agent:
 
     def _describe(self, found: Node) -> Node:
         config = self.config
-        # A fingerprint has looked which of the configured volumes are there.
+        # The fingerprint has checked which of the configured volumes exist.
         static = config.host_volumes if found.host_volumes is None else found.host_volumes
         described = msgspec.structs.replace(
             found,
@@ -468,7 +469,7 @@ class Agent:
             await self.tokens.hear(reply.access_control)
             await self.home.hear(reply.cluster_id)
         except OSError as error:
-            # It is heard again with the next answer.
+            # The next response reports it again.
             log.error("failed to store cluster information from servers", error=str(error))
 
     def host_ip(self) -> str:
@@ -476,7 +477,7 @@ class Agent:
         return (self.registration.node.attributes or {}).get(ADDRESS_ATTRIBUTE, "")
 
     def settled(self) -> bool:
-        """Whether all that an earlier agent process ran has said which services it has."""
+        """Whether every restored allocation has reported its services."""
         return self.sync.restored.is_set() and all(
             runner.is_terminal or not runner.resumed or self.services.has_spoken(alloc_id)
             for alloc_id, runner in self.sync.runners.items()

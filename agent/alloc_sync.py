@@ -41,18 +41,18 @@ from nomadpy.rpc.methods import allocs, nodes
 log = logs.get(__name__)
 
 BATCH_S = 0.2
-"""States that come within this time are sent together."""
+"""Updates within this window are sent as one batch."""
 GATHER_S = 0.005
-"""The same for a start or end after a quiet time, which somebody may wait for."""
+"""The shorter window for a start or stop after an idle period, since a user may be waiting for it."""
 PAUSE_S = 0.025
-"""How long each state that was sent holds the next start or end back, all together at most BATCH_S."""
+"""How long each sent update delays the next start or stop, up to BATCH_S in total."""
 BATCH_MOST = 256
 FETCH_MOST = 64
 WAIT_S = 300.0
 REMOVE_MOST_S = 60.0
-"""The longest pause between two attempts to remove an allocation that servers have forgotten."""
+"""The maximum backoff between attempts to remove an allocation that the servers have purged."""
 MOST_COLLECTED = 10_000
-"""Of how many removed allocations it is known when they went."""
+"""How many removed allocations have their removal time remembered."""
 
 _SECOND = 1_000_000_000
 _CALL_TIMEOUT_S = 15.0
@@ -72,7 +72,7 @@ class Outbox:
         self._urgent = asyncio.Event()
 
     def put(self, update: Allocation) -> None:
-        """Queue a state; one that servers have already is dropped."""
+        """Queue an update, unless the servers already have it."""
         if update.id not in self._waiting and self._acknowledged.get(update.id) == update:
             return
         self._waiting[update.id] = update
@@ -82,7 +82,7 @@ class Outbox:
             self._urgent.set()
 
     def resend(self, update: Allocation) -> None:
-        """Queue a state although servers may have it."""
+        """Queue an update even if the servers may already have it."""
         self._acknowledged.pop(update.id, None)
         self.put(update)
 
@@ -96,7 +96,7 @@ class Outbox:
         return alloc_id not in self._waiting and alloc_id in self._acknowledged
 
     async def run(self) -> None:
-        """Send batches for ever: the busier the node, the larger ones."""
+        """Send batches forever. Batches grow as the node gets busier."""
         loop = asyncio.get_running_loop()
         next_s = loop.time()
         while True:
@@ -110,7 +110,7 @@ class Outbox:
             next_s = began_s + min(BATCH_S, PAUSE_S * await self._send())
 
     async def _send(self) -> int:
-        """Send what waits; returns how many states that were."""
+        """Send the queued updates and return how many there were."""
         batch = dict(list(self._waiting.items())[:BATCH_MOST])
         proof = self._proof()
         try:
@@ -128,7 +128,7 @@ class Outbox:
         self._backoff.reset()
         for alloc_id, update in batch.items():
             self._acknowledged[alloc_id] = update
-            # A newer one may have come while this one was on its way.
+            # A newer update may have been queued while this one was in flight.
             if self._waiting.get(alloc_id) is update:
                 del self._waiting[alloc_id]
         if not self._waiting:
@@ -148,8 +148,11 @@ class AllocSync:
         registered: asyncio.Event,
         register_anew: Callable[[], None],
     ) -> None:
-        """registered: set once servers know the node; nothing is pulled before. silence_s: for how long no server has answered; 0 while nothing is overdue.
-        register_anew: tells servers of the node, when they may have an older word of it than they acknowledged."""
+        """registered: set once the node is registered; nothing is fetched before then.
+
+        silence_s: how long the servers have been unresponsive, or 0. register_anew: re-registers the node when the
+        servers may have lost its latest state.
+        """
         self.runners: dict[str, AllocRunner] = {}
         self.outbox = Outbox(caller, proof, Backoff(context.entropy, first_s=1.0))
         self.restored = asyncio.Event()
@@ -160,14 +163,14 @@ class AllocSync:
         self._registered = registered
         self._register_anew = register_anew
         self._known: dict[str, int] = {}
-        self._listed = -1  # how many allocations servers named last
-        self._restored = 0  # index of the restore that was answered to
+        self._listed = -1  # the number of allocations in the servers' last response
+        self._restored = 0  # index of the last restore that was handled
         self._removing: set[str] = set()
         self._collected: dict[str, int] = {}
         self._stray_records: set[str] = set()
 
     async def run(self) -> None:
-        """Take up what is stored, then serve for ever. Cancelling leaves workloads alone."""
+        """Restore stored allocations, then serve forever. Canceling leaves workloads running."""
         async with asyncio.TaskGroup() as group:
             self._group = group
             await self._restore()
@@ -190,9 +193,9 @@ class AllocSync:
         return runner
 
     async def remove(self, alloc_id: str) -> bool:
-        """End an allocation, remove its files and forget it here; servers may still list it.
+        """Stop an allocation and remove its files and local state. Servers may still list it.
 
-        False when something of it is left, which another call may remove.
+        Returns False if cleanup is incomplete and should be retried.
         """
         runner = self.runners.get(alloc_id)
         if runner is None:
@@ -237,7 +240,7 @@ class AllocSync:
             await runner.restored.wait()
         if records:
             log.info("allocations restored", count=len(records))
-        # Before any server is told what runs here, and before any of it is started a second time.
+        # Restore before reporting to any server, and before anything could be started twice.
         hooks = {hook.name: hook for hook in self._context.hooks.allocs}
         able = {**self._context.drivers, **hooks}
         await end_strays(able, self._context.directories, self.runners)
@@ -253,7 +256,7 @@ class AllocSync:
             try:
                 reply = await self._ask(index)
                 if reply.index < index:
-                    # A lost majority took the end of the log with it: ask again for all of it.
+                    # A loss of quorum truncated the log, so fetch everything again.
                     log.warning("allocation index went backward", was=index, is_now=reply.index)
                     index = 0
                     self._report_anew()
@@ -261,7 +264,7 @@ class AllocSync:
                     continue
                 went_back = reply.restored > self._restored
                 if went_back:
-                    # What had ended here and is forgotten here may be wanted again.
+                    # Allocations that were stopped and removed here may be wanted again.
                     self._known = {i: n for i, n in self._known.items() if i in self.runners}
                 complete = await self._take(reply)
                 if went_back:
@@ -282,7 +285,7 @@ class AllocSync:
                 await asyncio.sleep(backoff.next_s())
 
     def _report_anew(self) -> None:
-        """Tell servers of the node and of every allocation, whatever they have acknowledged."""
+        """Resend the node and every allocation, even if the servers acknowledged them."""
         self._register_anew()
         for runner in self.runners.values():
             self.outbox.resend(runner.client_update())
@@ -302,12 +305,12 @@ class AllocSync:
         return reply
 
     async def _take(self, reply: ClientAllocsReply) -> bool:
-        """Follow what servers want; False when some of it could not be fetched and must be asked for again."""
+        """Apply the servers' desired state. Returns False if some allocations must be fetched again."""
         wanted = [i for i, index in sorted(reply.allocs.items()) if self._known.get(i) != index]
         found = await self._fetch(wanted, reply.index)
         for alloc_id in sorted({*self.runners, *self._known} - set(reply.allocs)):
             self._forget(alloc_id)
-        # Ends before beginnings: whoever is replaced must know before its replacement asks whether it is ending.
+        # Apply stops before starts, so that a replacement sees that its predecessor is stopping.
         for alloc in sorted(found, key=lambda a: a.id not in self.runners):
             await self._apply(alloc)
             self._known[alloc.id] = alloc.alloc_modify_index
@@ -339,12 +342,12 @@ class AllocSync:
             except (LookupError, OSError) as cause:
                 log.error("failed to update allocation", alloc_id=alloc.id, error=str(cause))
             if was_unknown:
-                # Servers gave up on us meanwhile: they need the truth even if it has not changed.
+                # The servers gave up on this node while it was away, so resend the status even if it is unchanged.
                 self.outbox.resend(runner.client_update())
         elif alloc.client_status in CLIENT_TERMINAL:
             log.debug("allocation is already terminal", alloc_id=alloc.id)
         elif alloc.desired_status != "run":
-            # It never ran here, or this node has lost its memory; servers wait to hear that it is over.
+            # It never ran here, or the node lost its state. The servers are waiting for a terminal status.
             self.outbox.put(_ended(alloc, "complete", "Allocation is not on this node"))
         else:
             await self._begin(alloc)
@@ -372,7 +375,7 @@ class AllocSync:
         self._group.create_task(runner.run(), name=f"alloc {alloc.id}")
 
     def _forget(self, alloc_id: str) -> None:
-        """Servers have no such allocation any more."""
+        """Remove an allocation that the servers no longer have."""
         self._known.pop(alloc_id, None)
         self.outbox.forget(alloc_id)
         if alloc_id in self.runners:
@@ -387,8 +390,7 @@ class AllocSync:
         self.outbox.forget(alloc_id)
 
     async def _ended(self, alloc: Allocation) -> list[str]:
-        """Wait for those on their way out here that the allocation follows, or that hold what it needs; returns those that
-        it follows and that run on."""
+        """Wait for stopping allocations that this one replaces or that hold its resources. Returns predecessors still running."""
         follows = followed(alloc)
         alive: list[str] = []
         for runner in list(self.runners.values()):
@@ -404,7 +406,7 @@ class AllocSync:
     # -- without servers --------------------------------------------------------------------------
 
     async def _watch_contact(self) -> None:
-        """Stop the allocations whose group says so when no server was heard of for too long."""
+        """Stop allocations whose group limits how long they may run while disconnected."""
         while True:
             silence_s = self._silence_s()
             wait_s = _CONTACT_CHECK_S
@@ -423,7 +425,7 @@ class AllocSync:
 
 
 def stop_after_s(group: TaskGroup) -> float | None:
-    """How long the group's tasks may run without contact to servers; None for ever."""
+    """How long the group's tasks may run while disconnected; None for no limit."""
     duration = group.stop_after_client_disconnect
     if group.disconnect is not None and group.disconnect.stop_on_client_after is not None:
         duration = group.disconnect.stop_on_client_after

@@ -16,7 +16,7 @@ from nomadpy.models.node import Node
 
 
 def with_compute_for(node: Node, running: Iterable[Allocation]) -> Node:
-    """The node, with at least the compute that `running` hold and what is reserved. What an operator set stays."""
+    """Return the node with enough CPU for `running` plus its reservation. An operator's explicit value is kept."""
     resources = node.node_resources
     if resources is None or resources.processors.topology is None:
         return node
@@ -39,7 +39,7 @@ def with_compute_for(node: Node, running: Iterable[Allocation]) -> Node:
 
 
 def held_mhz(alloc: Allocation) -> int:
-    """The most compute that the tasks of an allocation have at one time: those of before, of the main part and of after take turns."""
+    """Return an allocation's peak CPU, given that prestart, main and poststop tasks run in separate phases."""
     given = alloc.allocated_resources
     turns = {"prestart": 0, "": 0, "poststop": 0}
     sidecars = 0

@@ -55,12 +55,12 @@ _decoder = msgspec.msgpack.Decoder(Entry)
 
 
 def tops_of(tasks: Iterable[str]) -> list[str]:
-    """The directories that move: what the tasks share, and what is each one's own."""
+    """The directories to migrate: the shared data directory and each task's own."""
     return ["alloc/data", *(f"{task}/local" for task in tasks)]
 
 
 def pack(root: Path, tasks: Iterable[str]) -> Iterator[bytes]:
-    """The chunks of an allocation's disk. Blocks on it. Raises ArchiveError, also when a file changes meanwhile."""
+    """Yield the chunks of an allocation's disk. Blocks. Raises ArchiveError, including if a file changes while it is read."""
     total = hashlib.sha256()
     try:
         for chunk in _chunks(root, tops_of(tasks)):
@@ -158,7 +158,7 @@ class Unpacker:
             raise ArchiveError(f"cannot extract the ephemeral disk: {cause}") from cause
 
     def commit(self) -> None:
-        """Put what came in its place, in the stead of what is there. Raises ArchiveError when it is not whole."""
+        """Move the extracted files into place, replacing existing ones. Raises ArchiveError if the archive is incomplete."""
         if not self.complete:
             raise ArchiveError("the archive is truncated")
         try:
@@ -272,7 +272,7 @@ class Unpacker:
             os.close(folder)
 
     def _parts(self, entry: Entry) -> tuple[bytes, ...]:
-        """The names of a path that is below one of the directories that move, or is one."""
+        """Split a path that is, or is under, one of the migrated directories."""
         parts = tuple(entry.path.split(b"/"))
         sound = all(part not in (b"", b".", b"..") and b"\0" not in part for part in parts)
         inside = parts[:2] in self._tops and (len(parts) > 2 or entry.kind == "d")

@@ -80,7 +80,7 @@ class NodeMetadata(Protocol):
 
     @property
     def static(self) -> Mapping[str, str]:
-        """What the configuration says."""
+        """The metadata from the configuration."""
         ...
 
     @property
@@ -90,7 +90,7 @@ class NodeMetadata(Protocol):
 
     @property
     def merged(self) -> Mapping[str, str]:
-        """What counts."""
+        """The effective metadata."""
         ...
 
     async def apply(self, changes: Mapping[str, str | None]) -> None:
@@ -143,7 +143,7 @@ class Endpoints:
         self._checks = checks
 
     def register(self, registry: Registry) -> None:
-        """Serve everything a node serves. What concerns allocations waits until a new agent process knows them again."""
+        """Register all handlers. Allocation requests wait until a restarted agent has restored its allocations."""
         register, register_stream, known = registry.register, registry.register_stream, self._known
         register(client.STATS, self.stats)
         register(client.META, self.meta)
@@ -183,7 +183,7 @@ class Endpoints:
     # -- the node ---------------------------------------------------------------------------------
 
     async def stats(self, _context: object, request: NodeRead) -> Answer:
-        """Client.Stats: what the host uses, and its devices do; with the flag `allocations` each allocation, too."""
+        """Client.Stats: host and device usage. The `allocations` flag adds per-allocation usage."""
         host = await self._host_stats()
         if measured := await self._devices.stats():
             host = msgspec.structs.replace(host, device_stats=measured)
@@ -304,7 +304,7 @@ class Endpoints:
         return _DONE
 
     async def alloc_exec(self, _context: object, request: ExecStart, stream: Stream) -> None:
-        """ClientAlloc.Exec: a command beside a running task. PermissionDeniedError where the operator forbids it."""
+        """ClientAlloc.Exec: run a command in a running task. Raises PermissionDeniedError if remote exec is disabled."""
         if not self._remote_exec:
             raise PermissionDeniedError
         runner = self._sync.runner(request.alloc_id)

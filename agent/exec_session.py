@@ -1,7 +1,7 @@
 """Translate between an exec session's JSON messages and a driver's input and output events.
 
-In:  {"stdin":{"data":"<base64>"}}, {"stdin":{"close":true}}, {"tty_size":{"height":h,"width":w}}, {} a sign of life.
-Out: {"stdout":{"data":...}}, {"stderr":{...}}, {"exited":true,"result":{"exit_code":0}}; one message a chunk.
+In:  {"stdin":{"data":"<base64>"}}, {"stdin":{"close":true}}, {"tty_size":{"height":h,"width":w}}, {} as a heartbeat.
+Out: {"stdout":{"data":...}}, {"stderr":{...}}, {"exited":true,"result":{"exit_code":0}}; one message per chunk.
 """
 
 from __future__ import annotations

@@ -81,7 +81,7 @@ class AllocFiles:
     async def stream(
         self, path: str, *, offset: int, origin: str, follow: bool
     ) -> AsyncIterator[StreamFrame]:
-        """A file in frames; with `follow` for ever, a frame without anything when nothing happened for a second."""
+        """Stream a file as frames. With `follow`, continue forever and send an empty heartbeat frame after each idle second."""
         file = await asyncio.to_thread(self._open_file, path)
         try:
             size = os.fstat(file).st_size
@@ -166,7 +166,7 @@ class AllocFiles:
             os.close(handle)
 
     def _find(self, path: str, verb: str) -> tuple[int, str]:
-        """An O_PATH descriptor and the true path inside the directory. Errors speak as Go's `verb` would."""
+        """Return an O_PATH descriptor and the real path inside the directory. Errors use Go's wording for `verb`."""
         absolute = self._absolute(path)
         try:
             handle = os.open(absolute, os.O_PATH | os.O_CLOEXEC)

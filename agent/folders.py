@@ -20,10 +20,10 @@ class OutsideError(OSError):
 
 @contextlib.contextmanager
 def pinned_file(path: str, root: str) -> Iterator[str]:
-    """A path that keeps naming the regular file at `path`, whatever a task puts there meanwhile.
+    """Return a path that keeps referring to the regular file at `path`, even if a task replaces it.
 
-    Links are followed as long as they end below `root`. Raises OutsideError, or OSError for what is missing or no regular
-    file: opening a named pipe would block.
+    Symlinks are followed as long as they resolve under `root`. Raises OutsideError, or OSError if the file is
+    missing or not a regular file, since opening a named pipe would block.
     """
     below = os.path.join(os.path.realpath(root), "")
     outside = OutsideError(errno.EACCES, f"the path is outside {root}", path)

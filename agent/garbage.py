@@ -46,7 +46,7 @@ class Ended(msgspec.Struct, frozen=True, kw_only=True):
 def choose(
     ended: Sequence[Ended], limits: GarbageLimits, *, total: int, disk_percent: float, now_ns: int
 ) -> list[str]:
-    """Who must go now, oldest first, and failed ones last. For a full disk only one is named: look again after it is gone."""
+    """Choose allocations to collect, oldest first and failed ones last. For a full disk, returns one at a time."""
     oldest = sorted(ended, key=lambda e: (e.failed, e.finished_ns, e.alloc_id))
     surplus = max(total - limits.max_allocs, 0)
     chosen = [e.alloc_id for e in oldest[:surplus]]
@@ -70,7 +70,7 @@ class GarbageCollector:
         self._limits = limits
 
     async def run(self) -> None:
-        """Collect for ever."""
+        """Collect periodically, forever."""
         while True:
             await asyncio.sleep(self._limits.interval_s)
             await self.collect()
@@ -119,7 +119,7 @@ class GarbageCollector:
         ]
 
     async def _remove_strays(self) -> None:
-        """Directories that no allocation owns: what an agent left that died while it removed one."""
+        """Remove orphaned directories left by an agent that died while deleting an allocation."""
         if not self._sync.restored.is_set():
             return
         for alloc_id in await self._directories.known():

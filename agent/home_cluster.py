@@ -41,11 +41,11 @@ class HomeCluster:
         """"" before a server has said it."""
 
     async def load(self) -> None:
-        """Take up what servers had said before the agent's last end."""
+        """Load the cluster ID stored by the previous agent process."""
         self.id = await self._state.cluster_id()
 
     async def hear(self, cluster_id: str) -> None:
-        """A server that knows this node says which cluster it is of. Raises OSError when that cannot be stored."""
+        """Record the cluster ID from a server that knows this node. Raises OSError if it cannot be stored."""
         if cluster_id in ("", self.id):
             return
         await self._state.put_cluster_id(cluster_id)

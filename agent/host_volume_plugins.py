@@ -67,7 +67,7 @@ class VolumePlugin(Protocol):
         ...
 
     async def create(self, volume: VolumeRecord, node_id: str, *, anew: bool) -> Made:
-        """Make the volume, or see that it is there. anew: False when only an agent's restart asks.
+        """Create the volume, or verify that it exists. anew: False when restoring after an agent restart.
 
         Raises VolumePluginError, InvalidRequestError for parameters it cannot use."""
         ...
@@ -266,7 +266,7 @@ async def _read(process: asyncio.subprocess.Process, stream: asyncio.StreamReade
 
 async def _kill(process: asyncio.subprocess.Process) -> None:
     _signal(process)
-    # Someone who left its group may hold its output; nobody waits for that.
+    # A process that left the group may keep the output open, so do not wait for it.
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_LAST_WAIT_S):
             await process.wait()
@@ -346,7 +346,7 @@ def _make(path: Path, wanted: MkdirParameters) -> None:
         new = False
     folder = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
-        # The owner first: changing it takes setuid and setgid bits away. The mode without the umask.
+        # Set the owner first, because chown clears setuid and setgid. Then set the mode, ignoring the umask.
         os.fchown(
             folder,
             -1 if wanted.uid is None else wanted.uid,
@@ -366,7 +366,7 @@ def _find(path: Path, _wanted: MkdirParameters) -> None:
 
 
 def _remove(volumes_dir: Path, volume_id: str) -> None:
-    """Move it aside first: so it is gone at once and whole; what the agent's death interrupts is found by `leftovers`."""
+    """Rename the directory first, so that deletion is atomic. `leftovers` finds any deletion that a crash interrupted."""
     aside = volumes_dir / _REMOVED / volume_id
     if aside.exists():
         remove_tree(aside)
@@ -380,7 +380,7 @@ def _remove(volumes_dir: Path, volume_id: str) -> None:
 
 
 def leftovers(volumes_dir: Path) -> list[Path]:
-    """What deletes moved aside that an agent did not live to remove."""
+    """List directories whose deletion was interrupted."""
     try:
         return sorted((volumes_dir / _REMOVED).iterdir())
     except OSError:

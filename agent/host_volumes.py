@@ -46,7 +46,7 @@ LOOK_INTERVAL_S = 60.0
 RESTORE_WAIT_S = 5.0
 LOOKS_AT_ONCE = 16
 
-# A part of a path: what else a request might say must not lead out of the directory for volumes.
+# These become path components, so they must not be able to escape the volumes directory.
 _ID = re.compile(r"[0-9A-Za-z][0-9A-Za-z-]{0,63}")
 
 
@@ -125,7 +125,7 @@ class HostVolumes:
             await self._find_plugins()
 
     async def run(self) -> None:
-        """Take up the stored volumes, then look after volumes and plugins, for ever."""
+        """Restore the stored volumes, then monitor volumes and plugins forever."""
         while True:
             await self._look()
             self.restored.set()
@@ -138,7 +138,7 @@ class HostVolumes:
                 self._changed()
 
     async def until_restored(self) -> None:
-        """Wait a while for `run` to have taken up what is stored: a plugin that hangs must not keep the node away."""
+        """Wait a limited time for `run` to restore volumes, so that a hung plugin cannot keep the node from registering."""
         try:
             async with asyncio.timeout(RESTORE_WAIT_S):
                 await self.restored.wait()
@@ -266,7 +266,7 @@ class HostVolumes:
                     raise VolumeInUseError(
                         f"volume {record.name!r} is in use by allocation {users[0]}"
                     )
-                # From here on nobody may begin to use it, and nobody makes it again but who asks for it by its id.
+                # From now on, nothing may start using it, and only an explicit request for its ID recreates it.
                 await self._keep(msgspec.structs.replace(record, deleting=True))
                 self._ready.discard(record.id)
                 self._changed()
@@ -357,7 +357,7 @@ def _check(volume_id: str, name: str) -> None:
 
 def _make_home(volumes_dir: Path) -> None:
     try:
-        # Tasks pass through it to their volumes, and cannot see whose others are there.
+        # Tasks can traverse it to reach their volumes, but cannot list the others.
         volumes_dir.mkdir(mode=0o711, parents=True, exist_ok=True)
     except OSError as cause:
         log.error("failed to create host volume directory", path=volumes_dir, error=str(cause))

@@ -15,7 +15,7 @@ MOST = 64
 
 
 def remember_servers(servers: ServerList, state_dir: Path) -> None:
-    """Try the servers that were known last after those of the configuration, and note every change from now on."""
+    """Add the last known servers after the configured ones, and persist every later change."""
     file = state_dir / FILE
     servers.fall_back_to(_read(file))
     servers.subscribe(lambda addresses: _write(file, addresses))

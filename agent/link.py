@@ -99,7 +99,7 @@ class Attachments:
             connection = await self._pool.get(address, "server")
             await connection.call(nodes.ATTACH, request, timeout_s=ATTACH_TIMEOUT_S)
         except NomadError as error:
-            # A server that has not applied our registration yet does not know us; soon it will.
+            # A server that has not applied our registration yet does not know this node, but soon will.
             log.debug("not connected to a server", server=address, error=error.message)
         else:
             self._attached[address] = connection
@@ -148,7 +148,7 @@ class ClientCaller:
             except (UnreachableError, NoLeaderError, NotLeaderError) as error:
                 failure = failure if isinstance(failure, IndefiniteError) else error
             except (ConnectionLostError, DeadlineError, ProposalTimeoutError) as error:
-                # It may have happened; the same request id makes asking again safe.
+                # The request may have been applied; reusing its ID makes the retry safe.
                 failure = error
             if loop.time() >= deadline:
                 raise failure
@@ -182,7 +182,7 @@ class LocalLink:
 
 
 def is_about(request: msgspec.Struct, node_id: str, holds: Callable[[str], bool]) -> bool:
-    """Whether a node method's request names this node, or an allocation that it holds, or nothing at all."""
+    """Whether a node request targets this node, one of its allocations, or nothing specific."""
     if not node_id:
         return False
     alloc_id: str = getattr(request, "alloc_id", "")

@@ -53,12 +53,12 @@ class DamagedError(ValueError):
 
 
 def sealed(value: bytes, *key: str) -> bytes:
-    """The value behind a checksum of its key and itself: four bytes, CRC32C."""
+    """Prefix the value with a four-byte CRC32C of the key and the value."""
     return _checksum(value, key) + value
 
 
 def opened(raw: bytes, *key: str) -> bytes:
-    """The value of what `sealed` made. Raises DamagedError."""
+    """Verify and return a value produced by `sealed`. Raises DamagedError."""
     raw = bytes(raw)
     if _checksum(raw[4:], key) != raw[:4]:
         raise DamagedError(f"checksum mismatch for {' '.join(key)}")
@@ -79,7 +79,7 @@ def open_or_replace(path: Path, check: Check) -> sqlite3.Connection:
     """
     room = os.statvfs(path.parent)
     if room.f_blocks and room.f_bfree * room.f_frsize < _LEAST_ROOM:
-        # What runs could be found, but nothing that begins would be written down.
+        # Running tasks could be restored, but new ones could not be recorded.
         raise OSError(f"{path}: no space left on its disk. {_ADVICE}")
     before = {file for file in _files(path) if file.exists()}
     try:
@@ -87,7 +87,7 @@ def open_or_replace(path: Path, check: Check) -> sqlite3.Connection:
     except sqlite3.Error as cause:
         if not _is_damage(cause):
             for file in set(_files(path)) - before:
-                # Made by this attempt and never filled; the index of the log is made anew anyway.
+                # This attempt created it and left it empty; the WAL index is rebuilt anyway.
                 if file.exists() and (file.suffix.endswith("-shm") or file.stat().st_size == 0):
                     file.unlink()
             raise OSError(_refusal(path, cause)) from cause
@@ -98,9 +98,9 @@ def open_or_replace(path: Path, check: Check) -> sqlite3.Connection:
 
 
 def _is_damage(cause: sqlite3.Error) -> bool:
-    """Whether the content is wrong. An error without a code is one of reading what is there, such as text that is none."""
+    """Whether the error indicates corruption. An error without a code comes from decoding data, such as invalid text."""
     code = getattr(cause, "sqlite_errorcode", None)
-    # The low byte is the kind, the others say more of it.
+    # The low byte is the primary result code; the rest is the extended code.
     return code is None or code & 0xFF in _DAMAGE
 
 
@@ -124,7 +124,7 @@ def _put_aside(path: Path, cause: Exception) -> None:
 
 
 def _files(path: Path) -> list[Path]:
-    """The database, its log of what is not in it yet, and the log's index."""
+    """The database file, its write-ahead log, and the log's index."""
     return [path.with_name(path.name + suffix) for suffix in ("", "-wal", "-shm")]
 
 

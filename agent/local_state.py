@@ -26,11 +26,11 @@ from nomadpy.models.allocation import Allocation, AllocDeploymentStatus
 log = logs.get(__name__)
 
 _VOLUME = "volume/"
-"""Where the names of facts begin that are volumes."""
+"""The key prefix for volumes in the facts table."""
 _HOOK = "hook/"
-"""Where the names of facts begin that are states of hooks: hook/ALLOCATION/TASK/HOOK, without a task those of the allocation.
+"""The key prefix for hook states in the facts table: hook/ALLOCATION/TASK/HOOK, with no task for allocation hooks.
 
-Versions without hooks leave such facts alone, so the format stays as it is.
+Versions without hooks ignore these keys, so they need no format change.
 """
 
 T = TypeVar("T")
@@ -98,15 +98,15 @@ class LocalState(Protocol):
         ...
 
     async def access_control(self) -> bool:
-        """Whether servers said last that tokens are needed; False before they said anything."""
+        """Whether the servers last reported that ACLs are enabled; False before any report."""
         ...
 
     async def put_access_control(self, on: bool) -> None:
-        """Keep what servers say."""
+        """Store the ACL status reported by the servers."""
         ...
 
     async def cluster_id(self) -> str:
-        """The cluster that servers said last; "" before they said any."""
+        """The cluster ID last reported by the servers; "" before any report."""
         ...
 
     async def put_cluster_id(self, cluster_id: str) -> None:
@@ -314,7 +314,7 @@ class SQLiteState:
         await self._put_fact("access_control", msgspec.msgpack.encode(on))
 
     async def cluster_id(self) -> str:
-        """See LocalState. A damaged record is as good as none: servers say it again."""
+        """See LocalState. A corrupt record is treated as missing, since the servers will resend it."""
         try:
             raw = await self._fact("cluster_id")
         except DamagedError as cause:
@@ -438,7 +438,7 @@ class SQLiteState:
         return result
 
     def _commit_waiting(self) -> None:
-        # Whoever comes first does the work of all that wait; the later calls then find nothing to do.
+        # The first caller commits everything that is queued, so later calls find nothing to do.
         batch: list[_Job] = []
         while self._jobs:
             batch.append(self._jobs.popleft())
@@ -525,7 +525,7 @@ def _health(alloc_id: str, raw: bytes) -> AllocDeploymentStatus:
 
 
 def _check_identity(database: sqlite3.Connection) -> None:
-    """Raise DamagedError when the node's identity is damaged: without it the rest belongs to nobody."""
+    """Raise DamagedError if the node's identity is corrupt, since the rest of the state is useless without it."""
     row = database.execute("SELECT value FROM facts WHERE name = 'node'").fetchone()
     if row is None:
         return

@@ -22,7 +22,7 @@ HEARTBEAT_S = 1.0
 FILE_DELETED = "file deleted"
 FILE_TRUNCATED = "file truncated"
 KINDS = ("stdout", "stderr")
-# A task can write to the folder: neither a link nor a pipe in it may lead or hold us.
+# The task can write to this directory, so do not follow symlinks or block on a pipe.
 _FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 
@@ -32,10 +32,10 @@ class RotatedLogs:
     async def frames(
         self, logs_dir: str, task: str, kind: str, *, offset: int, origin: str, follow: bool
     ) -> AsyncIterator[StreamFrame]:
-        """Frames of at most FRAME_BYTES; their Offset is the position in File after Data.
+        """Yield frames of at most FRAME_BYTES. A frame's Offset is the position in File after Data.
 
-        origin: "start" or "end" of all the files together; offset counts bytes from there. With `follow` for ever, an
-        empty frame each second in which nothing happened. Raises InvalidRequestError, NotFoundError.
+        origin: "start" or "end" of the combined files; offset is in bytes from there. With `follow`, continues
+        forever and sends an empty frame after each idle second. Raises InvalidRequestError, NotFoundError.
         """
         check(kind, origin, offset)
         reader = _Reader(logs_dir, f"{task}.{kind}")
@@ -72,7 +72,7 @@ class RotatedLogs:
 
 
 def check(kind: str, origin: str, offset: int) -> None:
-    """Raise InvalidRequestError, in the wire's words, for what cannot be asked."""
+    """Raise InvalidRequestError, with Nomad's wording, for invalid parameters."""
     if kind not in KINDS:
         raise InvalidRequestError("must provide log type (stdout/stderr)")
     if origin not in ("start", "end"):
@@ -116,7 +116,7 @@ class _Reader:
             if size < self._position:
                 self._position = 0
                 return self._event(FILE_TRUNCATED)
-            # Ask for the successor first: once it exists, what this file has now is all it will ever have.
+            # Check for the next file first: once it exists, this file is complete.
             following = self._next_index()
             data = os.pread(self._fd, FRAME_BYTES, self._position)
             if data:
@@ -155,7 +155,7 @@ class _Reader:
         """The oldest file after the one that was read last."""
         present = indexes(os.path.join(self._folder, self._name))
         later = [index for index in present if index > self._index]
-        # All files may have been removed and begun anew.
+        # All files may have been removed and the numbering restarted.
         if not later and self._fd < 0 and present:
             later = present
         return later[0] if later else None

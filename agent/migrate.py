@@ -45,7 +45,7 @@ class BringsDisk(Protocol):
     async def bring(
         self, alloc: Allocation, disk: EphemeralDisk, tasks: list[str], say: Callable[[str], None]
     ) -> None:
-        """Put the disk of `alloc.previous_allocation` in place. Never raises NomadError: `say` tells what became of it."""
+        """Fetch the disk of `alloc.previous_allocation`. Reports the outcome through `say` and never raises NomadError."""
         ...
 
 
@@ -95,7 +95,7 @@ class DiskMigration:
             raise ArchiveError(f"it did not stop within {END_WAIT_S:.0f} seconds") from cause
 
     async def _look(self, alloc_id: str) -> Allocation:
-        # Of any namespace: a node's secret may read them all.
+        # A node's secret can read allocations in any namespace.
         node = self._node()
         try:
             return await self._read(alloc_id, node.secret)
@@ -149,7 +149,7 @@ async def _receive(stream: Stream, unpacker: Unpacker) -> None:
             raise ArchiveError(f"no data received for {IDLE_S:.0f} seconds") from cause
         if chunk is not None:
             batch.append(chunk)
-            # Small files are many chunks: one step into a thread for some of them, and for the last, which may end it.
+            # Small files produce many chunks, so batch them into one thread call.
             size += len(chunk)
         if chunk is None or size >= _BATCH_BYTES or len(batch) >= _BATCH_MOST or is_end(chunk):
             await asyncio.to_thread(unpacker.take, batch)

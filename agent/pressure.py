@@ -40,7 +40,7 @@ def under_pressure(
         if limit <= 0:
             continue
         if name not in used:
-            # Not measured: nothing is known to have changed.
+            # No measurement, so keep the previous state.
             full = name in before
         else:
             full = used[name] >= (limit - limits.relief if name in before else limit)
@@ -54,7 +54,7 @@ def used_percent(stats: HostStats) -> dict[str, float]:
     used: dict[str, float] = {}
     disk, memory = stats.alloc_dir_stats, stats.memory
     if disk is not None and disk.used + disk.available > 0:
-        # As `df` has it: what is kept for root is not there for others.
+        # Like `df`, exclude the space reserved for root.
         used["disk"] = 100.0 * disk.used / (disk.used + disk.available)
     if memory is not None and memory.total > 0:
         used["memory"] = 100.0 * (1 - memory.available / memory.total)
@@ -82,7 +82,7 @@ class Pressure:
         return ", ".join(f"{name} at least {limits[name]:g}% full" for name in self._full)
 
     async def run(self) -> None:
-        """Measure for ever; the first time is before the node registers."""
+        """Measure forever. The first measurement happens before the node registers."""
         while True:
             await asyncio.sleep(self._limits.interval_s)
             await self.look()

@@ -39,10 +39,10 @@ _ANSWER_S = 1.0
 _REJECTIONS = (ConflictError, InvalidRequestError, PermissionDeniedError)
 
 Fingerprint = Callable[[], Awaitable[Node]]
-"""Looks at the host: attributes, resources, drivers, links; who the node is is not its business."""
+"""Fingerprints the host's attributes, resources, drivers and links. Does not set the node's identity."""
 
 Describe = Callable[[Node], Node]
-"""Adds to a fingerprint what configuration and operators say: names, addresses, metadata."""
+"""Adds configured names, addresses and metadata to a fingerprint."""
 
 
 async def load_identity(state: LocalState, entropy: Entropy) -> NodeIdentity:
@@ -94,7 +94,7 @@ class Registration:
         self._found = Node()
         self._node = Node()
         self._registered: Node | None = None
-        self._doubts = 0  # how often what servers had acknowledged may have been forgotten
+        self._doubts = 0  # how many times the servers may have lost an acknowledged registration
         self._status = INITIALIZING
         self._wake = asyncio.Event()
         self._contact_s = clock.monotonic()
@@ -129,7 +129,7 @@ class Registration:
         return silence_s if silence_s > self._next_within_s else 0.0
 
     def identify(self, identity: NodeIdentity) -> None:
-        """Say who the node is; before anything else."""
+        """Set the node's identity. Must be called first."""
         self._identity = identity
 
     async def look(self) -> None:
@@ -144,13 +144,13 @@ class Registration:
             self._wake.set()
 
     def anew(self) -> None:
-        """Register as soon as possible, whatever servers have acknowledged."""
+        """Re-register as soon as possible, even if the servers acknowledged the last registration."""
         self._registered = None
         self._doubts += 1
         self._wake.set()
 
     async def run(self) -> None:
-        """Register, then beat, for ever."""
+        """Register, then send heartbeats forever."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._beat(), name="heartbeat")
             group.create_task(self._look_again(), name="fingerprint")
@@ -187,7 +187,7 @@ class Registration:
                 continue
 
     async def _say(self) -> float:
-        """Register if needed, else beat; returns seconds until the next time."""
+        """Register if needed, or else send a heartbeat. Returns the seconds until the next one."""
         if self._registered is None or not same(self._node, self._registered):
             node, doubts = self._node, self._doubts
             reply = await self._register(node)
@@ -233,17 +233,17 @@ class Registration:
             await self._also_heard(reply)
 
     def _pause_s(self, reply: NodeReply) -> float:
-        # Early enough for a second try within the TTL, spread so that nodes do not beat together.
+        # Early enough to retry within the TTL, with jitter so that nodes do not heartbeat in lockstep.
         ttl_s = reply.ttl_ns / _SECOND if reply.ttl_ns > 0 else _DEFAULT_TTL_S
         self._ttl_s = ttl_s
         pause_s = ttl_s * self._entropy.uniform(0.5, 0.75)
-        # Between beats silence means nothing; what counts is a beat that stays unanswered.
+        # Silence between heartbeats is normal; only an unanswered heartbeat counts.
         self._next_within_s = pause_s + _ANSWER_S
         return pause_s
 
 
 def same(a: Node, b: Node) -> bool:
-    """Whether two descriptions differ in nothing that servers would want to know: times do not count."""
+    """Whether two nodes are equal, ignoring timestamps."""
     return _timeless(a) == _timeless(b)
 
 

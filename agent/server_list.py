@@ -37,13 +37,13 @@ class Backoff:
         self._next_s = first_s
 
     def next_s(self) -> float:
-        """Seconds to wait now: between half and the whole of the current pause."""
+        """Return the next delay in seconds, between half and all of the current backoff."""
         pause = self._next_s
         self._next_s = min(pause * 2, self._most_s)
         return self._entropy.uniform(pause / 2, pause)
 
     def reset(self) -> None:
-        """Begin with the first pause again."""
+        """Reset the backoff to its initial delay."""
         self._next_s = self._first_s
 
 
@@ -78,7 +78,7 @@ class ServerList:
         self._listeners.append(listener)
 
     def update(self, servers: Iterable[ServerAddress]) -> None:
-        """Take over what a server told; an empty list changes nothing. Servers already known keep their place."""
+        """Apply a server list from a server, keeping the order of known servers. An empty list is ignored."""
         told = list(dict.fromkeys(server.rpc for server in servers if server.rpc))
         if not told:
             return
@@ -97,7 +97,7 @@ class ServerList:
         if address in self._order:
             self._order.remove(address)
             self._order.append(address)
-        # All that a server told may be gone since; what the operator wrote down is tried again then.
+        # All the reported servers may be gone, so fall back to the configured ones.
         self._order.extend(a for a in self._configured if a not in self._order)
 
 
@@ -105,7 +105,7 @@ class FailoverCaller:
     """A Caller that fails over between servers."""
 
     def __init__(self, servers: ServerList, connect: Callable[[str], Caller]) -> None:
-        """connect: the caller that reaches one address; asked anew each time, so it should keep connections."""
+        """connect: returns the caller for one address. It is called for every request, so it should reuse connections."""
         self._servers = servers
         self._connect = connect
 

@@ -17,9 +17,9 @@ log = logs.get(__name__)
 async def end_strays(
     drivers: Mapping[str, object], directories: TaskDirectories, known: Container[str]
 ) -> None:
-    """Look through all directories of allocations that are not `known`; the directories themselves stay.
+    """Stop the tasks of every allocation directory that is not `known`, leaving the directories in place.
 
-    drivers: and hooks, whose work must go after the tasks that use it; asked in this order.
+    drivers: called in order; includes hooks, which must be cleaned up after the tasks that depend on them.
     """
     able = {name: driver for name, driver in drivers.items() if isinstance(driver, EndsStrays)}
     if not able:

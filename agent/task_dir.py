@@ -164,7 +164,7 @@ class HostDirectories:
     """TaskDirectories on the host's disk. Blocking work runs in threads. Removing a directory also removes its empty cgroups."""
 
     def __init__(self, base: Path, *, mount_secrets: bool = True) -> None:
-        """base: the agent's alloc_dir, made at once. mount_secrets: try a tmpfs (needs root)."""
+        """base: the agent's alloc_dir, created immediately. mount_secrets: try to mount a tmpfs (requires root)."""
         base.mkdir(parents=True, exist_ok=True)
         base.chmod(0o711)
         self._base = base.resolve()
@@ -207,7 +207,7 @@ class HostDirectories:
 
     async def remove(self, alloc_id: str) -> None:
         """See TaskDirectories."""
-        # Before the directory: while that is there, the next agent process comes here again.
+        # Do this before removing the directory: while it exists, the next agent process will retry.
         left = await asyncio.to_thread(
             cgroups.remove_empty, self._hierarchies, cgroups.DEFAULT_PARENT, _single(alloc_id)
         )
@@ -274,7 +274,7 @@ class HostDirectories:
 
 
 def let_through(folder: Path, below: Path) -> None:
-    """Let tasks of other users pass `folder` on the way to `below`; what else is in it, they can neither list nor read."""
+    """Let tasks of other users traverse `folder` to reach `below`, without listing or reading anything else in it."""
     mode = stat.S_IMODE(folder.stat().st_mode)
     if below.resolve().is_relative_to(folder.resolve()) and mode & 0o011 != 0o011:
         folder.chmod(mode | 0o011)
@@ -333,7 +333,7 @@ def _make(path: Path, mode: int, owner: tuple[int, int] | None = None) -> None:
 def _write_below(
     top: Path, relative: str, data: bytes, mode: int, owner: tuple[int, int] | None
 ) -> None:
-    """Write beside and rename, walking down by descriptors so that no link leads elsewhere."""
+    """Write a temporary file and rename it, walking by file descriptor so that no symlink is followed."""
     *parents, name = relative.split("/")
     folder = open_below(top, parents, owner)
     try:
@@ -394,7 +394,7 @@ def _adopt(old: Path, new: Path, tasks: list[str]) -> None:
 
 
 def _used_below(root: str) -> int:
-    """Bytes on the disk, a file with several names once. Follows no links, and leaves out what is mounted from elsewhere."""
+    """Return disk usage in bytes, counting hard links once. Skips symlink targets and other mounts."""
     try:
         device = os.lstat(root).st_dev
     except FileNotFoundError:
@@ -413,7 +413,7 @@ def _used_below(root: str) -> int:
                         linked.add(facts.st_ino)
                     total += facts.st_blocks * 512
         except OSError:
-            # It went while we looked, or nobody may look there.
+            # It was removed during the scan, or is not readable.
             continue
     return total
 

@@ -22,7 +22,7 @@ from nomadpy.models.task import Task
 
 _UNFIT = re.compile(r"[^A-Za-z0-9_]")
 _UNFIT_IN_META = re.compile(r"[^A-Za-z0-9_.]")
-# What a shell understands besides a name, such as ${x:-1}, is not meant for us.
+# Shell expansions such as ${x:-1} are not interpolated.
 _NAME = re.compile(r"""[A-Za-z0-9_.\-]+(\[["'][^"']+["']\])?""")
 _INDEX = re.compile(r"\[(\d+)\]$")
 
@@ -82,13 +82,13 @@ def build(
     inherited: Mapping[str, str] | None = None,
     ports_inside: Mapping[str, int] | None = None,
 ) -> TaskEnvironment:
-    """Put the environment of one task together. extra: from credentials and other hooks; the job's env wins over it.
+    """Build a task's environment.
 
-    chosen: from templates, which win over the job's.
-    devices: from device plugins. They win over the job's, which may not say that others' devices are its own.
-    more_names: what only the definition may refer to, such as secrets.
-    paths: the host's. seen: the same folders as the task sees them, None when it sees the host's.
-    ports_inside: where the driver maps ports otherwise than the network block, by label.
+    extra: from credentials and other hooks; the job's env overrides it. chosen: from templates; overrides the job's
+    env. devices: from device plugins; overrides the job's env, so a job cannot claim other tasks' devices.
+    more_names: values available only for interpolation, such as secrets. paths: host paths. seen: the same
+    directories as the task sees them, or None without isolation. ports_inside: by label, ports that the driver maps
+    differently from the network block.
     """
     seen = seen or paths
     group = group_of(alloc)
@@ -300,7 +300,7 @@ def _task_networks(alloc: Allocation, task: str) -> dict[str, str]:
 def _merged_meta(alloc: Allocation, group: TaskGroup, task: Task | None) -> dict[str, str]:
     job = alloc.job
     job_meta = (job.meta if job is not None else None) or {}
-    # What a dispatch may leave out is there all the same.
+    # Optional dispatch metadata is defined even if it was omitted.
     optional: dict[str, str] = {}
     if job is not None and job.dispatched and job.parameterized_job is not None:
         optional = dict.fromkeys(job.parameterized_job.meta_optional or [], "")

@@ -15,7 +15,7 @@ import msgspec
 
 
 def key_of(*parts: object) -> str:
-    """A name for what is fetched; it shows nothing of the parts."""
+    """Return a cache key that reveals nothing about its parts."""
     return hashlib.sha256(msgspec.json.encode(parts)).hexdigest()
 
 
@@ -27,7 +27,7 @@ class ArtifactCache:
         self._most_bytes = most_bytes
 
     def take(self, key: str, target: Path) -> bool:
-        """Copy a kept file to `target`; False when there is none."""
+        """Copy a cached file to `target`. Returns False on a cache miss."""
         kept = self._folder / key
         try:
             shutil.copyfile(kept, target)
@@ -38,7 +38,7 @@ class ArtifactCache:
         return True
 
     def keep(self, key: str, source: Path) -> None:
-        """Keep a copy, when it has room."""
+        """Cache a copy of the file if it fits."""
         beside = self._folder / f".{key}.new"
         try:
             if source.stat().st_size > self._most_bytes:
@@ -48,7 +48,7 @@ class ArtifactCache:
             beside.replace(self._folder / key)
             self._make_room()
         except OSError:
-            # Without room for the copy, the next one fetches again.
+            # If the copy does not fit, the next allocation downloads it again.
             with contextlib.suppress(OSError):
                 beside.unlink(missing_ok=True)
 

@@ -22,11 +22,11 @@ class Checksum(msgspec.Struct, frozen=True):
     digest: str
 
     def new(self) -> hashlib._Hash:
-        """What counts the bytes in."""
+        """Return a new hash object."""
         return hashlib.new(self.kind, usedforsecurity=False)
 
     def check(self, counted: hashlib._Hash) -> None:
-        """Raise ArtifactError unless the bytes were the right ones."""
+        """Raise ArtifactError if the digest does not match."""
         found = counted.hexdigest()
         if not hmac.compare_digest(found, self.digest):
             raise ArtifactError(
@@ -36,7 +36,7 @@ class Checksum(msgspec.Struct, frozen=True):
 
 
 def parse(text: str) -> Checksum | None:
-    """`KIND:DIGEST`, or a digest whose length says the kind; None for "". Raises ArtifactError."""
+    """Parse `KIND:DIGEST`, or a bare digest whose length implies the kind; None for "". Raises ArtifactError."""
     if not text:
         return None
     kind, _, digest = text.rpartition(":")

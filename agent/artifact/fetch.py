@@ -45,7 +45,7 @@ class Fetcher:
     async def fetch(
         self, artifact: TaskArtifact, work: Path, paths: TaskPaths, owner: tuple[int, int] | None
     ) -> None:
-        """Fetch one whose texts are interpolated. work: a folder of its own, removed afterwards. Raises ArtifactError."""
+        """Fetch an interpolated artifact. work: a staging directory that is removed afterward. Raises ArtifactError."""
         try:
             found = source.parse(artifact.getter_source or "", artifact.getter_options or {})
             top, names = place.destination(artifact.relative_dest or "local/", paths)
@@ -103,7 +103,7 @@ class Fetcher:
                 raise ArtifactError(
                     f"cannot select a subdirectory of {name!r}: it is not an archive"
                 )
-            # A program that was fetched is often what the task starts.
+            # A downloaded file is often the program that the task runs.
             file.chmod(0o755)
             return file
         tree = work / "tree"
@@ -117,7 +117,7 @@ class Fetcher:
             await self._load(found, artifact, file, wanted)
             return
         key = key_of(found, artifact.getter_headers, wanted)
-        # Allocations of one job start together: one fetches, the others copy.
+        # A job's allocations start together: one downloads, and the others copy from the cache.
         lock = self._under_way.setdefault(key, asyncio.Lock())
         try:
             async with lock:
@@ -193,7 +193,7 @@ class Fetcher:
             ) from error
 
     async def _checksum(self, found: Source, artifact: TaskArtifact, file: Path) -> Checksum | None:
-        """What the job wants; `file:URL` names a list of checksums."""
+        """Return the expected checksum. `file:URL` refers to a checksum file."""
         text = found.options.get("checksum", "")
         if not text.startswith("file:"):
             return checksum.parse(text)
@@ -208,7 +208,7 @@ class Fetcher:
         return checksum.from_list(listing, file.name, unquote(urlsplit(found.url).path))
 
     def _copy(self, found: Source, file: Path, counted: list[hashlib._Hash]) -> None:
-        """From the host's own disk, where the operator allows it."""
+        """Copy from the host's disk, if the operator allows the path."""
         wanted = Path(unquote(urlsplit(found.url).path)).resolve()
         allowed = [Path(folder).resolve() for folder in self._settings.local_paths]
         within = next((folder for folder in allowed if wanted.is_relative_to(folder)), None)
@@ -233,7 +233,7 @@ def _reject_checksum(found: Source, what: str) -> None:
 
 
 def _part_of(tree: Path, part: str, *, single: bool) -> Path:
-    """What is taken of an unpacked tree. single: it must be one file. Raises ArtifactError."""
+    """Select a subpath of an extracted tree. single: require exactly one file. Raises ArtifactError."""
     taken = tree
     if part:
         if ".." in part.split("/"):

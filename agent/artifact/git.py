@@ -201,7 +201,7 @@ def _port(url: str) -> int:
 
 
 def _settings(url: str, only: list[str]) -> dict[str, str]:
-    """Where to fetch from, as variables: other users of the host can read the arguments of a process."""
+    """Pass the remote in environment variables, because other users on the host can read a process's arguments."""
     parts = urlsplit(url)
     user, found, host = parts.netloc.rpartition("@")
     settings = {"remote.origin.url": url}
@@ -225,7 +225,7 @@ def _settings(url: str, only: list[str]) -> dict[str, str]:
 
 
 def _without_password(text: str) -> str:
-    """What git says, without the user and password of the URLs in it."""
+    """Remove URL credentials from git's output."""
     words = []
     for word in text.split(" "):
         before, found, after = word.partition("://")

@@ -68,7 +68,7 @@ def interpolated(artifact: TaskArtifact, environment: TaskEnvironment) -> TaskAr
 
 
 def _fresh(work: Path) -> Path:
-    """An empty folder that other users cannot enter; an agent that was killed may have left one."""
+    """Create an empty private directory, replacing any left by a killed agent."""
     with contextlib.suppress(FileExistsError):
         os.mkdir(work.parent, 0o700)
     shutil.rmtree(work, ignore_errors=True)

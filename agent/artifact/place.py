@@ -21,10 +21,10 @@ _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
 def destination(text: str, paths: TaskPaths) -> tuple[Path, list[str]]:
-    """The directory that a destination lies in, the task's or the allocation's shared one, and the names below it.
+    """Split a destination into its base (the task or shared directory) and the path components under it.
 
-    text: relative to the task's directory; a path of the host within one of the two is understood as well.
-    Raises ArtifactError for one that lies elsewhere.
+    text: relative to the task directory, or a host path inside one of the two. Raises ArtifactError for any other
+    path.
     """
     known = f"{text}/".startswith((f"{paths.task}/", f"{paths.alloc}/"))
     path = posixpath.normpath(text if known else posixpath.join(paths.task, text.lstrip("/")))
@@ -35,9 +35,9 @@ def destination(text: str, paths: TaskPaths) -> tuple[Path, list[str]]:
 
 
 def put(source: Path, top: Path, names: list[str], owner: tuple[int, int] | None) -> None:
-    """Move a file, or the content of a folder into the one that is there. Blocks. owner: of all of it, None leaves it as it is.
+    """Move a file into place, or merge a directory's contents into the destination. Blocks. Raises ArtifactError.
 
-    Raises ArtifactError.
+    owner: the new owner of everything moved; None keeps the current one.
     """
     try:
         if owner is not None:

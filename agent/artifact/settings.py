@@ -48,7 +48,7 @@ class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
     s3_credential_hosts: tuple[str, ...] = ()
 
     def check(self) -> None:
-        """Raise ValueError for a network that is none, or a path that is not absolute."""
+        """Raise ValueError for an invalid network or a relative path."""
         for network in self.denied:
             ipaddress.ip_network(network, strict=False)
         for folder in self.local_paths:

@@ -47,7 +47,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def shown(self) -> str:
-        """The URL for people, without passwords and parameters."""
+        """The URL for display, without passwords or parameters."""
         parts = urlsplit(self.url)
         return urlunsplit((parts.scheme, parts.netloc.rpartition("@")[2], parts.path, "", ""))
 
@@ -97,7 +97,7 @@ def _query(written: str, options: Mapping[str, str], own: Mapping[str, str]) -> 
 
 
 def _spelt_out(text: str) -> tuple[str, str]:
-    """The kind that a short form stands for, and its URL; "" and the text itself for a URL."""
+    """Expand a shorthand source into its kind and URL. A full URL is returned unchanged, with kind ""."""
     if text.startswith("s3://"):
         return "s3", f"https://{text.removeprefix('s3://')}"
     if "://" in text:

@@ -39,7 +39,7 @@ _SINGLE: dict[str, Callable[[Path], IO[bytes]]] = {
     "xz": lzma.open,
 }
 KINDS = (*_TARS, "zip", *_SINGLE)
-"""Longer endings first."""
+"""Longer suffixes first."""
 _NOT_READ = ("tar.zst", "tzst", "zst")
 _FAULTS = (
     tarfile.TarError,
@@ -58,7 +58,7 @@ _FAULTS = (
 
 
 def kind_of(file_name: str, wanted: str) -> str:
-    """The kind of archive that a file is by its name, "" for none. wanted: the option `archive`. Raises ArtifactError."""
+    """Detect the archive type from the file name; "" for none. wanted: the `archive` option. Raises ArtifactError."""
     if wanted.lower() in ("false", "0", "f"):
         return ""
     name = (
@@ -139,7 +139,7 @@ class _Target:
         self._links.append(path)
 
     def check_links(self) -> None:
-        """Links that each look harmless may lead out together, through one another."""
+        """Check for links that look harmless individually but escape when chained."""
         root = os.path.realpath(self._root)
         for link in self._links:
             if link.is_symlink() and os.path.commonpath([root, os.path.realpath(link)]) != root:

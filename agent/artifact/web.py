@@ -32,7 +32,7 @@ _GZIP = 16 + zlib.MAX_WBITS
 _SILENCE_S = 60.0
 _MOVED = (301, 302, 303, 307, 308)
 _PASSING = (408, 425, 429)
-"""Refusals that a later request may not meet."""
+"""HTTP errors that may succeed on retry."""
 _OF_ONE_ORIGIN = ("authorization", "cookie", "host", "proxy-authorization", "x-amz-security-token")
 
 
@@ -56,7 +56,7 @@ class _Resolver(AbstractResolver):
 
 
 def check_host(host: str, settings: ArtifactSettings) -> None:
-    """Raise ArtifactError for an address, written instead of a name, that is denied. Names are checked when resolved."""
+    """Raise ArtifactError if the host is a denied IP address. Hostnames are checked when they are resolved."""
     try:
         ipaddress.ip_address(host.partition("%")[0])
     except ValueError:
@@ -78,7 +78,7 @@ async def download(
     counted: Sequence[hashlib._Hash] = (),
     decode: bool = False,
 ) -> None:
-    """Write what the URL has into a new file. counted: take every byte. insecure: accept any certificate.
+    """Download the URL to a new file. counted: receive every byte. insecure: skip certificate verification.
 
     decode: undo `Content-Encoding: gzip`, which object stores send whether or not it was requested.
 
@@ -90,7 +90,7 @@ async def download(
         connector=connector,
         timeout=timeout,
         cookie_jar=aiohttp.DummyCookieJar(),
-        # A file is wanted as it is. Some servers call an archive that is compressed an encoded answer.
+        # Request the file unencoded. Some servers report a compressed archive as content encoding.
         headers={"Accept-Encoding": "identity"},
         auto_decompress=False,
     )

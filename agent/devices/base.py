@@ -19,7 +19,7 @@ from nomadpy.models.resources import AllocatedDeviceResource
 from nomadpy.models.stats import DeviceGroupStats
 
 WHOLE = 1000
-"""A device in thousandths."""
+"""One whole device, in thousandths."""
 
 _UNFIT = re.compile(r"[^A-Za-z0-9]+")
 
@@ -47,31 +47,31 @@ class DevicePlugin(Protocol):
 
     @property
     def name(self) -> str:
-        """What logs and health descriptions call it."""
+        """The name used in logs and health descriptions."""
         ...
 
     @property
     def interval_s(self) -> float:
-        """How long after one look at the devices the next one comes."""
+        """The time between fingerprints."""
         ...
 
     async def fingerprint(self) -> list[NodeDeviceResource]:
-        """The devices that are there, with their health; [] where there are none. Raises DeviceError."""
+        """Return the detected devices and their health. Raises DeviceError."""
         ...
 
     async def reserve(self, wanted: Sequence[AllocatedDeviceResource]) -> Reservation:
-        """What one task needs for these devices, all of this plugin; the same question has the same answer.
+        """Return what a task needs to use these devices, which all belong to this plugin. Must be idempotent.
 
-        Raises DeviceError, e.g. for a device that is gone.
+        Raises DeviceError, for example if a device has disappeared.
         """
         ...
 
     async def stats(self) -> list[DeviceGroupStats]:
-        """What the devices do now; [] when it cannot be told. Raises DeviceError."""
+        """Return current device stats, or [] if unavailable. Raises DeviceError."""
         ...
 
     async def close(self) -> None:
-        """Release what this agent process holds; tasks go on."""
+        """Release this agent process's resources. Tasks keep running."""
         ...
 
 
@@ -80,7 +80,7 @@ class Supervised(Protocol):
     """A plugin that also needs a background task."""
 
     async def run(self, changed: Callable[[], None]) -> None:
-        """Live for ever; cancelled at the end. changed: asks for a fingerprint at once."""
+        """Run until canceled. changed: triggers an immediate fingerprint."""
         ...
 
 
@@ -94,18 +94,18 @@ class Held(msgspec.Struct, frozen=True):
 
     @property
     def ids(self) -> str:
-        """With commas between them."""
+        """The comma-separated device IDs."""
         return ",".join(self.milli)
 
     @property
     def share(self) -> str:
-        """One number where it is the same of each device, else one for each, with commas between them."""
+        """One number if all devices have the same share; otherwise a comma-separated list."""
         amounts = list(self.milli.values())
         return ",".join(str(one) for one in (amounts[:1] if len(set(amounts)) == 1 else amounts))
 
 
 def held(wanted: Sequence[AllocatedDeviceResource]) -> list[Held]:
-    """What a task was given, model by model: it may have asked several times for the same."""
+    """Group a task's devices by model, since it may have requested a model more than once."""
     found: dict[tuple[str, str, str], dict[str, int]] = {}
     for one in wanted:
         milli = found.setdefault((one.vendor, one.type, one.name), {})
@@ -133,7 +133,7 @@ def variable_name(*parts: str) -> str:
 
 
 def merged(parts: Sequence[Reservation]) -> Reservation:
-    """Several reservations as one; what several ask for is there once."""
+    """Merge reservations, removing duplicates."""
     mounts = [mount for part in parts for mount in part.mounts]
     devices = [device for part in parts for device in part.devices]
     return Reservation(

@@ -93,11 +93,11 @@ class DeclaredPlugin:
         return Reservation(env=env, mounts=mounts, devices=nodes)
 
     async def stats(self) -> list[DeviceGroupStats]:
-        """Nothing is known of what they do."""
+        """Declared devices have no stats."""
         return []
 
     async def close(self) -> None:
-        """Nothing is held."""
+        """There is nothing to release."""
 
 
 def _resource(declared: DeclaredDevices) -> NodeDeviceResource:

@@ -31,10 +31,10 @@ from nomadpy.models.stats import DeviceGroupStats
 log = logs.get(__name__)
 
 MAX_LINE = 1 << 20
-"""Bytes of one line, both ways."""
+"""The maximum line length in bytes, in both directions."""
 STOP_S = 2.0
 STEADY_S = 60.0
-"""Who has lived for so long begins with the shortest pause again."""
+"""A plugin that runs this long has its restart backoff reset."""
 _STDERR_SHOWN = 500
 
 T = TypeVar("T")
@@ -100,7 +100,7 @@ class ExternalPlugin:
     # -- life ---------------------------------------------------------------------------------------------
 
     async def run(self, changed: Callable[[], None]) -> None:
-        """Keep the program running for ever."""
+        """Keep the plugin running, restarting it as needed."""
         backoff = Backoff(self._entropy, first_s=1.0, most_s=60.0)
         while True:
             began_s = self._clock.monotonic()
@@ -115,7 +115,7 @@ class ExternalPlugin:
             await asyncio.sleep(wait_s)
 
     async def _live(self, changed: Callable[[], None]) -> str:
-        """One life of the program; returns why it is over."""
+        """Run the plugin once and return why it stopped."""
         settings = self._settings
         try:
             process = await asyncio.create_subprocess_exec(
@@ -192,11 +192,11 @@ class _Session:
 
     @property
     def pid(self) -> int:
-        """Of the program, which leads its own process group."""
+        """The PID of the plugin, which leads its own process group."""
         return self._process.pid
 
     async def ask(self, method: str, params: dict[str, Any], timeout_s: float) -> Any:
-        """The result. Raises DeviceError with the program's words or because it ended; TimeoutError."""
+        """Send a request and return its result. Raises TimeoutError, or DeviceError if the plugin fails or exits."""
         if self.reason:
             raise DeviceError(f"the plugin exited: {self.reason}")
         assert self._process.stdin is not None
@@ -215,7 +215,7 @@ class _Session:
             self._waiting.pop(number, None)
 
     async def read(self) -> None:
-        """Take answers until the program says nothing more, or what it must not."""
+        """Read responses until the plugin closes stdout or violates the protocol."""
         assert self._process.stdout is not None
         while not self.reason:
             try:
@@ -243,7 +243,7 @@ class _Session:
             future.set_result(line.result)
 
     async def read_errors(self) -> None:
-        """What it writes to its standard error goes to the log, a line's beginning each."""
+        """Log the plugin's stderr, truncating long lines."""
         assert self._process.stderr is not None
         while True:
             try:
@@ -256,7 +256,7 @@ class _Session:
             self._log.info("device plugin output", text=text)
 
     def end(self, reason: str) -> None:
-        """Kill it, and fail whoever waits for an answer."""
+        """Kill the plugin and fail all pending requests."""
         if self.reason:
             return
         self.reason = reason
@@ -266,7 +266,7 @@ class _Session:
         self._signal(signal.SIGKILL)
 
     async def _farewell(self) -> str:
-        """Why its output is over."""
+        """Describe why the plugin's output ended."""
         try:
             async with asyncio.timeout(STOP_S):
                 return f"exited with code {await self._process.wait()}"
@@ -274,7 +274,7 @@ class _Session:
             return "stdout was closed"
 
     async def close(self) -> None:
-        """End its input, which it must follow; kill it when it does not."""
+        """Close the plugin's stdin, and kill it if it does not exit."""
         assert self._process.stdin is not None
         self._process.stdin.close()
         try:

@@ -28,7 +28,7 @@ from nomadpy.models.stats import DeviceGroupStats
 log = logs.get(__name__)
 
 FIRST_LOOK_S = 5.0
-"""For so long the node waits for its plugins before it says what it has."""
+"""How long the node waits for its plugins before reporting its devices."""
 LOOK_TIMEOUT_S = 20.0
 STATS_TIMEOUT_S = 5.0
 STATS_AGE_S = 1.0
@@ -48,7 +48,7 @@ class Devices:
         *,
         numa_nodes: dict[str, int] | None = None,
     ) -> None:
-        """clock: needed with plugins. numa_nodes: of PCI bus ids, where the operator knows better than the kernel."""
+        """clock: required if there are plugins. numa_nodes: the operator's overrides, by PCI bus ID."""
         assert clock is not None or not plugins
         self._plugins = list(plugins)
         self._clock = clock
@@ -63,12 +63,12 @@ class Devices:
     # -- what there is ------------------------------------------------------------------------------------
 
     def groups(self) -> list[NodeDeviceResource] | None:
-        """The devices as the node tells them, in the plugins' order; None where there are none."""
+        """The devices that the node reports, in plugin order; None if there are none."""
         seen: set[_Key] = set()
         found: list[NodeDeviceResource] = []
         for plugin in self._plugins:
             for group in self._found.get(plugin.name, ()):
-                # A device that two plugins find is the first one's.
+                # If two plugins find the same device, the first one wins.
                 own = [one for one in group.instances or () if _key(group, one) not in seen]
                 seen.update(_key(group, one) for one in own)
                 if own:
@@ -76,7 +76,7 @@ class Devices:
         return found or None
 
     def on_node(self, have: NodeResources | None) -> NodeResources | None:
-        """The node's resources with its devices, and with where they are as far as the operator knows better."""
+        """Add the devices and the operator's NUMA overrides to the node's resources."""
         if have is None or not self._plugins:
             return have
         topology = have.processors.topology
@@ -90,7 +90,7 @@ class Devices:
         )
 
     async def ready(self) -> None:
-        """Return when every plugin was looked at once, or after FIRST_LOOK_S; needs `run`."""
+        """Wait until every plugin has been fingerprinted, or for FIRST_LOOK_S. Requires `run`."""
         try:
             async with asyncio.timeout(FIRST_LOOK_S):
                 for looked in self._looked.values():
@@ -110,7 +110,7 @@ class Devices:
             return Reservation()
         owners = self._owners()
         if not _all_known(wanted, owners):
-            # The agent may have just begun.
+            # The agent may have just started.
             await self.ready()
             owners = self._owners()
         mine: dict[str, list[AllocatedDeviceResource]] = {}
@@ -145,7 +145,7 @@ class Devices:
     # -- what they do -------------------------------------------------------------------------------------
 
     async def stats(self) -> list[DeviceGroupStats]:
-        """What the devices do, at most STATS_AGE_S old; a plugin that fails is left out."""
+        """Return device stats at most STATS_AGE_S old, skipping plugins that fail."""
         if self._clock is None:
             return []
         async with self._stats_lock:
@@ -158,7 +158,7 @@ class Devices:
     async def task_stats(
         self, given: Iterable[AllocatedDeviceResource] | None
     ) -> list[DeviceGroupStats] | None:
-        """What the devices of a task do; None where it has none or nothing is known of them."""
+        """Return stats for a task's devices; None if it has no devices or no stats are available."""
         wanted = {
             (one.vendor, one.type, one.name, device)
             for one in given or ()
@@ -188,7 +188,7 @@ class Devices:
     # -- life ---------------------------------------------------------------------------------------------
 
     async def run(self, changed: Callable[[], None]) -> None:
-        """Look at the devices for ever. changed: called when `groups` has changed."""
+        """Fingerprint the devices forever. changed: called when `groups` changes."""
         async with asyncio.TaskGroup() as group:
             for plugin in self._plugins:
                 if isinstance(plugin, Supervised):
@@ -207,14 +207,14 @@ class Devices:
             await asyncio.sleep(BROKEN_PAUSE_S)
 
     async def close(self) -> None:
-        """Release what the plugins hold; tasks go on."""
+        """Close the plugins. Tasks keep running."""
         for plugin in self._plugins:
             await plugin.close()
 
     async def _watch(self, plugin: DevicePlugin, changed: Callable[[], None]) -> None:
         wake = self._wake[plugin.name]
         if isinstance(plugin, Supervised):
-            # It says when it is there.
+            # The plugin reports a change once it is running.
             await _within(FIRST_LOOK_S, wake)
         while True:
             wake.clear()
@@ -229,7 +229,7 @@ class Devices:
             await _within(plugin.interval_s, wake)
 
     async def _look(self, plugin: DevicePlugin) -> None:
-        """Ask a plugin what there is. What is known stays, unhealthy, while it cannot tell."""
+        """Fingerprint a plugin. If that fails, its known devices are kept but marked unhealthy."""
         known = self._found.get(plugin.name)
         try:
             async with asyncio.timeout(LOOK_TIMEOUT_S):

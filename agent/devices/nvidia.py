@@ -38,11 +38,11 @@ _FACTS = (
 _FIGURES = (
     "pci.bus_id uuid name memory.used memory.total utilization.gpu utilization.memory temperature.gpu power.draw power.limit"
 ).split()
-# Megabytes a second of one lane, by the generation of PCI Express.
+# MB/s per lane, by PCI Express generation.
 _LANE_MB_S = {1: 250, 2: 500, 3: 985, 4: 1969, 5: 3938, 6: 7877}
 
 Row = Mapping[str, str]
-"""What nvidia-smi says of one GPU, by the name of the column; what it does not know is left out."""
+"""nvidia-smi's values for one GPU, by column name. Unknown values are omitted."""
 
 
 class NvidiaSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -82,7 +82,7 @@ class NvidiaPlugin:
         self._sys = sys
         self._smi = smi
         self._known: frozenset[str] = frozenset()
-        # What nvidia-smi said last: a GPU keeps its id and facts while the program fails.
+        # The last nvidia-smi result, so that a GPU keeps its ID and attributes while the program is failing.
         self._rows: dict[str, Row] = {}
         self._warning = ""
 
@@ -124,7 +124,7 @@ class NvidiaPlugin:
         return found
 
     async def reserve(self, wanted: Sequence[AllocatedDeviceResource]) -> Reservation:
-        """The variable by which NVIDIA's container runtime, and CUDA's tools, know what is the task's."""
+        """Return the variable that tells NVIDIA's container runtime and CUDA which GPUs the task has."""
         ids = [device for one in wanted for device in one.device_ids or ()]
         for device in ids:
             if device not in self._known:
@@ -153,12 +153,12 @@ class NvidiaPlugin:
         ]
 
     async def close(self) -> None:
-        """Nothing is held."""
+        """There is nothing to release."""
 
     # -- looking ------------------------------------------------------------------------------------------
 
     def _gpus(self) -> list[_Gpu]:
-        """Display controllers of NVIDIA's that NVIDIA's driver holds, by bus."""
+        """The NVIDIA display controllers bound to the NVIDIA driver, by bus."""
         held = self._held()
         found: list[_Gpu] = []
         for folder in _folders(self._sys / "bus/pci/devices"):
@@ -185,9 +185,10 @@ class NvidiaPlugin:
         return found
 
     async def _ask(self, columns: Sequence[str]) -> dict[str, Row] | None:
-        """nvidia-smi's answer by bus; None without the program. Raises DeviceError when it says nothing.
+        """Return nvidia-smi's values by bus, or None if it is not installed. Raises DeviceError if it returns no data.
 
-        It also ends with an error's code to warn of something, e.g. of one GPU's damaged infoROM, after it has answered."""
+        It can also print valid data and then exit nonzero as a warning, for example about a GPU's corrupt infoROM.
+        """
         program = self._smi or await asyncio.to_thread(shutil.which, "nvidia-smi")
         if program is None:
             return None

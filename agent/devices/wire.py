@@ -132,7 +132,7 @@ def read(line: bytes) -> Line:
 
 
 def without_nulls(value: Any) -> Any:
-    """The same without what is null in objects."""
+    """Remove null values from objects."""
     if isinstance(value, dict):
         return {key: without_nulls(inner) for key, inner in value.items() if inner is not None}
     if isinstance(value, list):
@@ -159,7 +159,7 @@ def fault(found: Fingerprint) -> str:
 
 
 def asked(one: AllocatedDeviceResource) -> dict[str, Any]:
-    """Devices of a task as `reserve` names them."""
+    """Convert a task's devices to the format of a `reserve` request."""
     return {
         "vendor": one.vendor,
         "type": one.type,
@@ -170,7 +170,7 @@ def asked(one: AllocatedDeviceResource) -> dict[str, Any]:
 
 
 def node_device(group: Group) -> NodeDeviceResource:
-    """The group as nodes tell it."""
+    """Convert the group to the node's device format."""
     return NodeDeviceResource(
         vendor=group.vendor,
         type=group.type,
@@ -189,7 +189,7 @@ def node_device(group: Group) -> NodeDeviceResource:
 
 
 def reservation(found: Reserved) -> Reservation:
-    """The answer as the agent uses it; without a path for the task the host's counts."""
+    """Convert a `reserve` response. A missing task path defaults to the host path."""
     return Reservation(
         env=found.env,
         mounts=[
@@ -212,7 +212,7 @@ def reservation(found: Reserved) -> Reservation:
 
 
 def group_stats(group: GroupStats, moment: str) -> DeviceGroupStats:
-    """The figures as the API tells them; moment: when."""
+    """Convert stats to the API's format. moment: their timestamp."""
     return DeviceGroupStats(
         vendor=group.vendor,
         type=group.type,

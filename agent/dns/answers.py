@@ -11,22 +11,22 @@ from nomadpy.agent.dns.messages import MessageError, Question, Record
 
 TTL_S = 2
 MOST_PLACES = 500
-"""Instances in one answer; a random choice of more."""
+"""The maximum number of instances per response. If there are more, a random subset is returned."""
 _TOP = "nomad"
 
 Shuffle = Callable[[list[Any]], None]
 
 
 def is_ours(question: Question) -> bool:
-    """Whether nobody else is to be asked."""
+    """Whether the query is answered locally rather than forwarded."""
     labels = question.labels
     return len(labels) > 1 and labels[-1] == _TOP and labels[-2] in ZONES
 
 
 def read(data: bytes) -> Question | bytes:
-    """The question of a message, else what to answer; "" is nothing."""
+    """Return the message's question, or else an error response; "" means do not respond."""
     if len(data) < 4 or data[2] & 0x80:
-        # No message, or an answer: one to it could go round for ever.
+        # Not a query, or a response: replying to it could cause a loop.
         return b""
     try:
         return messages.read(data)
@@ -37,7 +37,7 @@ def read(data: bytes) -> Question | bytes:
 def answer(
     question: Question, directory: Directory, came_to: str, shuffle: Shuffle, *, stream: bool
 ) -> bytes:
-    """The answer, short enough for a datagram unless it goes into a stream. came_to: the address that was asked."""
+    """Build the response, truncated to fit a datagram unless it is for TCP. came_to: the address that was queried."""
     most = messages.MOST if stream else min(question.payload, messages.PAYLOAD)
     if question.edns > 0:
         return messages.write(question, messages.BAD_VERSION, most=most)
@@ -62,7 +62,7 @@ def answer(
 
 
 def _records(kind: int, entry: Entry, shuffle: Shuffle) -> tuple[list[Record], list[Record]]:
-    """What answers a question of this kind, and what helps with it."""
+    """Return the answer records and additional records for a question."""
     places = list(entry.places)
     shuffle(places)
     places = places[:MOST_PLACES]
@@ -79,7 +79,7 @@ def _records(kind: int, entry: Entry, shuffle: Shuffle) -> tuple[list[Record], l
         messages.address_record(b"", one) for one in dict.fromkeys(one.address for one in places)
     ]
     if kind == messages.ANY and records:
-        # One of the types that there are is enough (RFC 8482).
+        # For ANY, returning one of the available types is enough (RFC 8482).
         kind = records[0].kind
     return [one for one in records if one.kind == kind], []
 

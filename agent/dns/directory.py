@@ -22,7 +22,7 @@ from nomadpy.models.proxy import ProxiedInstance, ProxiedService
 
 SERVICE, PROXY, ADDRESS = "service", "proxy", "addr"
 ZONES = (SERVICE, PROXY, ADDRESS)
-"""Below `nomad`. All other names are somebody else's."""
+"""The zones under `nomad`. All other names are forwarded."""
 DEFAULT = "default"
 _PROTOCOLS = ("_tcp", "_udp")
 
@@ -53,7 +53,10 @@ class Directory:
         proxied: Iterable[ProxiedService] = (),
         near: Collection[str] = (),
     ) -> None:
-        """services: all, with addresses and no names as those. proxied: those of the node's proxy. near: its addresses for services that are not published."""
+        """services: all services, with hostnames resolved. proxied: those served by the node's proxy.
+
+        near: the proxy's addresses for unpublished services.
+        """
         self._services: dict[ServiceKey, list[ProxiedInstance]] = {}
         for service in services:
             key = service.namespace.lower(), service.name.lower()
@@ -104,13 +107,13 @@ class Directory:
             reached = service.publish or came_to in self._near
             return [Place(came_to, service.port)] if reached else []
         if len(labels) == 2 and labels[0].isdigit():
-            # An index, whoever calls a service or a namespace so.
+            # A number is always an index, even if a service or namespace has that name.
             return None
         instances = self._services.get(key)
         return None if instances is None else _places(_healthy(instances))
 
     def _selected(self, labels: tuple[str, ...]) -> list[Place] | None:
-        """Of TAG or INDEX before NAME or NAME.NAMESPACE; a namespace is stronger than a service called like it."""
+        """Look up a TAG or INDEX prefix on NAME or NAME.NAMESPACE. A namespace takes precedence over a service of that name."""
         if len(labels) not in (2, 3):
             return None
         which, name = labels[:2]

@@ -24,7 +24,7 @@ from nomadpy.rpc.methods import proxies
 log = logs.get(__name__)
 
 WAIT_S = 60.0
-"""How long servers may wait for a change. Names of load balancers are looked up again then."""
+"""The blocking query wait time. Load balancer hostnames are resolved again after each query."""
 INSTANCES_PER_S = 2000
 
 
@@ -42,7 +42,7 @@ class NameFeed:
         settings: DnsSettings | None,
         places: Callable[[DnsSettings], DnsSettings],
     ) -> None:
-        """settings: the operator's, None where names are switched off. places: adds the gateways of now; may block."""
+        """settings: None if DNS is disabled. places: adds the current gateways; may block."""
         self._caller = caller
         self._proof = proof
         self._entropy = entropy
@@ -57,16 +57,16 @@ class NameFeed:
 
     @property
     def is_ready(self) -> bool:
-        """Whether it is known which names there are, or that nobody asks for any."""
+        """Whether the names have been fetched, or are not needed."""
         return self._known is not None or self._old_servers or not self._is_wanted
 
     @property
     def _is_wanted(self) -> bool:
-        """Whether somebody may ask: a task in a network of its own, or others at an address of the operator's."""
+        """Whether DNS has possible users: a task with its own network, or an address configured by the operator."""
         return self._settings is not None and bool(self._settings.listen or self._residents.all())
 
     async def follow(self) -> None:
-        """Ask servers for new names for ever, once somebody may ask for them here; returns where they are switched off."""
+        """Watch the servers for name changes once DNS is needed. Returns immediately if DNS is disabled."""
         if self._settings is None:
             return
         await self._registered.wait()
@@ -112,5 +112,5 @@ class NameFeed:
 
 
 def pause_s(services: list[ProxiedService]) -> float:
-    """How long a node waits before it asks again, so that the names of a large cluster do not fill its network."""
+    """The delay between queries, which keeps a large cluster's names from saturating its network."""
     return 0.5 + sum(len(one.instances) for one in services) / INSTANCES_PER_S

@@ -10,11 +10,11 @@ from collections.abc import Collection
 from nomadpy.agent.dns.settings import PORT, Address
 
 ANSWER_S = 1.5
-"""How long one server has; three of them take less than the 5 s after which a client asks again."""
+"""The timeout per upstream server. Three attempts fit within a resolver's usual 5 s retry interval."""
 MOST_SERVERS = 3
 RESOLV_CONF = "/etc/resolv.conf"
 LOOK_S = 5.0
-"""How long the host's file counts."""
+"""How long the host's resolv.conf is cached."""
 _MAX_FILE = 64 * 1024
 _SERVER_FAILED, _REFUSED = 2, 5
 
@@ -50,12 +50,12 @@ class Forwarder:
         if not self.chosen and self._loop.time() - self._read_s >= LOOK_S:
             self._of_host = servers_of(_text(self._path))
             self._read_s = self._loop.time()
-        # One of our own addresses would ask us again.
+        # Forwarding to one of our own addresses would loop.
         known = [one for one in self.chosen or self._of_host if one not in self.own]
         return sorted(known[:MOST_SERVERS], key=lambda one: one != self._best)
 
     async def _by_udp(self, data: bytes, server: Address) -> bytes:
-        # A socket for each question: its port is as hard to guess as its id.
+        # Use a new socket per query, so that the source port is as hard to guess as the query ID.
         with _socket(server, socket.SOCK_DGRAM) as sock:
             await self._loop.sock_sendall(sock, data)
             while True:
@@ -78,7 +78,7 @@ class Forwarder:
 
 
 def servers_of(text: str) -> list[Address]:
-    """The name servers of a resolv.conf."""
+    """The DNS servers in a resolv.conf."""
     lines = [line.split() for line in text.splitlines()]
     return [(words[1], PORT) for words in lines if len(words) > 1 and words[0] == "nameserver"]
 
@@ -88,7 +88,7 @@ def _answers(found: bytes, asked: bytes) -> bool:
 
 
 def _socket(server: Address, kind: int) -> socket.socket:
-    """A connected socket that does not block. Raises OSError, also for what is no address."""
+    """Return a connected nonblocking socket. Raises OSError, including for an invalid address."""
     family, _, _, _, where = socket.getaddrinfo(*server, type=kind, flags=socket.AI_NUMERICHOST)[0]
     sock = socket.socket(family, kind | socket.SOCK_NONBLOCK)
     try:

@@ -26,9 +26,9 @@ IS_ANSWER, AUTHORITATIVE, TRUNCATED, RECURSION_DESIRED, RECURSION_AVAILABLE = (
 )
 _OPERATION = 0x7800
 LEAST = 512
-"""Bytes of a datagram that every client takes."""
+"""The UDP message size that every resolver accepts."""
 PAYLOAD = 1232
-"""Those that pass everywhere (DNS flag day 2020)."""
+"""The largest UDP message size that avoids fragmentation (DNS Flag Day 2020)."""
 MOST = 65_535
 _HEADER = struct.Struct(">HHHHHH")
 _KIND = struct.Struct(">HH")
@@ -103,7 +103,7 @@ def read(data: bytes) -> Question:
 
 
 def _labels(data: bytes, place: int) -> tuple[tuple[str, ...], int]:
-    """The name of the question, and where it ends. Nothing is before it that it could point to."""
+    """Return the question's name and its end offset. Nothing precedes it, so it cannot use compression."""
     first, labels = place, []
     while size := data[place]:
         if size > 63 or place - first > 254 - size:
@@ -137,7 +137,7 @@ def write(
     authority: Iterable[Record] = (),
     additional: Iterable[Record] = (),
 ) -> bytes:
-    """The message with as many records as go into `most` bytes. It says so when answers are left out."""
+    """Encode a response with as many records as fit in `most` bytes, marking it truncated if answers were dropped."""
     options = b""
     if question.edns >= 0:
         options = b"\0" + _RECORD.pack(OPT, PAYLOAD, code >> 4 << 24, 0)
@@ -163,13 +163,13 @@ def write(
 
 
 def refusal(data: bytes, code: int) -> bytes:
-    """An answer without contents, to a message that need not be whole but for its first four bytes."""
+    """Build an empty response. Only the first four bytes of the query are needed."""
     try:
         question: Question | None = read(data)
     except MessageError as error:
         question = error.question
     if question is not None:
-        # Resolvers ignore an answer that does not repeat their question, and take one without OPT for a server without EDNS.
+        # Resolvers ignore a response that omits their question, and assume no EDNS support if it lacks OPT.
         return write(question, code, most=LEAST)
     number, flags = _KIND.unpack_from(data)
     flags = IS_ANSWER | RECURSION_AVAILABLE | flags & (_OPERATION | RECURSION_DESIRED) | code
@@ -177,7 +177,7 @@ def refusal(data: bytes, code: int) -> bytes:
 
 
 def wire_name(*labels: str) -> bytes:
-    """A name as it is written."""
+    """Encode a name in wire format."""
     return b"".join(bytes([len(one)]) + one.encode("ascii") for one in labels) + b"\0"
 
 
@@ -193,6 +193,6 @@ def service_record(port: int, target: bytes) -> Record:
 
 
 def authority_record(owner: bytes, ttl_s: int) -> Record:
-    """SOA. ttl_s: how long it counts that something does not exist."""
+    """Build an SOA record. ttl_s: the negative caching TTL."""
     data = owner + wire_name("hostmaster")[:-1] + owner
     return Record(owner, SOA, data + struct.pack(">IIIII", 1, 3600, 600, 86_400, ttl_s))

@@ -19,11 +19,11 @@ from nomadpy.entropy import SystemEntropy
 
 MOST_AT_ONCE = 64
 MOST_FORWARDED = 1000
-"""Questions that wait for other servers; more get SERVFAIL."""
+"""The maximum number of pending forwarded queries. Additional queries get SERVFAIL."""
 MOST_STREAMS = 500
-"""TCP connections at a time; more are closed."""
+"""The maximum number of concurrent TCP connections. Additional connections are closed."""
 IDLE_S = 10.0
-"""How long a TCP connection may say nothing, or leave an answer."""
+"""How long a TCP connection may stay idle or leave a response unread."""
 _MAX_DATAGRAM = 65_535
 
 
@@ -45,7 +45,7 @@ class NameServer:
         self._streams = 0
 
     def follow(self, table: Table, settings: DnsSettings) -> None:
-        """Answer from another table."""
+        """Switch to a new table."""
         self._table = table
         # The first resident with an address wins, as in `caller_at`.
         self._callers = {at: one for one in reversed(table.residents) for at in one.addresses}
@@ -136,7 +136,7 @@ class NameServer:
             finally:
                 writer.close()
         except (OSError, EOFError):
-            # The client has gone, or said nothing for too long.
+            # The client disconnected or was idle for too long.
             client.close()
         finally:
             self._streams -= 1
@@ -163,7 +163,7 @@ class Datagrams:
         loop.add_reader(sock, self._read)
 
     def close(self) -> None:
-        """Read nothing more. The socket stays open."""
+        """Stop reading. The socket stays open."""
         self._loop.remove_reader(self._sock)
 
     def _read(self) -> None:
@@ -173,7 +173,7 @@ class Datagrams:
             except BlockingIOError:
                 return
             except OSError:
-                # A client that did not take an answer.
+                # A client that did not accept a response.
                 continue
             self._take(self._sock, data, client)
 
@@ -182,12 +182,12 @@ def _send(sock: socket.socket, data: bytes, client: Any) -> None:
     try:
         sock.sendto(data, client)
     except OSError:
-        # As on any way of a datagram; or the socket was closed meanwhile.
+        # Datagrams can be lost anyway, or the socket has since been closed.
         return
 
 
 async def _alone(work: Coroutine[Any, Any, None]) -> None:
-    """A bug that one question meets must not end the process and its connections."""
+    """Contain errors, so that a bug in one query does not kill the process and its connections."""
     try:
         await work
     except Exception as error:  # noqa: BLE001

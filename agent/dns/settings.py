@@ -8,11 +8,11 @@ from collections.abc import Collection, Mapping
 import msgspec
 
 ENABLED = "dns.enabled"
-"""The option of the `client` block that switches names off."""
+"""The client option that disables DNS."""
 ADDRESSES = "dns.addresses"
-"""The option with further addresses of the node, each with a port or without."""
+"""The client option that lists additional listen addresses, each with an optional port."""
 FORWARD = "dns.forward"
-"""The option that says who answers for all other names: `none`, or the addresses of servers instead of the host's."""
+"""The client option that lists upstream DNS servers to use instead of the host's, or `none`."""
 PORT = 53
 
 Address = tuple[str, int]
@@ -26,7 +26,7 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
 
 def dns_settings(options: Mapping[str, str], kept: Collection[int]) -> DnsSettings | None:
-    """The operator's part; None where names are switched off. kept: the agent's ports. Raises ValueError."""
+    """Parse the DNS options; None if DNS is disabled. kept: the agent's ports. Raises ValueError."""
     enabled = options.get(ENABLED, "").strip().lower() or "true"
     if enabled not in ("true", "false"):
         raise ValueError(f'"{ENABLED}" is {enabled!r}: write "true" or "false"')
@@ -46,7 +46,7 @@ def dns_settings(options: Mapping[str, str], kept: Collection[int]) -> DnsSettin
 
 
 def with_gateways(settings: DnsSettings, addresses: Collection[str]) -> DnsSettings:
-    """The same, listening as well at those of the node's addresses that tasks in networks of their own reach."""
+    """Add listeners on the node addresses that are reachable from allocation networks."""
     gateways = [(one, PORT) for one in addresses if not ipaddress.ip_address(one).is_loopback]
     listen = tuple(dict.fromkeys((*gateways, *settings.listen)))
     return msgspec.structs.replace(settings, listen=listen)

@@ -43,7 +43,7 @@ class TaskPaths(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def translated(path: str, paths: TaskPaths, seen: TaskPaths) -> str:
-    """A path within the folders `paths` as it is within `seen`; any other text as it is."""
+    """Translate a path under `paths` to its equivalent under `seen`. Other text is returned unchanged."""
     for old, new in (
         (paths.alloc, seen.alloc),
         (paths.local, seen.local),
@@ -215,31 +215,31 @@ class Driver(Protocol):
 
     @property
     def name(self) -> str:
-        """What a job's `driver` says."""
+        """The name that jobs use in `driver`."""
         ...
 
     async def fingerprint(self) -> DriverFingerprint:
-        """Look at the host; never raises for an absent runtime, says detected=False."""
+        """Detect the driver on this host. A missing runtime returns detected=False rather than raising."""
         ...
 
     def validate(self, config: dict[str, Any]) -> list[str]:
-        """Every fault of a task's config, as sentences; empty when it can be started."""
+        """Return a message for each error in a task's config; empty if it is valid."""
         ...
 
     async def start(self, task: TaskConfig) -> Started:
-        """Start it. Raises DriverError; then nothing is left behind."""
+        """Start the task. Raises DriverError, leaving nothing behind."""
         ...
 
     async def recover(self, handle: TaskHandle, task: TaskConfig) -> None:
-        """Take up a task started by an earlier agent process. Raises TaskNotFoundError when it cannot be found."""
+        """Reattach to a task started by an earlier agent process. Raises TaskNotFoundError if it is gone."""
         ...
 
     async def wait(self, task_id: str) -> ExitResult:
-        """Return when the task has ended (at once if it has); cancelling the wait does not touch the task."""
+        """Wait for the task to exit. Canceling the wait does not affect the task."""
         ...
 
     async def stop(self, task_id: str, *, signal: str, timeout_s: float) -> None:
-        """Send `signal` (e.g. SIGINT, "" for what suits the task), after timeout_s SIGKILL the whole task; returns when it has ended."""
+        """Send `signal` ("" for the task's default), SIGKILL the whole task after timeout_s, and wait for it to exit."""
         ...
 
     async def signal(self, task_id: str, signal: str) -> None:
@@ -247,11 +247,11 @@ class Driver(Protocol):
         ...
 
     async def destroy(self, task_id: str) -> None:
-        """Forget an ended task and remove what the runtime keeps of it (its logs stay)."""
+        """Remove an exited task and its runtime state. Its logs are kept."""
         ...
 
     async def stats(self, task_id: str) -> ResourceUsage:
-        """Use since start; Percent and MHz over the time since the last call."""
+        """Return resource usage since the start. Percent and MHz cover the time since the last call."""
         ...
 
     def exec(
@@ -261,7 +261,7 @@ class Driver(Protocol):
         ...
 
     async def close(self) -> None:
-        """Release what this agent process holds; tasks go on."""
+        """Release this agent process's resources. Tasks keep running."""
         ...
 
 
@@ -284,7 +284,7 @@ class MapsPorts(Protocol):
     """A driver whose tasks may listen on different ports than the job's network block specifies."""
 
     def ports_inside(self, config: dict[str, Any]) -> dict[str, int]:
-        """Label to port inside, where a task's config names one. A config with faults is no error here."""
+        """Map labels to the internal ports set in a task's config. Does not raise for an invalid config."""
         ...
 
 
@@ -334,9 +334,10 @@ class MakesReady(Protocol):
     """A driver that must download something before starting a task, which may take minutes."""
 
     async def make_ready(self, task: TaskConfig, preparing: Preparing) -> TaskConfig:
-        """Fetch it; returns the config for `start`. Raises DriverError. It is cancelled when the task is to end.
+        """Download what the task needs and return the config for `start`. Raises DriverError.
 
-        The time that it takes does not count against the allocation's healthy_deadline."""
+        Canceled if the task is stopped. This time does not count against the allocation's healthy_deadline.
+        """
         ...
 
 
@@ -345,7 +346,7 @@ class GivesNotice(Protocol):
     """A driver that reports when a running task reaches a limit or its health changes."""
 
     def notices(self, task_id: str) -> AsyncIterator[str]:
-        """A sentence for the task's users each time; goes on until it is cancelled or has nothing more to tell."""
+        """Yield messages for task events until canceled or there is nothing more to report."""
         ...
 
 
@@ -363,7 +364,7 @@ class HandsOnVariables(Protocol):
     """A driver whose tasks inherit the agent's environment variables."""
 
     def inherited(self, user: str) -> dict[str, str]:
-        """What a task of this user inherits; blocks a little. An unknown user is no error here."""
+        """Return the variables that a task of this user inherits. Blocks briefly. Does not raise for an unknown user."""
         ...
 
 
@@ -372,7 +373,8 @@ class EndsStrays(Protocol):
     """A driver whose tasks outlive the agent and can be found from their allocation ID alone."""
 
     async def end_strays(self, alloc_id: str, root: str) -> int:
-        """End what runs of an allocation that the agent has forgotten; root: its directory. Returns how many tasks ran.
+        """Stop the tasks of an unknown allocation whose directory is `root`, and return how many were running.
 
-        Raises DriverError when that cannot be told or done now."""
+        Raises DriverError if they cannot be listed or stopped right now.
+        """
         ...

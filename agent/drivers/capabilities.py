@@ -29,7 +29,7 @@ class Granted(msgspec.Struct, frozen=True, kw_only=True):
 def grant(
     allowed: Sequence[str], add: Sequence[str], drop: Sequence[str], *, last: int = len(_ALL) - 1
 ) -> Granted:
-    """The usual set where allowed, less `drop`, plus `add`. last: number of the newest one that the kernel knows.
+    """Return the allowed defaults, minus `drop`, plus `add`. last: the kernel's highest capability number.
 
     Raises ValueError for an unknown name, and for one that is not allowed.
     """

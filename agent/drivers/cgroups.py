@@ -68,10 +68,10 @@ def detect(mounts: str = "/proc/self/mounts", membership: str = "/proc/self/cgro
 
 
 def task_folders(found: Hierarchies, parent: str, name: str) -> list[str]:
-    """The folders of task `name` below `parent`; [] when this process may make none.
+    """Return the cgroup directories for task `name` under `parent`; [] if this process cannot create any.
 
-    Version 2 is preferred also beside version 1: it kills a group at once. There a group with members has no
-    children, so `parent` is at the root; version 1 stays below this process's own group, whose limits go on to hold.
+    v2 is preferred on hybrid hosts because it can kill a cgroup atomically. A v2 cgroup with processes cannot have
+    children, so `parent` is at the root. On v1, it stays under this process's cgroup, whose limits still apply.
     """
     candidates = []
     if found.unified:
@@ -79,7 +79,7 @@ def task_folders(found: Hierarchies, parent: str, name: str) -> list[str]:
     elif "freezer" in found.legacy:
         candidates.append(_below_own(found, "freezer", parent, name))
     if "memory" in found.legacy:
-        # It counts the kills for want of memory.
+        # This controller counts OOM kills.
         candidates.append(_below_own(found, "memory", parent, name))
     for controller in ("cpu", "cpuset"):
         if candidates and controller in found.legacy:
@@ -140,10 +140,10 @@ def container_folders(found: Hierarchies, path: str) -> list[str]:
 
 
 def supervisor_folders(found: Hierarchies, parent: str) -> list[str]:
-    """Where supervisors live, apart from the agent's service; what cannot be made is left out.
+    """Return the cgroups for supervisors, outside the agent's service. Skips any that cannot be created.
 
-    When a service ends, systemd kills what is in its group: on version 2 and hybrid hosts in the unified hierarchy, on hybrid and version 1
-    hosts in the named one. Tasks are born where their supervisor is.
+    When a service stops, systemd kills everything in its cgroup: in the unified hierarchy on v2 and hybrid hosts,
+    and in the named hierarchy on hybrid and v1 hosts. Tasks start in their supervisor's cgroups.
     """
     folders = [os.path.join(mount, parent.strip("/"), "supervisors") for mount in _tracked(found)]
     return [folder for folder in folders if _can_make(os.path.dirname(folder))]
@@ -155,7 +155,7 @@ def is_in_service(found: Hierarchies) -> bool:
 
 
 def leave_service(found: Hierarchies, parent: str, pids: Iterable[int]) -> None:
-    """Move what shares this process's groups to where supervisors live; earlier versions left it there. Blocking."""
+    """Move processes that earlier versions left in this process's cgroups to the supervisors' cgroups. Blocking."""
     for folder in supervisor_folders(found, parent):
         name = next(n for mount, n in _tracked(found).items() if folder.startswith(f"{mount}/"))
         own = found.own.get(name, "/")

@@ -20,7 +20,7 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 
 def faults(config: dict[str, Any], schema: type[msgspec.Struct]) -> list[str]:
-    """Every unknown, missing or ill-typed key of `config`, as sentences; [] when `decode` will succeed."""
+    """Return a message for each unknown, missing or mistyped key in `config`; [] if `decode` will succeed."""
     hints = _hints(schema)
     found = [f"unknown key {key!r}" for key in sorted(config) if key not in hints]
     for field in _fields(schema):
@@ -37,7 +37,7 @@ def faults(config: dict[str, Any], schema: type[msgspec.Struct]) -> list[str]:
 
 
 def decode(config: dict[str, Any], schema: type[T]) -> T:
-    """The typed config; None counts as absent. Raises ValueError with every fault."""
+    """Return the typed config, treating None as unset. Raises ValueError listing every error."""
     if found := faults(config, schema):
         raise ValueError("; ".join(found))
     hints = _hints(schema)

@@ -50,7 +50,7 @@ from nomadpy.models.agent_folders import STATE_DIR
 __all__ = ["SEEN", "ExecDriver", "ExecPolicy"]
 
 SEEN = TaskPaths(alloc="/alloc", task="/", local="/local", secrets="/secrets", logs="/alloc/logs")
-# Its name among those of its own state directory, where it is the only one.
+# The container's name only needs to be unique within its own state directory.
 _CONTAINER = "task"
 _MIB = 1024 * 1024
 _MODES = ("private", "host")
@@ -80,7 +80,7 @@ class ExecDriver(SupervisedDriver):
         private: PrivatePaths | None = None,
         **more: Any,
     ) -> None:
-        """more: see SupervisedDriver. Raises ValueError for a policy that says nothing sensible."""
+        """more: see SupervisedDriver. Raises ValueError for an invalid policy."""
         super().__init__(clock, policy, **more)
         for name in ("default_pid_mode", "default_ipc_mode"):
             if found := _mode_faults(name, getattr(policy, name)):
@@ -124,7 +124,7 @@ class ExecDriver(SupervisedDriver):
         return super().inherited(self.default_user) | own
 
     async def fingerprint(self) -> DriverFingerprint:
-        """Detected where a runtime has run a container; tried again until one has."""
+        """Report the driver as detected once a runtime has run a test container. Retries until then."""
         try:
             runtime = await self._found_runtime()
         except oci_runtime.NoRuntimeError as cause:
@@ -138,7 +138,7 @@ class ExecDriver(SupervisedDriver):
         )
 
     def validate(self, config: dict[str, Any]) -> list[str]:
-        """Every fault of a task's config."""
+        """Return every error in a task's config."""
         found = faults(config, ExecTaskConfig)
         if found:
             return found
@@ -192,7 +192,7 @@ class ExecDriver(SupervisedDriver):
     def exec(
         self, task_id: str, command: list[str], *, tty: bool, inputs: AsyncIterator[ExecInput]
     ) -> AsyncIterator[ExecOutput]:
-        """Run a program in the container, with the task's environment, user and rights."""
+        """Run a program in the container, with the task's environment, user and privileges."""
         task = self._find(task_id)
         if not command:
             raise DriverError("a command is required")
@@ -289,7 +289,7 @@ class ExecDriver(SupervisedDriver):
     def _request(
         self, task: TaskConfig, runtime: str, stage: MountStage
     ) -> tuple[dict[str, Any], list[str]]:
-        """All that the supervisor needs, and warnings; looks at users and files, so it blocks a little."""
+        """Build the supervisor request and any warnings. Blocks briefly to look up users and files."""
         config = decode(task.config, ExecTaskConfig)
         bundle = _bundle_of(task)
         task = msgspec.structs.replace(task, user=task.user or self.default_user)
@@ -390,7 +390,7 @@ def _limits(task: TaskConfig, pids: int) -> oci.Limits:
     memory, cpu = task.resources.memory, task.resources.cpu
     hard_mb = max(memory.memory_mb, memory.memory_max_mb)
     if memory.memory_max_mb < 0:
-        # Oversubscription without an end: only what is reserved is said.
+        # Unlimited oversubscription: set only the reservation.
         hard_mb = 0
     return oci.Limits(
         memory_mb=hard_mb,
@@ -402,7 +402,7 @@ def _limits(task: TaskConfig, pids: int) -> oci.Limits:
 
 
 def _binds(task: TaskConfig, stage: MountStage, private: ResolvedPaths) -> list[oci.Bind]:
-    """What belongs to the task: the shared directory, and what others than its config give it."""
+    """The task's own mounts: the shared directory, plus those from volumes and plugins."""
     given = [
         oci.Bind(
             source=mount.host_path,
@@ -430,9 +430,9 @@ def _binds(task: TaskConfig, stage: MountStage, private: ResolvedPaths) -> list[
 
 
 def _command(command: str, task: TaskConfig) -> str:
-    """The program as the container knows it: of the task's own files first, else by its PATH.
+    """Resolve the command inside the container, trying the task's files first and then its PATH.
 
-    One of the task's own is made executable, as it may come from a download.
+    A file of the task's is made executable, since it may have been downloaded.
     """
     path = posixpath.normpath(command) if "/" in command else command
     candidates = [path.lstrip("/")] if "/" in path else [f"local/{path}", path]

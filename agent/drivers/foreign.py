@@ -32,7 +32,7 @@ from nomadpy.models.stats import ResourceUsage
 log = logs.get(__name__)
 
 GROUP = "nomadpy.drivers"
-# What is called on a driver, and the type of its answer; None where nobody looks at it.
+# Driver methods and their return types; None if the result is ignored.
 _ANSWERS: dict[str, Any] = {
     "fingerprint": DriverFingerprint,
     "start": Started,
@@ -89,7 +89,7 @@ def _made(entry: metadata.EntryPoint, config: dict[str, Any]) -> Driver:
     guards |= {
         name: _guard_stream(getattr(offered, name)) for name in _STREAMS if hasattr(offered, name)
     }
-    # A subclass, and no object around it: what the class offers beside this is seen by isinstance.
+    # Subclass rather than wrap, so that isinstance still sees the driver's optional interfaces.
     made: Driver = type(offered.__name__, (offered,), guards)(entry.name, config)
     return made
 
@@ -139,7 +139,7 @@ def _checked(name: str, answer: Any) -> Any:
     if wanted is not None and not isinstance(answer, wanted):
         raise TypeError(f"returned {answer!r}, expected {wanted.__name__}")
     if isinstance(answer, Started):
-        # It is stored, and a task whose handle cannot be would be lost with the agent.
+        # The handle must be serializable, or the task would be lost when the agent restarts.
         msgspec.json.encode(answer.handle.state)
     return answer
 
@@ -159,23 +159,23 @@ class UnusableDriver(TaskDriver):
         self._reason = reason
 
     async def fingerprint(self) -> DriverFingerprint:
-        """Not there."""
+        """Report the driver as undetected."""
         return DriverFingerprint(detected=False, healthy=False, description=self._reason)
 
     async def start(self, task: TaskConfig) -> Started:  # noqa: ARG002
-        """Refuses."""
+        """Always raises."""
         raise self._refusal()
 
     async def recover(self, handle: TaskHandle, task: TaskConfig) -> None:  # noqa: ARG002
-        """Nobody can tell what became of it."""
+        """Always raises, because the task's state cannot be determined."""
         raise self._refusal()
 
     async def wait(self, task_id: str) -> ExitResult:  # noqa: ARG002
-        """Refuses."""
+        """Always raises."""
         raise self._refusal()
 
     async def stop(self, task_id: str, *, signal: str, timeout_s: float) -> None:  # noqa: ARG002
-        """Refuses."""
+        """Always raises."""
         raise self._refusal()
 
     def _refusal(self) -> DriverError:

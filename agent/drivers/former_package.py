@@ -27,7 +27,7 @@ class _Alias(Loader):
         return self._module
 
     def exec_module(self, module: ModuleType) -> None:
-        """It ran when it was imported by its own name. Give it back what the import system has replaced."""
+        """The module already ran under its real name. Restore the attributes that the import system replaced."""
         module.__spec__ = self._spec
 
 
@@ -52,6 +52,6 @@ class _FormerName(MetaPathFinder):
 
 
 def accept_former_name() -> None:
-    """Do so from now on, in this process. A second call changes nothing."""
+    """Install the alias in this process. Idempotent."""
     if not any(isinstance(one, _FormerName) for one in sys.meta_path):
         sys.meta_path.insert(0, _FormerName())

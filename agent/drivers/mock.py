@@ -68,7 +68,7 @@ class _Task:
         self.timer: asyncio.TimerHandle | None = None
 
     def end(self, result: ExitResult) -> None:
-        """Once; a second end changes nothing."""
+        """Mark the task as exited. Idempotent."""
         if not self.ended.is_set():
             self.result = result
             self.ended.set()
@@ -94,11 +94,11 @@ class MockDriver:
         return "mock_driver"
 
     async def fingerprint(self) -> DriverFingerprint:
-        """Always there."""
+        """Always detected."""
         return DriverFingerprint(detected=True, healthy=True, description="Healthy")
 
     def validate(self, config: dict[str, Any]) -> list[str]:
-        """Every fault of a task's config."""
+        """Return every error in a task's config."""
         found = faults(config, MockTaskConfig)
         if not found:
             parsed = decode(config, MockTaskConfig)
@@ -125,7 +125,7 @@ class MockDriver:
         return Started(handle=TaskHandle(driver=self.name, task_id=task.id, state=state))
 
     async def recover(self, handle: TaskHandle, task: TaskConfig) -> None:
-        """Go on as if nothing had happened. Raises TaskNotFoundError without a handle's state."""
+        """Resume the simulated task. Raises TaskNotFoundError if the handle has no state."""
         config = decode(task.config, MockTaskConfig)
         if config.recover_error:
             raise DriverError(config.recover_error)
@@ -137,7 +137,7 @@ class MockDriver:
         self._begin(handle.task_id, config, already_s=max(0.0, already_s))
 
     async def wait(self, task_id: str) -> ExitResult:
-        """The imagined end."""
+        """Wait for the simulated exit."""
         task = self._find(task_id)
         await task.ended.wait()
         return task.result
@@ -157,7 +157,7 @@ class MockDriver:
                 task.end(_result(task.config) if task.config.exit_code else ExitResult())
 
     async def signal(self, task_id: str, signal: str) -> None:
-        """Remembered, nothing else; signal_error makes it fail."""
+        """Record the signal, or fail if signal_error is set."""
         task = self._find(task_id)
         if task.config.signal_error:
             raise DriverError(task.config.signal_error)
@@ -170,7 +170,7 @@ class MockDriver:
             task.end(ExitResult(exit_code=137, signal=9))
 
     async def stats(self, task_id: str) -> ResourceUsage:
-        """Nothing is used."""
+        """Report zero usage."""
         self._find(task_id)
         return ResourceUsage(
             memory_stats=MemoryStats(measured=["RSS"]), cpu_stats=CpuStats(measured=["Percent"])
@@ -184,7 +184,7 @@ class MockDriver:
         tty: bool,  # noqa: ARG002
         inputs: AsyncIterator[ExecInput],  # noqa: ARG002
     ) -> AsyncIterator[ExecOutput]:
-        """Say what `exec_command` says: stdout_string, stderr_string, exit_code."""
+        """Return the output configured in `exec_command`: stdout_string, stderr_string and exit_code."""
         answer = self._find(task_id).config.exec_command
         for channel in ("stdout", "stderr"):
             if text := str(answer.get(f"{channel}_string", "")):
@@ -192,7 +192,7 @@ class MockDriver:
         yield ExecOutput(channel="exit", exit_code=int(answer.get("exit_code", 0)))
 
     async def close(self) -> None:
-        """Imagined tasks go on in imagination: only the timers of this process end."""
+        """Cancel this process's timers. Simulated tasks can still be recovered."""
         for task in self._tasks.values():
             if task.timer is not None:
                 task.timer.cancel()
@@ -228,7 +228,7 @@ def _result(config: MockTaskConfig) -> ExitResult:
 
 
 def _write_output(task: TaskConfig, config: MockTaskConfig) -> None:
-    """The whole output at once: in imagination it takes no time to print."""
+    """Write all the output immediately."""
     texts = {
         "stdout": config.stdout_string * (1 + config.stdout_repeat),
         "stderr": config.stderr_string,

@@ -112,7 +112,7 @@ def chroot_binds(chroot: Mapping[str, str]) -> list[Bind]:
 def bundle_config(container: Container) -> dict[str, Any]:
     """The config.json of the container's bundle. Looks at device nodes. Raises OSError for a missing one."""
     kept = _caps(container.capabilities.kept)
-    # Only ambient ones survive the start of a program that is not root's.
+    # Only ambient capabilities survive an exec by a non-root user.
     ambient = [] if container.uid == 0 else _caps(container.capabilities.added)
     namespaces: list[dict[str, str]] = [{"type": "mount"}, {"type": "uts"}, {"type": "cgroup"}]
     if container.private_pids:
@@ -248,7 +248,7 @@ def _resources(limits: Limits) -> dict[str, Any]:
     if limits.memory_mb:
         memory["limit"] = limits.memory_mb * _MIB
         if _swap_is_counted():
-            # Memory that was promised must be memory.
+            # Disable swap, so reserved memory is real memory.
             memory["swap"] = memory["limit"]
     if limits.reserved_mb:
         memory["reservation"] = limits.reserved_mb * _MIB
@@ -264,7 +264,7 @@ def _resources(limits: Limits) -> dict[str, Any]:
 
 
 def _swap_is_counted() -> bool:
-    """Whether there is swap that a limit can hold for. Without, runtimes fail on files that are not there."""
+    """Whether swap can be limited. If not, runtimes fail on the missing cgroup files."""
     try:
         with open("/proc/swaps", encoding="utf-8") as file:
             used = len(file.readlines()) > 1

@@ -24,10 +24,10 @@ class NoRuntimeError(Exception):
 
 
 async def find_runtime(cgroup_parent: str, *, no_pivot: bool = False) -> str:
-    """The path of the first runtime that runs a trivial container with limits. Raises NoRuntimeError.
+    """Return the path of the first runtime that can run a trivial container with limits. Raises NoRuntimeError.
 
-    A version says too little: crun refuses hosts with both versions of control groups, and any may lack rights.
-    A probe that times out is retried. If every attempt does, this raises a recoverable DriverError instead.
+    A version check is not enough: crun rejects hybrid cgroup hosts, and any runtime may lack permissions. A probe
+    that times out is retried. If every attempt does, this raises a recoverable DriverError instead.
     """
     if os.geteuid() != 0:
         raise NoRuntimeError("the agent is not root")

@@ -29,7 +29,7 @@ class TaskDriver(abc.ABC):
     """A task driver. Subclasses implement `start`, `recover`, `wait` and `stop`; the other methods have defaults."""
 
     def __init__(self, name: str, config: dict[str, Any]) -> None:
-        """name: of the entry point. config: what stands in `plugin "NAME" { config { } }`; raise ValueError for a fault."""
+        """name: the entry point's name. config: the contents of `plugin "NAME" { config { } }`; raise ValueError if invalid."""
         self.name = name
         self.config = config
 
@@ -42,25 +42,25 @@ class TaskDriver(abc.ABC):
 
     @abc.abstractmethod
     async def recover(self, handle: TaskHandle, task: TaskConfig) -> None:
-        """Take up a task that an earlier agent process started. Raise TaskNotFoundError when it is gone.
+        """Reattach to a task that an earlier agent process started. Raise TaskNotFoundError if it is gone.
 
         `handle.state` is empty when that process died during the start.
         """
 
     @abc.abstractmethod
     async def wait(self, task_id: str) -> ExitResult:
-        """Return when the task has ended, at once if it has. Being cancelled must not touch the task."""
+        """Wait for the task to exit. Cancellation must not affect the task."""
 
     @abc.abstractmethod
     async def stop(self, task_id: str, *, signal: str, timeout_s: float) -> None:
-        """Ask the task to end with `signal` ("" for what suits it), end it by force after timeout_s, return when it has ended."""
+        """Send `signal` ("" for the task's default), force-kill the task after timeout_s, and wait for it to exit."""
 
     async def fingerprint(self) -> DriverFingerprint:
-        """Whether tasks can run on this host now; asked for every minute."""
+        """Report whether tasks can run on this host. Called every minute."""
         return DriverFingerprint(detected=True, healthy=True, description="Healthy")
 
     def validate(self, config: dict[str, Any]) -> list[str]:  # noqa: ARG002
-        """Every fault of a task's config, as sentences."""
+        """Return a message for each error in a task's config."""
         return []
 
     async def signal(self, task_id: str, signal: str) -> None:  # noqa: ARG002
@@ -68,10 +68,10 @@ class TaskDriver(abc.ABC):
         raise DriverError(f"driver {self.name!r} does not support signals")
 
     async def destroy(self, task_id: str) -> None:  # noqa: B027
-        """Forget an ended task, and remove what is kept of it; its logs stay."""
+        """Remove an exited task and its state. Keep its logs."""
 
     async def stats(self, task_id: str) -> ResourceUsage:  # noqa: ARG002
-        """What the task uses."""
+        """Return the task's resource usage."""
         return ResourceUsage()
 
     def exec(
@@ -86,4 +86,4 @@ class TaskDriver(abc.ABC):
         raise DriverError(f"driver {self.name!r} does not support running commands in tasks")
 
     async def close(self) -> None:  # noqa: B027
-        """The agent ends: release what it holds. Tasks go on."""
+        """Release resources when the agent exits. Tasks keep running."""

@@ -59,7 +59,7 @@ class RawExecDriver(SupervisedDriver):
         return DriverFingerprint(detected=True, healthy=True, description="Healthy")
 
     def validate(self, config: dict[str, Any]) -> list[str]:
-        """Every fault of a task's config."""
+        """Return every error in a task's config."""
         found = faults(config, RawExecTaskConfig)
         if not found:
             parsed = decode(config, RawExecTaskConfig)
@@ -88,7 +88,7 @@ class RawExecDriver(SupervisedDriver):
     def exec(
         self, task_id: str, command: list[str], *, tty: bool, inputs: AsyncIterator[ExecInput]
     ) -> AsyncIterator[ExecOutput]:
-        """Run a program beside the task, with its environment, user and group."""
+        """Run a program alongside the task, with its environment, user and group."""
         task = self._find(task_id)
         if not command:
             raise DriverError("a command is required")
@@ -100,7 +100,7 @@ class RawExecDriver(SupervisedDriver):
     # -- inside --------------------------------------------------------------------------------
 
     def _request(self, task: TaskConfig) -> dict[str, Any]:
-        """All that the supervisor needs; looks at users and files, so it blocks a little."""
+        """Build the supervisor request. Blocks briefly to look up users and files."""
         config = decode(task.config, RawExecTaskConfig)
         env = self._env(task, config.denied_envvars)
         user = host_user(task.user)

@@ -50,14 +50,14 @@ class Drivers(Mapping[str, Driver]):
         return len(self._drivers)
 
     async def fingerprint_all(self) -> dict[str, DriverFingerprint]:
-        """Ask every driver at once; one that fails or hangs is undetected, with the reason."""
+        """Fingerprint all drivers concurrently. One that fails or hangs is reported as undetected, with the reason."""
         names = list(self._drivers)
         timeout_s, self._timeout_s = self._timeout_s, LATER_FINGERPRINT_TIMEOUT_S
         found = await asyncio.gather(*(_fingerprint(self._drivers[n], timeout_s) for n in names))
         return dict(zip(names, found, strict=True))
 
     async def close(self) -> None:
-        """Close every driver; tasks go on."""
+        """Close every driver. Tasks keep running."""
         for driver in self._drivers.values():
             await driver.close()
 
@@ -161,7 +161,7 @@ async def _fingerprint(driver: Driver, timeout_s: float) -> DriverFingerprint:
         log.warning("driver health check timed out", driver=driver.name, timeout_s=timeout_s)
         return DriverFingerprint(detected=False, healthy=False, description=PROBE_TIMED_OUT)
     except Exception as error:  # noqa: BLE001
-        # A driver's task ends here; the agent starts without it.
+        # Contain the driver's error; the agent starts without it.
         reason = str(error) or type(error).__name__
         log.warning("failed to fingerprint driver", driver=driver.name, error=reason)
         return DriverFingerprint(detected=False, healthy=False, description=reason)

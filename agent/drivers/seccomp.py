@@ -14,7 +14,7 @@ from typing import Any
 _EPERM = 1
 _ENOSYS = 38
 
-# Refused unless the task has the capability.
+# Blocked unless the task has the capability.
 _BY_CAPABILITY = {
     "dac_read_search": "open_by_handle_at",
     "sys_admin": (
@@ -30,7 +30,7 @@ _BY_CAPABILITY = {
     "sys_tty_config": "vhangup",
     "syslog": "syslog",
 }
-# Refused always: keys are shared by all containers of a user; the others have a long record of holes or no users left.
+# Always blocked: keyrings are shared by all of a user's containers, and the rest are obsolete or often exploited.
 _NEVER = (
     "_sysctl add_key get_kernel_syms io_uring_enter io_uring_register io_uring_setup keyctl nfsservctl query_module"
     " request_key sysfs userfaultfd uselib ustat vm86 vm86old"
@@ -59,7 +59,7 @@ def profile(capabilities: Collection[str], machine: str = "") -> dict[str, Any]:
             refused += calls.split()
     rules = [_refuse(sorted(refused), _EPERM)]
     if "sys_admin" not in capabilities:
-        # Where clone3 keeps its flags no filter can look; C libraries then use clone.
+        # A filter cannot inspect clone3's flags. C libraries fall back to clone.
         rules.append(_refuse(["clone3"], _ENOSYS))
         rules += [
             {

@@ -38,7 +38,7 @@ async def merge(produce: Callable[[Put], Awaitable[None]]) -> AsyncIterator[Exec
                 if item.channel == "exit":
                     break
         except GeneratorExit:
-            # Leaving the group with it would wrap it into an exception group.
+            # Raising inside the task group would wrap it in an exception group.
             failure = None
         task.cancel()
     if failure is not None:
@@ -46,7 +46,7 @@ async def merge(produce: Callable[[Put], Awaitable[None]]) -> AsyncIterator[Exec
 
 
 def _innermost(error: Exception) -> Exception:
-    """What went wrong first, out of the groups that task groups make."""
+    """Return the first underlying error in nested exception groups."""
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]
     return error
@@ -59,7 +59,7 @@ async def pump_inputs(
     close: Callable[[], Awaitable[None]],
     resize: Callable[[int, int], Awaitable[None]],
 ) -> None:
-    """Hand the user's events on until they end. resize takes (height, width)."""
+    """Forward the user's input events until they end. resize takes (height, width)."""
     async for event in inputs:
         if 0 < event.height <= _MOST_CELLS and 0 < event.width <= _MOST_CELLS:
             await resize(event.height, event.width)

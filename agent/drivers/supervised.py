@@ -41,7 +41,7 @@ from nomadpy.models.stats import ResourceUsage, TaskResourceUsage
 log = logs.get(__name__)
 
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-# A task inherits the agent's environment, less what can open doors.
+# A task inherits the agent's environment, except for credentials.
 WITHHELD_ENVVARS = (
     "NOMAD_*",
     "NOMADPY_*",
@@ -53,7 +53,7 @@ WITHHELD_ENVVARS = (
     "*SECRET*",
     "*PASSWORD*",
     "*_KEY",
-    # By these systemd talks with the agent's own process.
+    # systemd uses these to communicate with the agent's own process.
     "NOTIFY_SOCKET",
     "LISTEN_FDS",
     "LISTEN_FDNAMES",
@@ -61,7 +61,7 @@ WITHHELD_ENVVARS = (
     "WATCHDOG_PID",
     "WATCHDOG_USEC",
 )
-# What belongs to the user of the agent, and not to another one that a task runs as.
+# These belong to the agent's user, and do not apply to a task that runs as another.
 PERSONAL_ENVVARS = (
     "DBUS_SESSION_BUS_ADDRESS",
     "MAIL",
@@ -126,9 +126,9 @@ class SupervisedDriver:
         self._tasks: dict[str, SupervisedTask] = {}
 
     async def recover(self, handle: TaskHandle, task: TaskConfig) -> None:
-        """Find the supervisor or what it wrote. A task whose supervisor died is found, and `wait` tells its loss."""
+        """Reattach through the supervisor or its records. If the supervisor died, `wait` reports the task as lost."""
         client = self._client(task)
-        # A start whose outcome no agent saw has no state; the attempt names the record then.
+        # An interrupted start has no state, so the attempt number identifies the record.
         key = str(handle.state.get("key") or key_of(task))
         record = client.record(key)
         if record is None:
@@ -143,7 +143,7 @@ class SupervisedDriver:
             await self._track(found, record["pid"], record["start_ticks"], record["cgroups"])
 
     async def wait(self, task_id: str) -> ExitResult:
-        """The end of the task, even when nobody watched it."""
+        """Wait for the task's result, even if it exited while the agent was down."""
         task = self._find(task_id)
         try:
             answer = await task.client.request("wait", key=task.key)
@@ -156,7 +156,7 @@ class SupervisedDriver:
         return result
 
     async def stop(self, task_id: str, *, signal: str, timeout_s: float) -> None:
-        """Signal the main process, which knows what to do with the others; then SIGKILL all of the task."""
+        """Signal the main process, which is responsible for its children, then SIGKILL the whole task."""
         task = self._find(task_id)
         number = signal_number(signal or "SIGINT")
         await self._tell(task, "signal", signal=number)
@@ -176,7 +176,7 @@ class SupervisedDriver:
             raise DriverError(f"task {task_id} has exited")
 
     async def destroy(self, task_id: str) -> None:
-        """Remove the record; the supervisor leaves by itself when it has nothing to do."""
+        """Remove the record. The supervisor exits on its own when it is idle."""
         task = self._tasks.pop(task_id, None)
         if task is not None:
             await self._clear(task.client, task.key)
@@ -184,13 +184,13 @@ class SupervisedDriver:
             await asyncio.to_thread(notes_of(task.config).remove)
 
     async def stats(self, task_id: str) -> ResourceUsage:
-        """Use of all live processes together."""
+        """Return the combined usage of all live processes."""
         usage = (await self.usage(task_id)).resource_usage
         assert usage is not None
         return usage
 
     async def usage(self, task_id: str) -> TaskResourceUsage:
-        """As `stats`, with every process apart."""
+        """Like `stats`, with a per-process breakdown."""
         task = self._find(task_id)
         try:
             answer = await task.client.request("pids", key=task.key)
@@ -199,7 +199,7 @@ class SupervisedDriver:
         return await asyncio.to_thread(_sample, task, answer.get("pids", []))
 
     async def close(self) -> None:
-        """Supervisors go on; every request has its own connection."""
+        """Supervisors keep running, and there is no shared connection to close."""
         self._tasks.clear()
         self._fork_server.close()
 
@@ -262,7 +262,7 @@ class SupervisedDriver:
             try:
                 return await client.request("start", **request)
             except SupervisorGoneError:
-                # An idle one may leave between the two lines; whatever it began is cleared before the next try.
+                # An idle supervisor may exit between these two lines; any partial start is cleared before the retry.
                 log.info(
                     "supervisor exited while starting a task", key=request["key"], attempt=attempt
                 )
@@ -270,7 +270,7 @@ class SupervisedDriver:
         raise DriverError("the supervisor keeps exiting", recoverable=True)
 
     async def _clear(self, client: SupervisorClient, key: str) -> None:
-        """No task `key` remains, neither in a supervisor nor on disk nor as a process."""
+        """Remove every trace of task `key`: in the supervisor, on disk, and its processes."""
         try:
             answer = await client.request("kill", key=key)
             if not answer.get("missing"):
@@ -286,7 +286,7 @@ class SupervisedDriver:
             await asyncio.to_thread(client.forget, key)
 
     async def _leave_service(self, client: SupervisorClient, key: str) -> None:
-        """A supervisor of an earlier version and its task may be where the end of the agent's service ends them."""
+        """Move an earlier version's supervisor and task out of the agent's service, where systemd would kill them."""
         try:
             pids = [(await client.request("ping"))["pid"]]
             pids += (await client.request("pids", key=key)).get("pids", [])
@@ -301,7 +301,7 @@ class SupervisedDriver:
         )
 
     async def _lost(self, task: SupervisedTask) -> ExitResult:
-        """The supervisor died before its task: end what runs on unwatched, and say so."""
+        """The supervisor died before its task: kill the orphaned processes and report the task as lost."""
         record = task.client.record(task.key)
         if record is None:
             return ExitResult(
@@ -349,13 +349,13 @@ class SupervisedDriver:
         return ProcessSampler(self._clock, core_mhz=self._core_mhz)
 
     def inherited(self, user: str) -> dict[str, str]:
-        """See HandsOnVariables: the agent's, less what can open doors or belongs to another user."""
+        """See HandsOnVariables: the agent's environment, minus credentials and values specific to another user."""
         withheld = (*WITHHELD_ENVVARS, *self._host_policy.denied_envvars)
         env = {"PATH": DEFAULT_PATH, **self._host_env}
         try:
             entry = _entry(user) if user else None
         except KeyError:
-            # The start will say so.
+            # Starting the task will report the error.
             entry = None
         if entry is not None:
             if entry.pw_uid != os.getuid():

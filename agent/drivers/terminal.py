@@ -43,7 +43,7 @@ async def _on_terminal(
     os.set_blocking(ours, False)
 
     async def close() -> None:
-        # A terminal has no end of input but the character for it.
+        # On a terminal, the only way to signal end of input is the EOF character.
         await _write(ours, b"\x04")
 
     async def resize(height: int, width: int) -> None:
@@ -59,7 +59,7 @@ async def _on_terminal(
             try:
                 code = await program([theirs])
             finally:
-                # Without a writer left the terminal tells its end, after the last byte.
+                # Once no writer is left, the terminal reports EOF after the last byte.
                 os.close(theirs)
                 typing.cancel()
             await reading.drain()
@@ -149,7 +149,7 @@ async def _read(fd: int) -> bytes:
         except OSError as error:
             if error.errno != errno.EIO:
                 raise
-            # How a terminal says that nobody has its other side open.
+            # How a terminal reports that its other side is closed.
             return b""
 
 

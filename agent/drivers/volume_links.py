@@ -17,7 +17,7 @@ from nomadpy.agent.folders import open_below
 
 
 def link_volumes(task: TaskConfig) -> None:
-    """Make the links, or see that they are there. Blocks on the disk. Raises DriverError that names the volume."""
+    """Create or verify the symlinks. Blocks on disk I/O. Raises a DriverError that names the volume."""
     for volume in task.volumes:
         if volume.read_only:
             raise DriverError(
@@ -50,7 +50,7 @@ def _link(root: str, parts: list[str], path: str) -> None:
     try:
         with contextlib.suppress(FileNotFoundError):
             if stat.S_ISLNK(os.lstat(name, dir_fd=folder).st_mode):
-                # Of an earlier start; the volume may lie elsewhere by now.
+                # Left by an earlier start; the volume may have moved since.
                 os.unlink(name, dir_fd=folder)
         os.symlink(path, name, dir_fd=folder)
     finally:

@@ -19,7 +19,7 @@ from nomadpy.agent.fingerprint.parts import (
 )
 from nomadpy.models.node import NodeCore, NodeCpuResources, NodeProcessors, NodeTopology
 
-# Where the host tells no speed at all (some virtual machines), a number that lets jobs be placed.
+# A fallback for hosts that report no frequency (some virtual machines), so that jobs can be placed.
 GUESS_MHZ = 1000
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i686": "386"}
 _SYSTEM = "/sys/devices/system"
@@ -125,7 +125,7 @@ def _named_mhz() -> int:
 
 @functools.cache
 def _first_clock_mhz() -> int:
-    """The clock of the fastest core when this process first looked: all there is on some virtual machines."""
+    """The fastest core's frequency when first sampled, which is all that some virtual machines report."""
     lines = (line.partition(":") for line in file_text("/proc/cpuinfo").splitlines())
     clocks = [int(float(value)) for name, _, value in lines if name.strip() == "cpu MHz"]
     return max(clocks, default=0) or GUESS_MHZ

@@ -11,7 +11,7 @@ from nomadpy import __version__
 from nomadpy.agent.drivers import cgroups
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part, file_text
 
-# What a job's kill_signal may be and the runtimes know.
+# The signals that runtimes support as a job's kill_signal.
 SIGNALS = (
     "SIGABRT SIGALRM SIGBUS SIGCONT SIGFPE SIGHUP SIGILL SIGINT SIGIO SIGIOT SIGKILL SIGNULL SIGPIPE SIGPROF SIGQUIT "
     "SIGSEGV SIGSTOP SIGSYS SIGTERM SIGTRAP SIGTSTP SIGTTIN SIGTTOU SIGUSR1 SIGUSR2 SIGWINCH SIGXCPU SIGXFSZ"

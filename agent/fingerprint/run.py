@@ -68,11 +68,11 @@ class HostFingerprint:
         self._fingerprinters = FINGERPRINTERS if fingerprinters is None else dict(fingerprinters)
 
     async def __call__(self) -> Node:
-        """The node as far as the host tells it."""
+        """Return the node as fingerprinted from the host."""
         return (await self.look()).node()
 
     async def look(self) -> FingerprintResult:
-        """Run everything at once: files in a thread, drivers on the loop."""
+        """Run all fingerprinters concurrently: file reads in a thread, drivers on the event loop."""
         parts, found = await asyncio.gather(
             asyncio.to_thread(self._parts), self._drivers.fingerprint_all()
         )
@@ -85,7 +85,7 @@ class HostFingerprint:
         try:
             return look(self._config)
         except Exception as error:  # noqa: BLE001
-            # Its work ends here, the others' goes on.
+            # Skip this fingerprinter and continue with the others.
             log.warning("fingerprint failed", fingerprint=name, error=f"{error!r}")
             return None
 
@@ -96,7 +96,7 @@ def merge(
     found: Mapping[str, DriverFingerprint],
     now_ns: int,
 ) -> FingerprintResult:
-    """Put the parts together; later ones win where they meet. Pure."""
+    """Merge the results; later ones take precedence. Pure."""
     attributes: dict[str, str] = {}
     cpu_resources, processors = NodeCpuResources(), NodeProcessors()
     memory_mb = disk_mb = 0

@@ -3,9 +3,9 @@
 | Step | When it is called | What it is for |
 |---|---|---|
 | `prepare` | before each start of the task; once in each agent process for an allocation | files, mounts, networks; returns what the task gets |
-| `restore` | instead of `prepare`, when a new agent process takes over a started task | returns the variables that the task got |
+| `restore` | instead of `prepare`, when a new agent process reattaches to a running task | returns the variables that the task got |
 | `run` | while the task or the allocation runs; cancelled at its end | renewing, watching, checking |
-| `before_stop` | before a kill or restart, and before `shutdown_delay`; not when the task ends by itself | taking the task out of service |
+| `before_stop` | before a kill or restart, and before `shutdown_delay`; not when the task exits on its own | taking the task out of service |
 | `stop` | after the end, and after a `prepare` that failed | undoing what `prepare` did; may be called twice |
 
 `prepare` runs in the order given in order.py; `before_stop` and `stop` run in reverse. Hooks are stateless, because
@@ -81,7 +81,7 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def combined(parts: Iterable[Prepared]) -> Prepared:
-    """All of it as one; of variables and networks the last one counts."""
+    """Merge the results. For variables and networks, the last one wins."""
     known = list(parts)
     return Prepared(
         env={name: value for part in known for name, value in part.env.items()},
@@ -165,12 +165,11 @@ class HookedTask(Protocol):
     def say(
         self, message: str, *, kind: str = "", details: Mapping[str, str] | None = None
     ) -> None:
-        """Add an event for the task's users. kind: its type, where clients know one for what is said. details: for programs."""
+        """Emit a task event. kind: the event type, if API clients know one. details: machine-readable fields."""
         ...
 
     def restart(self, reason: str, *, failed: bool = False) -> None:
-        """Have the running task restarted. reason: for the task's event. failed: as if it had failed, so that its restart
-        policy decides; else outside of that."""
+        """Restart the running task. reason: for the event. failed: count it as a failure under the restart policy."""
         ...
 
     def exec(
@@ -199,7 +198,7 @@ class HookedAlloc(Protocol):
 
     @property
     def still_running(self) -> list[str]:
-        """Ids of the allocations that it follows and that go on running on this node."""
+        """IDs of its predecessors that are still running on this node."""
         ...
 
     def say(self, message: str) -> None:
@@ -207,15 +206,15 @@ class HookedAlloc(Protocol):
         ...
 
     def complete(self, reason: str) -> None:
-        """End all its tasks as if they had done their work; no `poststop` task runs. reason: what users see of it."""
+        """Stop all tasks as if they had completed, without running `poststop` tasks. reason: shown to users."""
         ...
 
     def fail(self, reason: str) -> None:
-        """End all its tasks as failed, outside their restart policies; servers replace it then. reason: for their events."""
+        """Fail all tasks, bypassing their restart policies, so that the servers replace the allocation. reason: for events."""
         ...
 
     def look_again(self) -> None:
-        """What the allocation's health depends on has changed."""
+        """Trigger a reevaluation of the allocation's health."""
         ...
 
 
@@ -232,7 +231,7 @@ class Hook(Generic[Subject]):
     limit_s: float = 10.0
 
     async def prepare(self, subject: Subject, state: HookState) -> Prepared:  # noqa: ARG002
-        """Make ready what the task needs. Raises SetupError; `stop` follows then."""
+        """Prepare what the task needs. Raises SetupError, after which `stop` is called."""
         return Prepared()
 
     async def restore(self, subject: Subject, state: HookState) -> Prepared:  # noqa: ARG002
@@ -240,13 +239,13 @@ class Hook(Generic[Subject]):
         return Prepared()
 
     async def run(self, subject: Subject, state: HookState) -> None:
-        """Work beside it; may return early."""
+        """Do background work while the task or allocation runs. May return early."""
 
     async def before_stop(self, subject: Subject, state: HookState) -> None:
         """Get ready for the kill, which follows in any case. May come before `prepare` of this agent process has ended."""
 
     async def stop(self, subject: Subject, state: HookState) -> None:
-        """Undo what `prepare` did, all of it or a part. When it raises, its state is kept and it is called again later."""
+        """Undo whatever part of `prepare` was done. If this raises, the state is kept and it is retried later."""
 
 
 class TaskHook(Hook[HookedTask]):

@@ -22,7 +22,7 @@ class DiskHook(AllocHook):
         self._migration = migration
 
     async def prepare(self, subject: HookedAlloc, state: HookState) -> Prepared:  # noqa: ARG002
-        """See Hook. An agent that dies meanwhile begins anew; what came over already is not lost by that."""
+        """See Hook. If the agent dies partway, it starts over without losing data that was already transferred."""
         alloc = subject.alloc
         group = group_of(alloc)
         disk, previous_id = group.ephemeral_disk, alloc.previous_allocation

@@ -5,7 +5,7 @@ Usage covers the whole allocation directory: `alloc`, including logs, and each t
 
 | Value | An allocation over its size fails |
 |---|---|
-| `true`, or not set | at once, unless its group has the default size, which few jobs were written for |
+| `true`, or not set | immediately, unless its group has the default size, which few jobs were written for |
 | `pressure` | when the node's disk is nearly full and no other allocation exceeds its size by more |
 | `false` | never |
 """
@@ -26,9 +26,9 @@ from nomadpy.models.stats import HostStats
 LOOK_EVERY_S = 5.0
 COUNT_EVERY_S = 60.0
 EVICT_EVERY_S = 120.0
-"""Between two evictions, so that garbage collection can free the first one's files."""
+"""The minimum time between evictions, so that garbage collection can free the previous allocation's files."""
 FULL_PERCENT = 99.0
-"""From when the disk is under pressure on a node whose `pressure.disk` is off."""
+"""The usage that counts as disk pressure when `pressure.disk` is disabled."""
 _COUNTING_SHARE = 0.05
 _MIB = 1024 * 1024
 
@@ -46,10 +46,11 @@ class DiskUse:
         self._took_s = 0.0
 
     async def over(self, limit: int) -> int:
-        """The bytes that its files take if that is more than `limit`, else 0.
+        """Return the allocation's disk usage in bytes if it exceeds `limit`, or else 0.
 
-        They are counted when the disk has filled by what was left to the allocation, and each minute, as others may have made
-        room meanwhile. At most a twentieth of the time goes into counting."""
+        Files are counted when the disk has grown by the allocation's remaining quota, and every minute, since other
+        allocations may have freed space. Counting takes at most 5% of the time.
+        """
         now_s, filled = self._clock.monotonic(), await self._directories.disk_used_bytes()
         age_s = now_s - self._counted_s
         due = age_s > COUNT_EVERY_S or self._used + max(0, filled - self._filled) > limit
@@ -74,7 +75,7 @@ class DiskLimitHook(AllocHook):
         evict_percent: float = 0.0,
         host_stats: Callable[[], Awaitable[HostStats]] | None = None,
     ) -> None:
-        """enforced: whether exceeding a stated size fails an allocation at once.
+        """enforced: whether exceeding an explicit size fails an allocation immediately.
 
         evict_percent: how full the disk must be for the worst offender to fail; 0 for never. host_stats: measures that.
         """

@@ -13,7 +13,7 @@ from nomadpy.agent.task_env import group_of
 from nomadpy.clock import Clock
 
 REASON = "allocation exceeded max_run_duration"
-"""The description that Nomad gives as well."""
+"""The same description that Nomad uses."""
 
 
 class MaxRunHook(AllocHook):

@@ -53,7 +53,7 @@ LOOK_S = 30.0
 STOP_LIMIT_S = 60.0
 HOST_MODES = ("", "host")
 HOSTNAME_LENGTH = 64
-"""Linux allows no more."""
+"""The Linux limit."""
 
 
 class NetworkHook(AllocHook):
@@ -79,7 +79,7 @@ class NetworkHook(AllocHook):
         self._residents = residents or Residents(region, "")
 
     async def prepare(self, subject: HookedAlloc, state: HookState) -> Prepared:
-        """See Hook. A network that is there already is checked, and mended where it was damaged."""
+        """See Hook. An existing network is checked, and repaired if necessary."""
         wanted = self._interpolated(subject.alloc)
         if wanted is None or (wanted.mode in HOST_MODES and wanted.dns is None):
             return Prepared()
@@ -279,7 +279,7 @@ class NetworkHook(AllocHook):
         return self._networks.write(record.container, "resolv.conf", text), text
 
     def _hostname(self, alloc: Allocation, wanted: NetworkResource) -> str:
-        """What the job says, else the short id of the allocation. Raises SetupError for what is no name of a host."""
+        """Return the job's hostname, or else the short allocation ID. Raises SetupError for an invalid hostname."""
         known = task_env.names_of(alloc, self._node(), self._region)
         hostname = interpolate(wanted.hostname, known) or alloc.id[:8]
         if not valid_hostname(hostname) or len(hostname) > HOSTNAME_LENGTH:
@@ -288,13 +288,13 @@ class NetworkHook(AllocHook):
 
 
 def check_free(ports: list[PortMapping]) -> None:
-    """Raise SetupError for a port of the node that a process of it listens to: a mapping would take its connections away."""
+    """Raise SetupError if a host process is listening on a port, since mapping it would hijack its connections."""
     for port in ports:
         for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
             family = socket.AF_INET6 if ":" in port.host_ip else socket.AF_INET
             with socket.socket(family, kind) as probe:
                 if kind == socket.SOCK_STREAM:
-                    # Connections that have just ended do no harm.
+                    # Ignore connections in TIME_WAIT.
                     probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 try:
                     probe.bind((port.host_ip, port.value))
@@ -313,7 +313,7 @@ def wanted_network(alloc: Allocation) -> NetworkResource | None:
 
 
 def has_servers(wanted: NetworkResource) -> bool:
-    """Whether the job chooses its name servers."""
+    """Whether the job sets its own DNS servers."""
     return wanted.dns is not None and bool(wanted.dns.servers)
 
 

@@ -14,11 +14,11 @@ from nomadpy.models.allocation import Allocation
 from nomadpy.models.service import AllocCheckStatus
 
 SETTLE_S = 0.5
-"""How long tasks that were taken up from an earlier agent process have to say that they run, before what is missing counts."""
+"""How long restored tasks have to report that they are running before their services count as missing."""
 LEAVE_S = 5.0
-"""How long a stop waits for servers to know that a service is gone."""
+"""How long a stop waits for the servers to acknowledge a deregistration."""
 PROXIES_S = 0.5
-"""How long a task with a proxied service runs on after that: until the proxies of all nodes have heard of it as well."""
+"""How long a task with a proxied service keeps running after that, so that every node's proxy is updated."""
 
 
 class NodeServices:
@@ -61,7 +61,7 @@ class NodeServices:
         return self.of(alloc).unhealthy()
 
     async def run(self) -> None:
-        """Report and check for ever."""
+        """Report services and run checks forever."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._reports.run(), name="service reports")
             group.create_task(self._checks.run(), name="service checks")
@@ -119,7 +119,7 @@ class TaskServicesHook(TaskHook):
         found = self._services.of(subject.alloc)
         found.task_leaves(subject.task.name)
         if not found.leaving:
-            # Else the allocation's hook has waited already.
+            # Otherwise, the allocation hook has already waited.
             await _known(found)
 
     async def stop(self, subject: HookedTask, state: HookState) -> None:  # noqa: ARG002
@@ -132,7 +132,7 @@ async def _known(services: AllocServices) -> None:
         async with asyncio.timeout(LEAVE_S):
             await services.until_known()
     except TimeoutError:
-        # Servers are away. What they hold ends with the allocation's status, or with the node.
+        # The servers are unreachable. They drop the registrations when the allocation stops or the node goes down.
         return
     if services.proxied:
         await asyncio.sleep(PROXIES_S)

@@ -7,7 +7,7 @@ from typing import Protocol
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
 
 SOCKET = "api.sock"
-"""Its name, on the wire since Nomad 1.5."""
+"""The socket name that Nomad has used since version 1.5."""
 
 
 class TaskSockets(Protocol):

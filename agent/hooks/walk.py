@@ -73,7 +73,7 @@ class HookWalk(Generic[Subject]):
         )
 
     def give_up(self, reason: str) -> None:
-        """There will be no other `prepare`: tell those who wait for it."""
+        """Abandon preparation and notify everything that is waiting for it."""
         self._failure = reason
         self._decided.set()
 
@@ -89,14 +89,14 @@ class HookWalk(Generic[Subject]):
             raise SetupError(self._failure)
 
     async def run(self) -> None:
-        """Run all beside each other; one that breaks does not end the others."""
+        """Run all hooks concurrently. A failure in one does not stop the others."""
         async with asyncio.TaskGroup() as group:
             for hook, state in self._hooks:
                 name = f"hook {hook.name} {self._label}"
                 group.create_task(self._perform(hook, hook.run, state), name=name)
 
     async def before_stop(self) -> None:
-        """Tell all that the kill comes, in reverse order."""
+        """Call `before_stop` on all hooks, in reverse order."""
         for hook, state in reversed(self._hooks):
             await self._limited(hook, hook.before_stop, state)
 

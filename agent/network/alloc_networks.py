@@ -96,7 +96,7 @@ class AllocNetworks:
         return path
 
     def note(self, record: Record) -> None:
-        """Keep the record beside the namespace as well, see `noted`. Raises OSError."""
+        """Store a copy of the record next to the namespace; see `noted`. Raises OSError."""
         os.makedirs(self.folder(record.container), exist_ok=True)
         path = os.path.join(self.folder(record.container), _RECORD)
         with open(f"{path}.new", "wb") as file:
@@ -147,7 +147,7 @@ class AllocNetworks:
             self._firewall.redirect(self.namespace(record.container), ports)
 
     def remove(self, record: Record) -> None:
-        """Take everything away, also what was only begun. Raises PluginError or NamespaceError when something stays."""
+        """Tear down the network, even if setup was incomplete. Raises PluginError or NamespaceError if anything remains."""
         self._removing.add(record.container)
         self._expected.pop(record.container, None)
         failures = self._disconnect(record)
@@ -162,9 +162,10 @@ class AllocNetworks:
     # -- looking after it -------------------------------------------------------------------------
 
     def mend(self, record: Record) -> Record:
-        """Have the plugins check it, and do again what is missing. Tasks keep their connections where only rules were gone.
+        """Run the plugins' CHECK and redo anything missing. Connections survive if only firewall rules were lost.
 
-        Raises PluginError when it stays broken."""
+        Raises PluginError if the repair fails.
+        """
         if record.chain and not chains.can_check(record.chain):
             return record
         if record.bridge:
@@ -225,7 +226,7 @@ class AllocNetworks:
         return known
 
     def _again(self, record: Record) -> Record:
-        """Connect the same namespace anew, with the same address where the plugin can have it so."""
+        """Reconnect the namespace, with the same address if the plugin supports that."""
         if failures := self._disconnect(record):
             log.warning(
                 "failed to remove allocation network",
@@ -243,7 +244,7 @@ class AllocNetworks:
     # -- inside -----------------------------------------------------------------------------------
 
     def _disconnect(self, record: Record) -> list[str]:
-        """Have each plugin undo its work, the last one first; returns what they refused with."""
+        """Undo each plugin in reverse order, and return their errors."""
         failures: list[str] = []
         for step in reversed(range(self.steps(record))):
             try:
@@ -271,7 +272,7 @@ class AllocNetworks:
             return self._plugins.call(command, config, attachment, held=[lock])
 
     def _require_present(self, record: Record) -> None:
-        """Raise PluginError once the removal has begun: the thread of a cancelled hook goes on, and its rules would stay."""
+        """Raise PluginError once teardown has begun, because a canceled hook's thread keeps running and would leak rules."""
         if record.container in self._removing or not self.exists(record):
             raise PluginError("the allocation's network namespace was removed")
 

@@ -23,7 +23,7 @@ log = logs.get(__name__)
 
 MAX_FILE_BYTES = 64 * 1024
 ADMIN_CHAIN = "NOMAD-ADMIN"
-"""Of the firewall, with the rule that lets others reach tasks; its name is Nomad's."""
+"""The firewall chain with the rule that allows traffic to tasks. The name matches Nomad's."""
 
 Chain = dict[str, Any]
 

@@ -37,7 +37,7 @@ from nomadpy.models.resources import NetworkResource
 log = logs.get(__name__)
 
 REASON = "unique.network.bridge.unavailable"
-"""The attribute that says why there is no bridge network. `unique`, because it makes no class of nodes."""
+"""The attribute that explains why bridge networking is unavailable. `unique` keeps it out of the node class."""
 
 NEEDED = ("bridge", "host-local", "firewall", "portmap")
 _TRY = "try-"
@@ -55,7 +55,7 @@ class NetworkFingerprint:
         self._said = ""
 
     def __call__(self, config: FingerprintConfig) -> Part:  # noqa: ARG002
-        """The node's networks beside the host's, and the plugins' versions."""
+        """Fingerprint the node's non-host network modes and the CNI plugin versions."""
         versions = self._plugins.versions()
         attributes = {f"plugins.cni.version.{name}": version for name, version in versions.items()}
         attributes["nomad.bridge.hairpin_mode"] = str(self._settings.hairpin).lower()
@@ -121,7 +121,7 @@ class NetworkFingerprint:
                 _remove_try(folder)
 
     def _remove_old_tries(self) -> None:
-        """What agents have left that died in the middle; others may be in the middle of theirs."""
+        """Remove test namespaces left by crashed agents, skipping those that other agents are still using."""
         for name in os.listdir(self._settings.run_dir):
             if name.startswith(_TRY):
                 folder = os.path.join(self._settings.run_dir, name)

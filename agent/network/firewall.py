@@ -32,7 +32,7 @@ _SHARED = (
     "-j CNI-HOSTPORT-MASQ",
 )
 
-# Chains that are unused once they are empty, each with the chains that only serve it. The first is reached from the second.
+# Chains that are unused once empty, each with its supporting chains. The second jumps to the first.
 _SHARED_CHAINS = {
     ADMIN_CHAIN: (),
     "CNI-FORWARD": (),
@@ -64,7 +64,7 @@ class Firewall:
         return self._programs
 
     def open_bridge(self, name: str, subnets: list[str], *, inside: str = "") -> None:
-        """Have the rules of a bridge, each once. inside: a namespace that is the host's for this call. Raises PluginError."""
+        """Ensure that each of a bridge's rules exists once. inside: a namespace to use as the host's. Raises PluginError."""
         with self._locked():
             for subnet in subnets:
                 program = "ip6tables" if ":" in subnet else "iptables"
@@ -178,7 +178,7 @@ class Firewall:
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
-        """Between looking for a rule and adding it, no other agent of this host does the same."""
+        """Keep other agents on this host from racing between checking for a rule and adding it."""
         os.makedirs(self._folder, exist_ok=True)
         with open(os.path.join(self._folder, "firewall.lock"), "w", encoding="ascii") as file:
             fcntl.flock(file, fcntl.LOCK_EX)

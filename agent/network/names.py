@@ -39,9 +39,9 @@ def host_resolv_conf() -> str:
 
 
 def resolv_conf(dns: DNSConfig | None, host: str, own: str = "") -> str:
-    """The file /etc/resolv.conf of an allocation: what its job says, and the host's lines for what it leaves out.
+    """Generate an allocation's /etc/resolv.conf from the job's settings, with the host's as defaults.
 
-    own: the node's name server, which stands for the host's; "" without one.
+    own: the node's DNS server, which replaces the host's; "" if there is none.
     """
     # `domain` is the older spelling of a `search` with one entry.
     lines = [re.sub(r"^domain\b", "search", line) for line in reachable(host).splitlines()]
@@ -61,7 +61,7 @@ def resolv_conf(dns: DNSConfig | None, host: str, own: str = "") -> str:
 
 
 def servers(text: str) -> list[str]:
-    """The name servers of a resolv.conf."""
+    """The DNS servers in a resolv.conf."""
     return [
         words[1]
         for line in text.splitlines()
@@ -70,7 +70,7 @@ def servers(text: str) -> list[str]:
 
 
 def reachable(text: str) -> str:
-    """The lines with a meaning, less servers on the host's loopback interface, which another network does not see."""
+    """Return the significant lines, minus loopback servers, which other network namespaces cannot reach."""
     kept = []
     for line in text.splitlines():
         words = line.split()

@@ -12,10 +12,10 @@ import sys
 
 from nomadpy.errors import DefiniteError
 
-# Nothing here takes long but on a host that is out of processor time.
+# These commands are slow only on a CPU-starved host.
 _TIMEOUT_S = 30.0
 
-# Runs inside: sets the flags UP and RUNNING of `lo`, which a new namespace has, but down.
+# Runs in the namespace to bring up `lo`, which starts out down.
 _LOOPBACK_UP = (
     "import fcntl, socket, struct;"
     "fcntl.ioctl(socket.socket(), 0x8914, struct.pack('16sH14x', b'lo', 0x41))"
@@ -42,7 +42,7 @@ def create(path: str) -> None:
 
 
 def remove(path: str) -> None:
-    """Let go of it: it ends with the last process in it. None there is fine. Raises NamespaceError."""
+    """Release the namespace, which is destroyed when its last process exits. Idempotent. Raises NamespaceError."""
     while exists(path):
         _run(["umount", path])
     try:

@@ -19,10 +19,10 @@ def choose(
     tried: Container[str] = (),
     resting: Container[str] = (),
 ) -> ProxiedInstance | None:
-    """Return the instance for one connection, None when every one was tried.
+    """Choose the instance for a connection; None if all have been tried.
 
-    turn: counts the connections of the service. connections: open ones by the instance's id.
-    tried: refused this connection already. resting: refused another one just now, so they come last.
+    turn: the service's connection counter. connections: open connections by instance ID. tried: instances that
+    already refused this connection. resting: instances that recently refused another, and are tried last.
     """
     left = [one for one in instances if one.id not in tried]
     left = [one for one in left if one.id not in resting] or left
@@ -31,14 +31,14 @@ def choose(
     first = turn % len(left)
     if balance != LEAST_CONNECTIONS:
         return left[first]
-    # Equal ones take turns.
+    # Break ties round-robin.
     return min(left[first:] + left[:first], key=lambda one: connections.get(one.id, 0))
 
 
 def steady(instances: Sequence[ProxiedInstance], client: str) -> ProxiedInstance | None:
-    """Return the instance of a client that has no connection to keep it: always the same one while that is there.
+    """Choose a stable instance for a connectionless client.
 
-    By rendezvous hashing, so all processes choose alike, and other clients stay where they are when an instance comes or goes.
+    Uses rendezvous hashing, so all processes agree, and adding or removing an instance does not move other clients.
     """
     return max(instances, key=lambda one: _weight(one.id, client), default=None)
 

@@ -21,7 +21,7 @@ log = logs.get(__name__)
 ANSWER_S = 10.0
 START_S = 20.0
 LOG = "proxy.log"
-"""What a process that ends by a fault says last."""
+"""The tail of a crashed process's output."""
 _SCRIPT = os.path.abspath(process.__file__)
 
 
@@ -50,7 +50,7 @@ class ProxyClient:
             raise ProxyError(f"the service proxy is not responding: {error}") from error
 
     async def ensure(self) -> Status:
-        """Have a process with the present code. Raises ProxyError when it does not start."""
+        """Ensure that a process with the current code is running. Raises ProxyError if it fails to start."""
         status = await self._ensure()
         if status.pid != self._moved:
             # Like tasks, the proxy outlives the agent's systemd service.
@@ -113,7 +113,7 @@ class ProxyClient:
         try:
             folder = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
-                # A socket's path holds 107 bytes; a data folder's may be longer.
+                # A socket path is limited to 107 bytes, and the data directory's path may be longer.
                 sock.connect(f"/proc/self/fd/{folder}/{SOCKET}")
             finally:
                 os.close(folder)

@@ -14,7 +14,7 @@ from nomadpy.agent.proxy.messages import FDS_AT_ONCE, MAX_MESSAGE, SOCKET, Reque
 
 ACCEPT_PAUSE_S = 0.1
 REQUEST_S = 30.0
-"""How long one request may take to arrive, and its answer to be taken."""
+"""The timeout for reading a request and for writing its response."""
 
 Answer = tuple[Status, list[socket.socket]]
 Handle = Callable[[Request], Awaitable[Answer]]
@@ -31,7 +31,7 @@ class Control:
         self._keep = keep
 
     async def serve(self) -> None:
-        """Listen in the working directory, in the place of an older process, and answer for ever."""
+        """Listen in the working directory, in the place of an older process, and answer forever."""
         loop = asyncio.get_running_loop()
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as listener:
             own = f"{SOCKET}.{os.getpid()}"
@@ -44,7 +44,7 @@ class Control:
                     try:
                         sock, _ = await loop.sock_accept(listener)
                     except OSError:
-                        # Connections may have taken all file descriptors; they must go on.
+                        # Connections may have used up all file descriptors; keep serving them.
                         await asyncio.sleep(ACCEPT_PAUSE_S)
                         continue
                     group.create_task(self._answer(sock), name="request")
@@ -56,7 +56,7 @@ class Control:
                     body = await receive(sock)
                 status, handed = await self._handle(msgspec.json.decode(body, type=Request))
             except (OSError, msgspec.MsgspecError):
-                # The agent has gone, or is one that asks for what this process does not know.
+                # The agent disconnected, or sent a request that this version does not support.
                 return
             try:
                 async with asyncio.timeout(REQUEST_S):

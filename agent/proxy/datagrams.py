@@ -13,9 +13,9 @@ from nomadpy.agent.proxy.services import Service
 from nomadpy.models.proxy import ProxiedInstance
 
 SILENT_S = 60.0
-"""How long a client keeps its instance without a datagram."""
+"""How long an idle client stays pinned to its instance."""
 MOST_FLOWS = 10_000
-"""Clients of one listener at a time; datagrams of others are dropped."""
+"""The maximum number of concurrent clients per listener. Datagrams from additional clients are dropped."""
 MOST_AT_ONCE = 64
 MAX_DATAGRAM = 65_535
 _SPACE = socket.CMSG_SPACE(20)
@@ -56,7 +56,7 @@ class Datagrams:
         self._loop = asyncio.get_running_loop()
         self._flows: dict[Address, Flow] = {}
         self._sweep = self._loop.call_later(SILENT_S / 4, self._drop_silent)
-        # An answer must come from the address that was asked, also where the socket has all of them.
+        # A reply must come from the address that was queried, even if the socket is bound to all addresses.
         if sock.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
         else:
@@ -77,7 +77,7 @@ class Datagrams:
             except BlockingIOError:
                 return
             except OSError:
-                # A client that did not take an answer.
+                # A client that did not accept a reply.
                 continue
             service = self._service()
             flow = self._flow(service, client)
@@ -102,7 +102,7 @@ class Datagrams:
         if flow is not None:
             if any(one.id == flow.instance.id for one in service.spec.instances):
                 return flow
-            # The instance has left; nothing of a conversation is known here that would keep the client with it.
+            # The instance is gone, and there is no session state to keep the client pinned to it.
             self._end(flow)
         where = f"{client[0]} {client[1]}"
         instance = service.choose_for(where) if len(self._flows) < MOST_FLOWS else None
@@ -139,7 +139,7 @@ class Datagrams:
             try:
                 self._sock.sendmsg([data], flow.came_to, 0, flow.client)
             except OSError:
-                # As on any way of a datagram.
+                # Datagrams can be lost anyway.
                 continue
 
     def _failed(self, service: Service, flow: Flow) -> None:

@@ -27,7 +27,7 @@ def socket_in(namespace: str, family: int, kind: int) -> socket.socket:
             try:
                 _enter(home)
             except OSError:
-                # All that this thread opened from now on would be in the network of a task.
+                # Otherwise, every socket that this thread opens would be in a task's network.
                 os._exit(1)
     finally:
         os.close(home)

@@ -15,10 +15,10 @@ from nomadpy.agent.proxy.table import Listener, ServiceKey, changes
 BACKLOG = 4096
 ACCEPTED_AT_ONCE = 64
 PAUSE_S = 0.1
-"""How long nothing is accepted when the process has no descriptors left."""
+"""How long to stop accepting connections after running out of file descriptors."""
 _NO_IPV6 = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
 FULL = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
-"""What `accept` fails with when there is no room for a connection."""
+"""The errors that `accept` raises when resources are exhausted."""
 
 Accept = Callable[[ServiceKey, socket.socket, Listener, str], None]
 
@@ -27,12 +27,12 @@ class Datagrams(Protocol):
     """The reader of a UDP socket."""
 
     def close(self) -> None:
-        """Read nothing more. The socket stays open."""
+        """Stop reading. The socket stays open."""
         ...
 
 
 ServeDatagrams = Callable[[socket.socket, Callable[[], ServiceKey]], Datagrams]
-"""Serves a UDP socket. The service of its port may become another one."""
+"""Serves a UDP socket. The port may later be reassigned to another service."""
 
 
 class Listening:
@@ -78,7 +78,7 @@ class Listening:
         return list(self._sockets)
 
     def hand_over(self) -> dict[Listener, socket.socket]:
-        """Accept nothing more, and return the sockets; who gets them goes on where this process stopped."""
+        """Stop accepting, and return the sockets so that another process can continue serving them."""
         for listener, sock in self._sockets.items():
             self._leave(listener, sock)
         self._handed, self._sockets = self._sockets, {}
@@ -135,7 +135,7 @@ def _listen(listener: Listener) -> socket.socket:
     sock = socket_in(listener.inside, family, kind | socket.SOCK_NONBLOCK)
     try:
         if stream:
-            # Connections that have just ended do no harm.
+            # Ignore connections in TIME_WAIT.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)

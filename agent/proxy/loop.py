@@ -19,7 +19,7 @@ FAILED = select.EPOLLERR | select.EPOLLHUP
 MOST_EVENTS = 256
 
 Handler = Callable[[int], None]
-"""Gets the events of its descriptor. It calls `attend` when it has given asyncio something to do."""
+"""Handles a file descriptor's events. It must call `attend` after scheduling work on asyncio."""
 
 
 class RelaySelector(selectors.BaseSelector):

@@ -5,7 +5,7 @@ from __future__ import annotations
 HANDSHAKE = 0x16
 """The first byte of a TLS connection."""
 MOST_BYTES = 32 * 1024
-"""A client that has not said its host by then is refused."""
+"""A client that has not sent a hostname by this point is rejected."""
 _CLIENT_HELLO = 1
 _SERVER_NAME = 0
 _METHOD_LETTERS = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZ")
@@ -32,7 +32,7 @@ def _of_http(data: bytes) -> str | None:
     if data[0] not in _METHOD_LETTERS:
         raise NoNameError("neither TLS nor HTTP/1")
     lines = data.split(b"\r\n")
-    # The last one may go on.
+    # The last line may be incomplete.
     for line in lines[1:-1]:
         if not line:
             raise NoNameError("the request has no Host header")

@@ -36,9 +36,9 @@ log = logs.get(__name__)
 
 WAIT_S = 300.0
 REPORT_S = 5.0
-"""How often the process is asked for its figures."""
+"""How often the proxy process is polled for stats."""
 LOOK_S = 5.0
-"""How often it is looked whether bridges have come or gone."""
+"""How often to check for added or removed bridges."""
 SETTLE_STEP_S, SETTLE_STEPS = 0.1, 600
 """How often a new agent is checked for having restored its allocations; until then its tables are partial."""
 
@@ -63,10 +63,11 @@ class NodeProxy:
         faults_changed: Callable[[list[Fault]], None],
         end_with_agent: bool = False,
     ) -> None:
-        """registered: set once servers know the node. settled: whether all that an earlier agent process ran was taken up; before
-        that, an allocation that is missing may well have upstreams. addresses: where services listen that are not published; may block.
+        """registered: set once the node is registered. addresses: where unpublished services listen; may block.
 
-        settings: what the operator says of the node. faults_changed: told which listeners could not be opened. end_with_agent: stop the process when `run` ends.
+        settled: whether all earlier allocations have been restored; until then, a missing allocation may still have
+        upstreams. settings: the operator's proxy settings. faults_changed: called with the listeners that failed to
+        open. end_with_agent: stop the process when `run` exits.
         """
         self._client = client
         self._caller = caller
@@ -93,7 +94,7 @@ class NodeProxy:
         self.figures: list[ServiceFigures] = []
 
     async def run(self) -> None:
-        """Follow, feed and ask for ever."""
+        """Watch the table, update the process and poll its stats, forever."""
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._follow(), name="proxy-table")
@@ -110,12 +111,12 @@ class NodeProxy:
                     log.warning("failed to stop service proxy", error=error.message)
 
     async def refresh(self) -> None:
-        """Have the newest figures."""
+        """Fetch the latest stats."""
         if self._runs:
             try:
                 self._take(await self._client.ask(Request(op="status")))
             except ProxyError:
-                # Whoever feeds it says so.
+                # `_feed` reports the error.
                 return
 
     async def _settle(self) -> None:
@@ -180,7 +181,7 @@ class NodeProxy:
             self._fed.beat()
         self._residents.served(residents, self._names_at)
         if not wanted:
-            # It ends by itself.
+            # The process exits on its own.
             self._runs = False
         return status.pid, table
 
@@ -193,7 +194,7 @@ class NodeProxy:
         return True
 
     async def _watch(self) -> NoReturn:
-        """Ask for the figures every few seconds, and hear at once when a connection waits in vain."""
+        """Poll stats every few seconds, and return immediately when a connection is waiting for an instance."""
         alarms = 0
         while True:
             upcoming = self._fed.upcoming
@@ -205,7 +206,7 @@ class NodeProxy:
                     Request(op="status", alarms=alarms, wait_s=REPORT_S)
                 )
             except ProxyError:
-                # Whoever feeds it starts it again.
+                # `_feed` restarts it.
                 self._pulse.beat()
                 await asyncio.sleep(1.0)
                 continue

@@ -46,7 +46,7 @@ class Certificates:
         self._made: dict[tuple[str, bool], tuple[int, ssl.SSLContext]] = {}
 
     def context(self, resident: Resident, *, server: bool) -> ssl.SSLContext:
-        """The context of an allocation. Raises OSError: none of its tasks has a certificate, or one has spoilt its files."""
+        """Return an allocation's TLS context. Raises OSError if no task has a certificate or its files are corrupt."""
         for folder in resident.secrets:
             path = os.path.join(folder, CERTIFICATE)
             try:
@@ -114,7 +114,7 @@ async def call(
                 raise PeerError("the peer is not the expected instance")
             line = f"{instance.alloc_id} {service.name}\n".encode()
             await step(sock, lambda: sock.send(line))
-            # No more than the answer: what follows belongs to the connection.
+            # Read only the reply; anything after it belongs to the relayed connection.
             if await step(sock, lambda: sock.recv(len(_YES))) != _YES:
                 raise PeerError("the instance's node refused the connection")
         except BaseException:

@@ -18,19 +18,19 @@ from nomadpy.models.proxy import PEER_ATTRIBUTE, ProxiedService
 ADDRESSES = "proxy.addresses"
 """The option of the `client` block that replaces `local_addresses`."""
 PORT = "proxy.port"
-"""The option that says where the proxies of other nodes connect to."""
+"""The client option that sets where other nodes' proxies connect."""
 WEB_PORT = "proxy.web_port"
-"""The option that says where services with host names are reached."""
+"""The client option that sets where services with hostnames are served."""
 WEB_CERTIFICATE = "proxy.web_certificate"
-"""The option with the certificate and key that end TLS at that port."""
+"""The client option that sets the certificate and key for terminating TLS on that port."""
 UNATTRIBUTED = "services.unattributed_namespaces"
 """The option with the namespaces that callers outside an allocation's own network may look up, when lookups are restricted."""
 _PORTS = {PORT: 4649, WEB_PORT: 443}
 RESOLVED_S = 30.0
-"""How long the address of a name is used."""
+"""How long a resolved address is cached."""
 _LOOKUP_S = 5.0
 _DOCKER = re.compile(r"docker0|br-[0-9a-f]{12}")
-"""How Docker calls the bridges that it makes. An operator's own bridge may lead out of the host."""
+"""The names of Docker's bridges. Other bridges may be reachable from outside the host."""
 
 
 def addresses_of(options: Mapping[str, str]) -> tuple[str, ...]:
@@ -118,7 +118,7 @@ class Names:
                     rows = await loop.getaddrinfo(name, None, type=socket.SOCK_STREAM)
                 address = str(rows[0][4][0])
             except (OSError, UnicodeError):
-                # An address that was right may still be.
+                # The last known address may still be valid.
                 pass
             self._known[name] = (loop.time(), address)
         return address

@@ -53,11 +53,11 @@ from nomadpy.models.proxy import ProxiedService
 from nomadpy.timeouts import repair_timeouts
 
 LOOK_S = 1.0
-"""How often it is looked whether the directory is there, and ports that were taken are free."""
+"""How often to check that the directory still exists and to retry ports that were in use."""
 MOST_PAST = 1000
-"""Services that are gone and whose counts are kept."""
+"""How many removed services keep their counters."""
 IDLE_S = 30.0
-"""How long it stays without a service. The agent starts it again when there is one."""
+"""How long the process stays up with no services. The agent restarts it when needed."""
 
 
 class ProxyProcess:
@@ -182,7 +182,7 @@ class ProxyProcess:
         return whole, list(handed.values())
 
     def _keep(self) -> None:
-        """The new process did not live to take the sockets: go on here."""
+        """Resume serving, because the new process died before taking over the sockets."""
         self._handed_over = False
         self._listening.resume()
         self._name_listening.resume()
@@ -208,13 +208,13 @@ class ProxyProcess:
         wanted = {key_of(spec): spec for spec in table.services}
         for key in listeners(table).values():
             if key != WEB:
-                # Of an upstream that nobody has registered yet.
+                # For an upstream that is not registered yet.
                 missing = ProxiedService(namespace=key[0], name=key[1], meshed=True)
                 wanted.setdefault(key, missing)
         for key in [key for key in self._services if key not in wanted]:
             gone = self._services.pop(key)
             gone.give_up()
-            # Its connections go on, and it may come back.
+            # Its connections continue, and the service may return.
             self._past[key] = gone.stats
         quiet = [key for key, stats in self._past.items() if not stats.open]
         for key in quiet[: max(len(self._past) - MOST_PAST, 0)]:
@@ -296,7 +296,7 @@ def main(directory: str) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    # What is there now stays; connections come and go without cycles.
+    # Existing objects are long-lived, and connections create no reference cycles.
     gc.freeze()
     loop, selector = make_loop(SystemClock().monotonic)
     repair_timeouts()
@@ -308,7 +308,7 @@ async def _run(selector: RelaySelector, directory: str) -> None:
     async with asyncio.TaskGroup() as tasks:
         serving = tasks.create_task(_serve(selector, directory, tasks), name="serve")
         await serving
-        # Connections through other proxies go on for ever, and the process does not.
+        # Connections through other proxies can last forever, but the process must exit.
         os._exit(0)
 
 
@@ -318,6 +318,6 @@ async def _serve(selector: RelaySelector, directory: str, tasks: asyncio.TaskGro
 
 if __name__ == "__main__":
     if os.fork():
-        # The agent must not be its parent: it outlives the agent.
+        # The proxy outlives the agent, so it must not be the agent's child.
         os._exit(0)
     main(os.path.abspath(sys.argv[1]))

@@ -20,10 +20,10 @@ from nomadpy.agent.proxy.stats import ServiceStats
 
 BUFFER_BYTES = 256 * 1024
 BUFFER = bytearray(BUFFER_BYTES)
-"""What was read last."""
+"""The buffer that holds the most recent read."""
 BUFFER_VIEW = memoryview(BUFFER)
 _DEAD_AFTER_S = 30
-"""After this time without an answer a peer counts as gone."""
+"""A peer that is unresponsive for this long is considered dead."""
 _RESET = struct.pack("ii", 1, 0)
 _REPEATABLE = (b"GET ", b"HEAD ", b"OPTIONS ")
 _END = b"\r\n\r\n"
@@ -61,7 +61,7 @@ class End:
         self.fd = sock.fileno()
         self.is_client = is_client
         self.finished = False
-        # A client asks when it sends after the instance has.
+        # Count a request when the client sends after the instance has.
         self.spoke = True
         self._selector = selector
         self._relay = relay
@@ -86,12 +86,12 @@ class End:
         elif mask & select.EPOLLERR:
             self._relay.abort()
         elif mask & select.EPOLLHUP and not self._events:
-            # It would be reported without end while the other side is slow.
+            # The event would fire continuously while the other side is slow.
             self._selector.drop(self.fd)
             self._heard = False
 
     def keep(self, data: memoryview) -> None:
-        """Send this as soon as there is room; the other side waits."""
+        """Buffer data until the socket is writable, and pause the other side."""
         self._pending = memoryview(bytes(data))
         self.peer.wait(self.peer.interest & ~READ)
         self.wait(self._events | WRITE)
@@ -186,7 +186,7 @@ class End:
         return self.sock.fileno() >= 0
 
     def end(self) -> None:
-        """The other side sends no more: say so as soon as all of it has gone."""
+        """The other side has finished sending: forward the EOF once the buffer drains."""
         if self._pending:
             return
         if self.finished:
@@ -199,7 +199,7 @@ class End:
 
 
 def _repeatable(count: int) -> bytes:
-    """What lies in the buffer when it is one whole request that may be sent twice, else b""."""
+    """Return the buffer if it holds one complete idempotent request, or else b""."""
     if BUFFER.startswith(_REPEATABLE) and BUFFER.endswith(_END, 0, count):
         return bytes(BUFFER_VIEW[:count])
     return b""
@@ -237,10 +237,11 @@ class Relay:
         *,
         can_reopen: bool = False,
     ) -> None:
-        """Both sockets are connected and do not block.
+        """Both sockets must be connected and nonblocking.
 
-        ended: called once, when the relay is over. send_again: takes the client's socket over, with the request that the instance left
-        without an answer; None when that cannot be or was done before. request: what to send first. ends: how each side is spoken to.
+        ended: called once when the relay finishes. send_again: takes over the client socket and the unanswered
+        request; None if a retry is impossible or was already used. request: data to send first. ends: the transport
+        for each side.
         """
         self.stats = stats
         self.request = b""
@@ -257,7 +258,7 @@ class Relay:
             self._instance.say_first(request)
 
     def repeat(self) -> bool:
-        """The instance broke off: have its request sent to another one. False when that cannot be."""
+        """The instance disconnected: retry the request on another one. Returns False if that is not possible."""
         if (
             not (self.request or self.can_reopen)
             or self._send_again is None
@@ -272,7 +273,7 @@ class Relay:
         return True
 
     def abort(self) -> None:
-        """One side broke off: the other one sees the same."""
+        """One side was reset: reset the other side too."""
         for end in (self._client, self._instance):
             if end.sock.fileno() >= 0:
                 reset(end.sock)
@@ -289,7 +290,7 @@ class Relay:
 
 
 def reset(sock: socket.socket) -> None:
-    """Have the socket's other side see an error, and not an end, when it is closed."""
+    """Make closing the socket send a reset rather than an EOF."""
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
     except OSError:
@@ -297,7 +298,7 @@ def reset(sock: socket.socket) -> None:
 
 
 def prepare(sock: socket.socket) -> None:
-    """Send at once, and notice a peer that is gone."""
+    """Disable Nagle's algorithm and enable keepalives."""
     sock.setblocking(False)
     if sock.family == socket.AF_UNIX:
         return

@@ -75,7 +75,7 @@ class Residents:
             log.warning("service DNS is not ready yet", alloc_id=alloc_id)
 
     def name_server(self, gateways: Collection[str]) -> str:
-        """The first gateway of a network at which names of services are answered; "" when there is none."""
+        """The first gateway of a network that serves DNS; "" if there is none."""
         return next((one for one in gateways if one in self._names_at), "")
 
     async def _is_served(self, alloc_id: str) -> bool:

@@ -121,7 +121,7 @@ class SecureEnd(End):
             except OSError:
                 count = 0
             if not count or not self._take(count):
-                # Broken off, or not one of ours.
+                # The connection was reset, or the peer is not a nomadpy proxy.
                 if self.is_client or not self._relay.repeat():
                     self._relay.abort()
                 return

@@ -19,7 +19,7 @@ from nomadpy.rpc.method import Method
 log = logs.get(__name__)
 
 OLD_SERVERS_S = 60.0
-"""When servers that do not know the table are asked again."""
+"""The retry interval for servers that do not support the table."""
 _CALL_TIMEOUT_S = 15.0
 
 Answer = TypeVar("Answer", ProxyTable, NameTable)
@@ -33,9 +33,9 @@ async def tables(
     *,
     wait_s: float,
 ) -> AsyncIterator[Answer | None]:
-    """Every answer, for ever; None when the servers are too old to know the table.
+    """Yield every response, forever; None if the servers are too old to support the table.
 
-    wait_s: how long servers may wait for a change. After it the answer has the same mark as the one before.
+    wait_s: the blocking query wait time. A query that times out returns the same mark as the previous one.
     """
     backoff = Backoff(entropy)
     mark = ""

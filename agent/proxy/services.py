@@ -21,13 +21,13 @@ from nomadpy.agent.proxy.table import Resident, may_connect, port_here
 from nomadpy.models.proxy import ProxiedInstance, ProxiedService
 
 CONNECT_S = 3.0
-"""How long an instance may take to accept."""
+"""The connect timeout for an instance."""
 REST_S = 1.0
-"""How long an instance that refused a connection comes last."""
+"""How long an instance is deprioritized after refusing a connection."""
 RETRY_S = 0.2
-"""How soon the instances are tried again when all of them refused."""
+"""The retry delay after every instance has refused a connection."""
 MOST_WAITING = 10_000
-"""Connections of one service that wait for an instance."""
+"""The maximum number of connections per service that can wait for an instance."""
 _LATE = 0
 
 
@@ -63,7 +63,7 @@ class Service:
         self._waiting: dict[Opening, None] = {}
 
     def replace(self, spec: ProxiedService) -> None:
-        """Go on with another definition. Open connections stay where they are, and those that wait look again."""
+        """Switch to a new definition. Open connections are unaffected, and waiting ones retry."""
         self.spec = spec
         if spec.instances:
             for opening in list(self._waiting):
@@ -152,7 +152,7 @@ class Service:
             self.failed(instance)
             Opening(self, client, caller, request, retried=True).go()
 
-        # Only once: what ends one instance after the other would end them all.
+        # Retry only once, so that a request that crashes an instance cannot crash them all.
         repeated = None if request else send_again
         ended = self.begin(instance)
         ends = (End, SecureEnd if isinstance(there, ssl.SSLSocket) else End)
@@ -226,7 +226,7 @@ class Opening:
         self._ends: asyncio.TimerHandle | None = None
 
     def go(self) -> None:
-        """Connect to the next instance; wait when there is none. One that is being connected to already goes on."""
+        """Connect to the next instance, or wait if there is none. A connection attempt in progress continues."""
         while self._there is None and self._calls is None:
             instance = self._service.choose(self._tried)
             if instance is None:
@@ -252,7 +252,7 @@ class Opening:
                 self._service.failed(instance)
                 continue
             if is_connected(there):
-                # At once, as on this host.
+                # Connected immediately, which is typical for a local instance.
                 self._connected(instance, there)
                 return
             self._there = there
@@ -336,7 +336,7 @@ class Opening:
 
 
 def dial(address: str, port: int) -> socket.socket:
-    """Begin to connect. Raises OSError when that fails at once."""
+    """Start connecting. Raises OSError on an immediate failure."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     try:
@@ -359,7 +359,7 @@ def dial_inside(resident: Resident, port: int) -> socket.socket:
         sock = socket_in(resident.inside, family, kind)
         prepare(sock)
         failed = sock.connect_ex((address, port))
-        # Nothing is between the two ends, so it is decided already.
+        # A local connect completes immediately, so the result is already known.
         if failed in (0, errno.EINPROGRESS) and is_connected(sock):
             return sock
         sock.close()

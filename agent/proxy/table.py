@@ -19,9 +19,9 @@ ANYWHERE = ("0.0.0.0", "::")  # noqa: S104 - only for services that say `publish
 ServiceKey = tuple[str, str]
 """Namespace and name."""
 WEB: ServiceKey = ("", "")
-"""Stands for all services that have host names, at the port that they share."""
+"""The placeholder key for the port shared by all services with hostnames."""
 NAMES: ServiceKey = ("", "dns")
-"""Stands for the names of services."""
+"""The placeholder key for DNS."""
 
 
 class Listener(msgspec.Struct, frozen=True, order=True):

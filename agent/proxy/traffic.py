@@ -18,13 +18,13 @@ from nomadpy.rpc.methods import scaling
 log = logs.get(__name__)
 
 LEAST_S = 1.0
-"""Over a shorter time no rate is measured: the last one holds."""
+"""The minimum interval for measuring a rate. Until it passes, the previous rate is kept."""
 MOST_SERVICES = 1000
-"""That a report may have. Those where connections wait come first."""
+"""The maximum number of services per report. Services with waiting connections come first."""
 _CALL_TIMEOUT_S = 5.0
 
 Rates = Mapping[ServiceKey, float]
-"""Requests a second."""
+"""Requests per second."""
 
 
 class TrafficReports:
@@ -53,7 +53,7 @@ class TrafficReports:
             self._pulse.beat()
 
     async def run(self) -> NoReturn:
-        """Report for ever."""
+        """Report forever."""
         sent = self._traffic
         while True:
             upcoming = self._pulse.upcoming
@@ -74,7 +74,7 @@ class TrafficReports:
 def rates(
     before: Mapping[ServiceKey, int], now: Mapping[ServiceKey, int], elapsed_s: float
 ) -> Rates:
-    """Requests a second of each service. A count that fell began anew."""
+    """Compute each service's requests per second. A counter that decreased was reset."""
     return {key: max(count - before.get(key, count), 0) / elapsed_s for key, count in now.items()}
 
 

@@ -23,7 +23,7 @@ from nomadpy.agent.proxy.table import Resident
 from nomadpy.pki.pem import load_certificate
 
 FIRST_BYTES_S = 10.0
-"""How long a client may take to say which host it wants."""
+"""How long a client has to send a hostname."""
 CHUNK_BYTES = 64 * 1024
 _UNKNOWN_TLS = b"\x15\x03\x03\x00\x02\x02\x70"
 """The fatal alert unrecognized_name."""
@@ -34,7 +34,7 @@ _UNKNOWN_HTTP = (
 )
 
 Find = Callable[[str, str], Service | None]
-"""The service with a host name that is reached at an address of the node."""
+"""Finds the service for a hostname at a node address."""
 Permits = Callable[[Service, Resident | None], bool]
 """Whether a caller may find a service by its host name. If not, it is told that the name is unknown."""
 
@@ -96,7 +96,7 @@ class WebPort:
     def _refuse(self, client: socket.socket, answer: bytes) -> None:
         self._around.selector.drop(client.fileno())
         with contextlib.suppress(OSError):
-            # So that the answer is not lost: what is unread would reset the connection.
+            # Drain unread data, which would otherwise reset the connection and lose the response.
             client.recv(MOST_BYTES)
             client.send(answer)
         client.close()
@@ -104,7 +104,7 @@ class WebPort:
     async def _end_tls(
         self, client: socket.socket, service: Service, caller: Resident | None
     ) -> None:
-        """Speak TLS with the client, and plainly with the instance, by way of a pair of sockets."""
+        """Terminate the client's TLS and relay plaintext to the instance through a socket pair."""
         loop = self._around.loop
         ours, theirs = socket.socketpair()
         try:

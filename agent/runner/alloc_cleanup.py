@@ -54,7 +54,7 @@ class AllocCleanup:
         return True
 
     async def kill_workloads(self, *, ended: bool) -> None:
-        """End everything without the task machines. ended: every task is dead for good."""
+        """Kill all workloads, bypassing the state machines. ended: every task is already permanently dead."""
         if not ended:
             await self._hooks.before_stop()
         async with asyncio.TaskGroup() as group:

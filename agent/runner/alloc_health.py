@@ -62,7 +62,7 @@ class AllocHealth:
         self._log = log.bind(alloc_id=record.alloc.id)
 
     async def watch(self) -> None:
-        """Judge the allocation for each deployment that it becomes part of."""
+        """Evaluate the allocation's health for each deployment that it joins."""
         while True:
             upcoming = self._pulse.upcoming
             rule = None if self._ending() else self._rule()

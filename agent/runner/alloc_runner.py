@@ -43,10 +43,10 @@ _ATTEMPTS = 3
 _HELD_BACK = (Phase.LEAVING, Phase.DRAINING)
 
 Report = Callable[[Allocation], None]
-"""Takes an allocation of which only what the client owns (and the id) is filled in."""
+"""Receives an allocation with only its ID and client-owned fields set."""
 
 Predecessors = Callable[[Allocation], Awaitable[list[str]]]
-"""Waits until those have ended on this node that stand in an allocation's way; returns those it follows that run on here."""
+"""Waits for the local allocations that block an allocation to stop. Returns its predecessors that keep running."""
 
 
 class UnknownTaskError(DefiniteError):
@@ -79,17 +79,17 @@ class AllocRunner:
         self._health = AllocHealth(
             context, self, record, self._pulse, ending=lambda: self._end is not None
         )
-        # Records of tasks that never started are no sign that those before us had ended.
+        # Records of tasks that never started do not prove that the predecessors had stopped.
         self.resumed = self._may_begin = any(
             task.attempt or task.state.state != "pending" for task in record.tasks.values()
         )
-        # What servers or users want, and what was decided with it: once decided, the allocation ends.
+        # What servers or users requested, and the resulting decision. Once set, the allocation stops.
         self._stop: messages.Kill | None = None
         self._end: messages.Kill | None = None
         self._destroying = False
         self.has_record = False  # after `destroy`: whether it is still stored
         self._broken = ""
-        # Why it was ended as if its work was done.
+        # Why the allocation was stopped as complete.
         self._completed = ""
         self.still_running: list[str] = []
         self.updates = Pulse()
@@ -122,12 +122,12 @@ class AllocRunner:
 
     @property
     def is_terminal(self) -> bool:
-        """Whether every task is dead for good."""
+        """Whether every task is permanently dead."""
         return self.finished.is_set()
 
     @property
     def is_ending(self) -> bool:
-        """Whether it was decided that it must end, or it has."""
+        """Whether the allocation is stopping or has stopped."""
         return self._stop is not None or self._end is not None or self.is_terminal
 
     @property
@@ -157,7 +157,7 @@ class AllocRunner:
         return {name: runner.state for name, runner in self.tasks.items()}
 
     def client_update(self) -> Allocation:
-        """What the servers are to know of it."""
+        """The status to report to the servers."""
         states = self.states()
         status, description = lifecycle.client_status(states)
         if self._broken:
@@ -191,7 +191,7 @@ class AllocRunner:
     # -- what others want -------------------------------------------------------------------------
 
     async def update(self, alloc: Allocation) -> None:
-        """Take over what servers changed: the definition in place, the deployment, the wish to stop."""
+        """Apply changes from the servers: an in-place update, a new deployment, or a request to stop."""
         reconnected = self.alloc.client_status != "unknown" and alloc.client_status == "unknown"
         new_deployment = alloc.deployment_id != self.alloc.deployment_id
         self.alloc = alloc
@@ -215,7 +215,7 @@ class AllocRunner:
                 await state.put_health(alloc.id, None)
             await state.put_alloc(alloc, since_ns=self.since_ns)
         except OSError as cause:
-            # What servers want counts all the same. The next agent process finds the older version, and asks for this one.
+            # Apply the update anyway. The next agent process finds the older version and fetches this one again.
             self._log.error("failed to store updated allocation", error=str(cause))
 
     def stop(self, reason: str = "", *, no_delay: bool = False) -> None:
@@ -281,7 +281,7 @@ class AllocRunner:
     # -- life -------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """See the allocation through to its end."""
+        """Run the allocation to completion."""
         try:
             if self._is_over(self.states()):
                 self.restored.set()
@@ -344,9 +344,9 @@ class AllocRunner:
             await self._hooks.run()
 
     async def _prepare_hooks(self) -> bool:
-        """Prepare the allocation. While that fails, tasks that run already go on; new ones fail with the reason.
+        """Run the allocation hooks. If they fail, running tasks continue, and new ones fail with the reason.
 
-        What may pass, such as a full disk or a busy host, fails them only after _ATTEMPTS.
+        Temporary errors, such as a full disk or a busy host, fail them only after _ATTEMPTS tries.
         """
         backoff = Backoff(self._context.entropy, first_s=1.0)
         attempt = 1
@@ -416,7 +416,7 @@ class AllocRunner:
                     runner.post(self._end)
 
     def _let_start(self, states: dict[str, TaskState]) -> None:
-        """Give their turn to the tasks that have it. After the end is decided only poststop tasks start."""
+        """Start the tasks that are due. Once the allocation is stopping, only poststop tasks start."""
         if not self._may_begin and self._end is None:
             return
         allowed = lifecycle.may_start(self.definitions(), states)
@@ -445,10 +445,10 @@ class AllocRunner:
             runners = [self.tasks[name] for name in wave]
             for runner in runners:
                 runner.post(self._end)
-            await self._until(lambda: all(r.state.state == lifecycle.DEAD for r in runners))  # noqa: B023 - awaited at once
+            await self._until(lambda: all(r.state.state == lifecycle.DEAD for r in runners))  # noqa: B023 - awaited immediately
 
     async def _ends_within(self, wait_s: float, *, no_delay: bool = False) -> bool:
-        """Wait that long for the decision that the allocation ends. no_delay: for one that allows no delay."""
+        """Wait up to that long for the allocation to start stopping. no_delay: only for a stop that skips the delay."""
         try:
             async with asyncio.timeout(wait_s):
                 await self._until(

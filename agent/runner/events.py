@@ -23,7 +23,7 @@ def appended(events: list[TaskEvent] | None, event: TaskEvent) -> list[TaskEvent
 
 
 def received(now_ns: int) -> TaskEvent:
-    """The agent has taken the task on."""
+    """The client received the task."""
     return _event("Received", now_ns, "Task received by client")
 
 
@@ -45,7 +45,7 @@ def hook_failed(now_ns: int, message: str) -> TaskEvent:
 def hook_message(
     now_ns: int, message: str, kind: str = "", details: Mapping[str, str] | None = None
 ) -> TaskEvent:
-    """A hook has something to say, e.g. that it waits for servers. kind: where clients know one for it."""
+    """A message from a hook, such as that it is waiting for servers. kind: the event type, if API clients know one."""
     return _event(
         kind or "Task hook message",
         now_ns,
@@ -62,7 +62,7 @@ def driver_failure(now_ns: int, error: str) -> TaskEvent:
 
 
 def driver_message(now_ns: int, message: str) -> TaskEvent:
-    """The driver has something to say."""
+    """A message from the driver."""
     return _event("Driver", now_ns, message, {"driver_message": message}, driver_message=message)
 
 
@@ -72,7 +72,7 @@ def started(now_ns: int) -> TaskEvent:
 
 
 def terminated(now_ns: int, result: ExitResult) -> TaskEvent:
-    """The task ended by itself or by our signal."""
+    """The task exited, on its own or after a signal."""
     text = f"Exit Code: {result.exit_code}"
     if result.signal:
         text += f", Signal: {result.signal}"
@@ -112,7 +112,7 @@ def killing(now_ns: int, timeout_ns: int, reason: str = "") -> TaskEvent:
 
 
 def killed(now_ns: int, error: str = "") -> TaskEvent:
-    """The task ended because we wanted it to."""
+    """The task was stopped as requested."""
     details = {"kill_error": error} if error else {}
     return _event("Killed", now_ns, error or "Task successfully killed", details, kill_error=error)
 
@@ -133,7 +133,7 @@ def restarting(now_ns: int, delay_ns: int, reason: str) -> TaskEvent:
 
 
 def not_restarting(now_ns: int, reason: str) -> TaskEvent:
-    """The restart policy has had enough; the task has failed."""
+    """The restart policy is exhausted, so the task has failed."""
     return _event(
         "Not Restarting",
         now_ns,
@@ -182,7 +182,7 @@ def main_dead(now_ns: int) -> TaskEvent:
 
 
 def reconnected(now_ns: int) -> TaskEvent:
-    """The node is heard of again by servers that had counted it as disconnected."""
+    """The node reconnected after the servers marked it disconnected."""
     return _event("Reconnected", now_ns, "Client reconnected")
 
 

@@ -97,7 +97,7 @@ class HealthWatch:
         failed = [t.name for t in self._tasks if states[t.name].failed]
         if failed:
             return Finding(healthy=False, reason=f"Unhealthy because of failed task {failed[0]}")
-        # A restart moves started_at, which begins the healthy time anew.
+        # A restart changes started_at, which resets the healthy time.
         runs = {t.name: states[t.name].started_at for t in self._tasks}
         running = all(self._is_good(t, states[t.name]) for t in self._tasks)
         if not running or check:

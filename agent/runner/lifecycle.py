@@ -38,7 +38,7 @@ def hook(task: Task) -> str:
 
 
 def is_sidecar(task: Task) -> bool:
-    """Whether the task runs beside the main tasks until they are dead."""
+    """Whether the task runs alongside the main tasks until they are dead."""
     return task.lifecycle is not None and task.lifecycle.sidecar
 
 
@@ -47,7 +47,7 @@ def may_start(tasks: Sequence[Task], states: Mapping[str, TaskState]) -> list[st
     unfinished: set[str] = set()
     waiting: set[str] = set()
     for task in (t for t in tasks if hook(t) == "prestart"):
-        # Only earlier tasks count, so no circle can hold the group.
+        # Only earlier tasks count, so a cycle cannot deadlock the group.
         if unfinished.intersection((task.meta or {}).get(START_AFTER, "").split()):
             waiting.add(task.name)
         state = states[task.name]
@@ -66,7 +66,7 @@ def may_start(tasks: Sequence[Task], states: Mapping[str, TaskState]) -> list[st
 
 
 def kill_cause(tasks: Sequence[Task], states: Mapping[str, TaskState]) -> KillCause | None:
-    """Why the live tasks must end, or None when they may go on. A dead leader goes before a failed sibling."""
+    """Why the remaining tasks must stop, or None. A dead leader takes precedence over a failed sibling."""
     others = [t for t in tasks if hook(t) != "poststop"]
     live = [t for t in others if states[t.name].state != DEAD]
     if not live:
@@ -84,7 +84,7 @@ def kill_cause(tasks: Sequence[Task], states: Mapping[str, TaskState]) -> KillCa
 
 
 def kill_waves(tasks: Sequence[Task]) -> list[list[str]]:
-    """Who is killed together, and in which order: the leader, then the rest, then sidecars; poststop tasks never."""
+    """Group tasks in kill order: the leader, then the rest, then sidecars. Poststop tasks are never included."""
     others = [t for t in tasks if hook(t) != "poststop"]
     leaders = [t.name for t in others if t.leader]
     sidecars = [t.name for t in others if is_sidecar(t) and not t.leader]

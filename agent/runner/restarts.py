@@ -47,9 +47,9 @@ def decide(
     restart_on_success: bool,
     entropy: Entropy,
 ) -> Verdict:
-    """Say what follows after a task ended or could not be started.
+    """Decide what happens after a task exits or fails to start.
 
-    successful: exit code 0 and no signal. recoverable: False for a start error that cannot get better.
+    successful: exit code 0 and no signal. recoverable: False for a permanent start error.
     """
     if successful and not restart_on_success:
         return Verdict(action=COMPLETE, history=history)

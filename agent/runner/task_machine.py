@@ -105,7 +105,7 @@ class TaskMachine:
     """The state machine. `record` is its persistent state and `phase` its current phase."""
 
     def __init__(self, spec: TaskSpec, record: TaskRecord, entropy: Entropy) -> None:
-        """Take up a task new or restored; `begin` gives the first instructions."""
+        """Create the machine for a new or restored task. `begin` returns the first instructions."""
         self.spec = spec
         self.record = record
         self._entropy = entropy
@@ -202,7 +202,7 @@ class TaskMachine:
                 return [Watch(), *self._run_or_leave()]
             case Phase.RECOVERING, RecoverFailed(message=message):
                 if self.record.launching:
-                    # It never came to a start, which is no news to anyone.
+                    # The task never started, so there is nothing to report.
                     self._set(launching=False)
                 else:
                     self._add(events.driver_message(now_ns, message))
@@ -217,7 +217,7 @@ class TaskMachine:
     def _resume_delay(self, now_ns: int) -> list[Instruction]:
         """Wait out the rest of a restart delay that an earlier agent process began."""
         policy = self.spec.restart_policy
-        # The wall clock may have been set back meanwhile.
+        # The wall clock may have been set back since then.
         longest_ns = max(policy.interval, int(policy.delay * (1 + restarts.JITTER)))
         left_ns = min(self.record.restart_at_ns - now_ns, longest_ns)
         if left_ns <= 0:

@@ -93,7 +93,7 @@ class TaskRunner:
         self._config: TaskConfig | None = None
         # Whether the driver fetches what a start needs, such as an image.
         self.is_fetching = False
-        # What was lost while the agent was away may run elsewhere by now: servers decide before it starts here again.
+        # A task lost while the agent was down may have been rescheduled, so wait for the servers before restarting it.
         self._ask_first = record is not None
         now_ns = context.clock.now_ns()
         self._new = record is None
@@ -114,7 +114,7 @@ class TaskRunner:
 
     @property
     def is_running(self) -> bool:
-        """Whether the workload runs, be it on its way out."""
+        """Whether the workload is running, even if it is being stopped."""
         return self.machine.phase in LIVE
 
     @property
@@ -135,7 +135,7 @@ class TaskRunner:
         self.machine.spec = self._spec()
 
     async def run(self) -> None:
-        """Handle events for ever."""
+        """Handle events forever."""
         async with asyncio.TaskGroup() as group:
             self._group = group
             if self._new:
@@ -176,13 +176,13 @@ class TaskRunner:
                 timestamp=self._context.clock.now_ns(),
             )
         except (DriverError, NotFoundError):
-            # It ended between the question and the answer.
+            # The task exited during the call.
             return None
 
     def exec(
         self, command: list[str], *, tty: bool, inputs: AsyncIterator[ExecInput]
     ) -> AsyncIterator[ExecOutput]:
-        """Run a command beside the task. Raises TaskNotRunningError."""
+        """Run a command in the task's environment. Raises TaskNotRunningError."""
         if not self.is_running:
             raise TaskNotRunningError(f'task "{self.name}" is not running.')
         return self._setup.driver().exec(self.task_id, command, tty=tty, inputs=inputs)
@@ -397,7 +397,7 @@ class TaskRunner:
             raise
 
     async def _recover(self, handle: TaskHandle | None) -> None:
-        # A start that no agent saw through left no handle; the drivers can find a task by its id and attempt.
+        # An interrupted start left no handle, but drivers can find a task by its ID and attempt.
         found = handle or TaskHandle(driver=self._setup.task.driver, task_id=self.task_id)
         attempt = self.machine.record.attempt
         backoff = Backoff(self._context.entropy, first_s=0.2)
@@ -515,4 +515,4 @@ class TaskRunner:
 
 
 def _unheard(_message: str) -> None:
-    """For children whose failure the machine need not know; it is in the log."""
+    """For child tasks whose failures are only logged, not reported to the state machine."""

@@ -269,7 +269,7 @@ def _check_secrets(environment: TaskEnvironment, task: Task) -> None:
 
 
 def unknown_names(environment: TaskEnvironment, task: Task) -> str:
-    """A sentence that names every `${...}` of the task's definition that stands for nothing; "" when there is none."""
+    """Return a message listing each undefined `${...}` in the task definition; "" if there are none."""
     places = {"Env": task.env, "Config": task.config, "User": task.user}
     found = [
         f"{', '.join(f'${{{name}}}' for name in names)} in {place}"

@@ -61,7 +61,7 @@ class AllocServices:
 
     @property
     def spoken(self) -> bool:
-        """Whether it has said what there is, so that a missing service is one that ended."""
+        """Whether the services have been reported, so that a missing one has really stopped."""
         return self._subject is not None
 
     @property
@@ -104,7 +104,7 @@ class AllocServices:
         self._refresh()
 
     async def until_known(self) -> None:
-        """Return when servers know what was said last."""
+        """Wait until the servers acknowledge the latest report."""
         await self._reports.until_known(self._alloc.id)
 
     # -- what others ask --------------------------------------------------------------------------
@@ -138,7 +138,7 @@ class AllocServices:
                 yield task.name, service
 
     def _awaited(self, owner: str, service: Service) -> list[str]:
-        """Names of the checks that cannot have passed because their service is not there; none of tasks that end by themselves."""
+        """Names of checks that cannot have passed because their service is not registered, except for short-lived tasks."""
         for task in task_env.group_of(self._alloc).tasks or ():
             if task.name == owner and task.lifecycle is not None and not task.lifecycle.sidecar:
                 return []
@@ -203,7 +203,7 @@ class AllocServices:
         return not all(prestart.values()) and any(prestart.get(name) for name in self._seen)
 
     def _covered(self, name: str) -> list[str]:
-        """The tasks that a check is about: the one it names, unless that ends by itself; else the main tasks."""
+        """The tasks that a check covers: the one it names, unless that is short-lived, or else the main tasks."""
         tasks = task_env.group_of(self._alloc).tasks or ()
         if any(
             one.name == name and (one.lifecycle is None or one.lifecycle.sidecar) for one in tasks
@@ -246,7 +246,7 @@ class AllocServices:
         self._all.start(new.values(), spread=subject.resumed)
 
     def _changed(self) -> None:
-        """A check has another status, or a failure lasts: that is told once, since it may hold a deployment for minutes."""
+        """Handle a status change or a persistent failure, which is reported once because it can stall a deployment."""
         for identity, check in self._checks.items():
             if check.failure_lasts and self._subject is not None:
                 self._say_once(self._subject, f"Check {check.described()} is failing", identity)
@@ -273,7 +273,7 @@ class AllocServices:
             running.task.restart(reason, failed=True)
 
     def _say_once(self, subject: HookedAlloc, message: str, about: str = "") -> None:
-        """about: of what only one message is said; the message itself if nothing is given."""
+        """about: the deduplication key, which defaults to the message."""
         if (about or message) not in self._said:
             self._said.add(about or message)
             subject.say(message)

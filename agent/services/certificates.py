@@ -217,7 +217,7 @@ class ServerCredentials:
     # -- the certificate --------------------------------------------------------------------------
 
     async def _certificate(self, alloc: Allocation, task: Task) -> bool:
-        """Have a certificate that is not due; False when the cluster issues none."""
+        """Ensure that the certificate is not due for renewal. Returns False if the cluster does not issue certificates."""
         if not self._certificates:
             return False
         if await self._due_in_s(alloc, task) > 0:
@@ -267,7 +267,7 @@ class ServerCredentials:
             ),
             timeout_s=_CALL_TIMEOUT_S,
         )
-        # The certificate comes last: whoever sees a new one finds its key and roots beside it.
+        # Write the certificate last, so a reader that sees a new one also finds its key and roots.
         for name, data, mode in (
             (BUNDLE, reply.bundle_pem, 0o644),
             (KEY, key, 0o600),
@@ -284,7 +284,7 @@ class ServerCredentials:
             due = await self._due_in_s(alloc, task)
             if due > 0:
                 backoff.reset()
-                # An hour at most, so that a clock that jumps does not make us late.
+                # Sleep for at most an hour, so that a clock jump cannot delay renewal for long.
                 await asyncio.sleep(min(due, 3600.0))
                 continue
             try:
@@ -334,7 +334,7 @@ def spiffe_id(certificate_pem: bytes) -> str:
 
 
 def _may_pass(error: NomadError) -> bool:
-    """Whether a later call may succeed where this one failed."""
+    """Whether the error is temporary."""
     if isinstance(error, NoLeaderError | NotLeaderError | UnreachableError):
         return True
     # A server that has not applied our allocation yet does not know it.

@@ -119,9 +119,10 @@ def first_record(spec: CheckSpec, now_s: int) -> Record:
 
 
 def after(spec: CheckSpec, before: Record, outcome: Outcome, *, now_s: int, age_s: float) -> Record:
-    """The record with one more run. A status changes when enough runs in a row say the same.
+    """Add a result to the record. The status changes after enough consecutive results agree.
 
-    age_s: since the task's start; failures within the grace of check_restart do not count for that.
+    age_s: time since the task started; failures within the check_restart grace period do not count toward a
+    restart.
     """
     same = outcome.status == before.outcome.status
     in_a_row = before.in_a_row + 1 if same else 1

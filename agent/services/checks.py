@@ -34,16 +34,16 @@ log = logs.get(__name__)
 
 MOST_AT_ONCE = 500
 SOON_S = 0.5
-"""Within this time the checks of a new task run first."""
+"""A new task's checks first run within this time."""
 STARTING_S = 5.0
-"""A service that has just started may not listen yet: a failure is told when its check began so long ago."""
+"""A new service may not be listening yet, so failures are reported only once a check is this old."""
 EARLY_S = 5.0
-"""Until a check has passed once, it also runs between its regular runs, with pauses of at least this."""
+"""Until a check first passes, it gets extra runs between its regular ones, at least this far apart."""
 EARLY_SHARE = 0.25
-"""These pauses grow to this share of the check's age, so a check that never passes has few such runs."""
+"""The gap between extra runs grows to this fraction of the check's age, so a check that never passes gets few."""
 JITTER = 0.05
 MOST_TOLD = 200
-"""Characters of a result that an event shows."""
+"""The maximum number of output characters in an event."""
 _SECOND = 1_000_000_000
 
 
@@ -82,7 +82,7 @@ class Check:
 
     @property
     def healthy(self) -> bool:
-        """Whether a deployment may go on."""
+        """Whether a deployment may proceed."""
         return is_healthy(self.spec, self.record)
 
     def start_over(self, now_s: float) -> None:
@@ -92,7 +92,7 @@ class Check:
         self.record = msgspec.structs.replace(self.record, bad=0)
 
     def described(self) -> str:
-        """Its name and the newest result, for people: what was asked, and what came."""
+        """Describe the check and its latest result for display."""
         spec, outcome = self.spec, self.record.outcome
         found = f"status {outcome.code}" if outcome.code else outcome.output.strip()[:MOST_TOLD]
         asked = (
@@ -154,7 +154,7 @@ class Checks:
         self._wake.set()
 
     async def run(self) -> None:
-        """Run checks for ever."""
+        """Run checks forever."""
         try:
             async with asyncio.TaskGroup() as group:
                 while True:
@@ -194,7 +194,7 @@ class Checks:
             outcome = Outcome(status="failure", output=f"nomad: internal error: {bug!r}")
         if not check.wanted:
             return
-        # An early run counts only when it passes: limits of failures are meant at the interval.
+        # An extra run counts only if it passes, because failure thresholds assume the regular interval.
         if began >= check.regular_run_s or outcome.status == "success":
             self._take(check, outcome)
             pause = check.spec.interval_s * self._entropy.uniform(1 - JITTER, 1 + JITTER)

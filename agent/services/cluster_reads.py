@@ -28,7 +28,7 @@ class ClusterReads:
     async def read(
         self, alloc: Allocation, task: Task, method: Method[Read, Answer], request: Read
     ) -> Answer:
-        """Answer as the task would be answered; any token in the request is replaced. Raises NomadError."""
+        """Query as the task, replacing any token in the request. Raises NomadError."""
         token = await self._credentials.identity(alloc, task)
         options = msgspec.structs.replace(request.options, token=token)
         # Servers add up to a sixteenth to the time that a blocking query waits.

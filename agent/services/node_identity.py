@@ -19,7 +19,7 @@ log = logs.get(__name__)
 
 RETRY_S = 10.0
 FIRST_RETRY_S = 0.5
-"""A node that registers with a new cluster is there before the key that signs identities."""
+"""A node can register with a new cluster before the identity signing key exists."""
 _CALL_TIMEOUT_S = 15.0
 
 
@@ -50,7 +50,7 @@ class NodeIdentityToken:
         return found
 
     def renew(self) -> None:
-        """Ask for another one at once."""
+        """Request a new identity immediately."""
         self._renew.set()
 
     async def run(self) -> None:

@@ -26,7 +26,7 @@ from nomadpy.errors import NomadError
 from nomadpy.pki.pem import verifying_context
 
 MOST_OUTPUT = 1024
-"""Bytes of an answer or of a script's output that are shown."""
+"""The maximum number of bytes shown from a response or a script's output."""
 
 RunScript = Callable[[list[str], AsyncIterator[ExecInput]], AsyncIterator[ExecOutput]]
 """Runs a command in the task. Raises NomadError when that cannot be done."""
@@ -44,7 +44,7 @@ class Probes:
         self._session: aiohttp.ClientSession | None = None
 
     async def run(self, spec: CheckSpec, script: RunScript | None) -> Outcome:
-        """What one run finds; an error is a finding too."""
+        """Run the check once. An error is returned as a result."""
         kind = spec.definition.type
         try:
             async with asyncio.timeout(spec.timeout_s):
@@ -154,7 +154,7 @@ def _failure(reason: str) -> Outcome:
 
 @functools.cache
 def _tls(skip_verify: bool, *protocols: str) -> ssl.SSLContext:
-    # To load the system's authorities takes some ten milliseconds.
+    # Loading the system's CA certificates takes tens of milliseconds.
     context = verifying_context()
     if skip_verify:
         context.check_hostname = False

@@ -29,7 +29,7 @@ from nomadpy.rpc.methods import service_registrations
 log = logs.get(__name__)
 
 GATHER_S = 0.1
-"""How long changes are gathered before they are reported together."""
+"""How long changes are batched before they are reported."""
 _CALL_TIMEOUT_S = 10.0
 _NOTHING = "0.0"
 """The mark of a node without registrations."""
@@ -118,13 +118,13 @@ class ServiceReports:
         self._note_settled()
         if not mark or self._unreported or self._in_flight or self._held or not self._settled():
             return
-        # What an earlier agent process reported is known to servers alone, so the first time everything is compared.
+        # Only the servers know what an earlier agent process reported, so the first report compares everything.
         if mark != self._mark or (mark != _NOTHING and not self._compared):
             self._report_all = True
             self._pulse.beat()
 
     async def until_known(self, alloc_id: str) -> None:
-        """Return when the servers have an allocation's newest registrations; at once when `run` has ended."""
+        """Wait until the servers have an allocation's latest registrations. Returns immediately if `run` has exited."""
         while self._runs:
             upcoming = self._pulse.upcoming
             if alloc_id not in self._unreported and alloc_id not in self._in_flight:
@@ -132,7 +132,7 @@ class ServiceReports:
             await upcoming.wait()
 
     async def run(self) -> None:
-        """Report for ever."""
+        """Report forever."""
         await self._registered.wait()
         self._note_settled()
         backoff = Backoff(self._entropy)

@@ -31,10 +31,10 @@ _SECOND = 1_000_000_000
 _LONGEST_SLEEP_S = 3600.0
 
 Sign = Callable[[Allocation, Task], Awaitable[list[SignedIdentity]]]
-"""Have all identities of a task signed anew. Raises NomadError."""
+"""Requests new tokens for all of a task's identities. Raises NomadError."""
 
 Changed = Callable[[Sequence[WorkloadIdentity]], None]
-"""Told which tokens were renewed together."""
+"""Called with the tokens that were renewed together."""
 
 
 class Lives:
@@ -66,7 +66,7 @@ class TaskTokens:
         self._entropy = entropy
 
     async def put(self, alloc: Allocation, task: Task, lives: Lives) -> dict[str, str]:
-        """Put down what the task's identities ask for; returns variables. Raises NomadError."""
+        """Write the tokens that the task's identities request, and return its variables. Raises NomadError."""
         wanted = exposed(task)
         return await self._put(alloc, task, wanted, lives) if wanted else {}
 
@@ -79,7 +79,7 @@ class TaskTokens:
             if identity.ttl > 0 and (identity.file or identity.change_mode in ("restart", "signal"))
         ]
         backoff = Backoff(self._entropy, first_s=1.0)
-        # Of those that an older agent process has put there nobody knows when they are due.
+        # The renewal time is unknown for tokens that an older agent version wrote.
         now_ns = self._clock.now_ns()
         unknown = {i.name: self._due_ns(now_ns, i.ttl) for i in ending if i.name not in lives.due}
         lives.due = {**lives.due, **unknown}
@@ -87,7 +87,7 @@ class TaskTokens:
             now_ns = self._clock.now_ns()
             left_ns = min(lives.due[identity.name] for identity in ending) - now_ns
             if left_ns > 0:
-                # An hour at most, so that a clock that jumps does not make us late.
+                # Sleep for at most an hour, so that a clock jump cannot delay renewal for long.
                 await asyncio.sleep(min(left_ns / _SECOND, _LONGEST_SLEEP_S))
                 continue
             due = [identity for identity in ending if lives.due[identity.name] <= now_ns]
@@ -134,7 +134,7 @@ class TaskTokens:
         try:
             await lives.note(due)
         except SetupError as cause:
-            # A later agent process would renew too late, or too early; this one is in time.
+            # A later agent process may renew at the wrong time, but this one is still on schedule.
             log.warning(
                 "failed to store token expiration times", alloc_id=alloc.id, error=cause.message
             )

@@ -20,7 +20,7 @@ class Reaction(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def reaction(changed: Sequence[Definition]) -> Reaction:
-    """To changes that came together."""
+    """Return the combined reaction to simultaneous changes."""
     loud = [one for one in changed if one.change_mode != "noop"]
     splay_s = max((one.splay_s for one in loud), default=0.0)
     if any(one.change_mode == "restart" for one in loud):

@@ -42,7 +42,7 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True):
 async def definitions(
     subject: HookedTask, environment: TaskEnvironment, reads: TaskReads, settings: TemplateSettings
 ) -> list[Definition]:
-    """All of a task. Raises SetupError for a source or destination that it cannot have."""
+    """Return all of a task's templates. Raises SetupError for an invalid source or destination."""
     blocks: Sequence[Template] = subject.task.templates or ()
     return [await _definition(one, subject, environment, reads, settings) for one in blocks]
 
@@ -112,7 +112,7 @@ def owner(task_user: str, uid: int | None, gid: int | None) -> str:
 
 
 def wait_of(block: Template, settings: TemplateSettings) -> Wait:
-    """How long its inputs must rest, within the operator's bounds."""
+    """Return the template's quiet period, clamped to the operator's bounds."""
     if block.wait is None:
         return settings.wait
     least = (block.wait.min or 0) / _SECOND

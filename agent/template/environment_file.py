@@ -25,7 +25,7 @@ class EnvironmentFileError(ValueError):
 def parse(text: str) -> dict[str, str]:
     """The variables; of two with one name the last. Raises EnvironmentFileError."""
     found: dict[str, str] = {}
-    # Beside line feeds, a carriage return ends no line: it may be part of a rendered value.
+    # A lone carriage return does not end a line, because it may be part of a rendered value.
     line_end = "\r" if text.endswith("\r") and "\n" not in text else "\n"
     for number, whole in enumerate(text.removeprefix("\ufeff").split(line_end), 1):
         line = whole.strip()

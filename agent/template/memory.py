@@ -33,7 +33,7 @@ class Memory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return f"Memory({len(self.inputs)} inputs, {len(self.outputs)} outputs)"
 
     def digest(self, data: bytes) -> bytes:
-        """Stands for a rendered file; says nothing of it to who does not know the seed."""
+        """Return a keyed digest of a rendered file, which reveals nothing without the seed."""
         return hashlib.blake2b(data, key=self.seed, digest_size=16).digest()
 
     def digest_of(self, values: Mapping[Input, Any]) -> bytes:

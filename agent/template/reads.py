@@ -33,7 +33,7 @@ _METHODS: dict[Kind, Method[calls.Read, Answer]] = {
     "services": service_registrations.LIST,
 }
 FILES_S = 2.0
-"""How often files are looked at."""
+"""How often files are polled."""
 
 
 class TaskReads:
@@ -47,7 +47,7 @@ class TaskReads:
         self._settings = settings
 
     def of(self, wanted: Input) -> tuple[object, Read]:
-        """With which rights an input is read, and how. Allocations of one task group have the same rights."""
+        """Return an input's permission key and its reader. Allocations of one task group have the same permissions."""
         alloc, task = self._subject.alloc, self._subject.task.name
         if wanted.kind == "file":
             return (alloc.id, task), self._file
@@ -103,7 +103,7 @@ class TaskReads:
                 data = await self._directories.read(subject.alloc.id, found.folder, found.name)
         except OSError as cause:
             raise InvalidRequestError(f"file {path!r} cannot be read: {cause.strerror}") from cause
-        # Directories give no more than that of a file.
+        # Directory reads are capped at this size, so the file may have been truncated.
         if data is not None and len(data) >= MAX_FILE:
             raise InvalidRequestError(
                 f"file {path!r} is too large: templates can only read files smaller than {MAX_FILE >> 20} MiB"

@@ -17,7 +17,7 @@ class Renderer(Protocol):
     """Renders templates."""
 
     async def render(self, request: RenderRequest) -> Rendered:
-        """What came of it. Raises SetupError when nothing can be rendered now."""
+        """Render a template. Raises SetupError if the renderer is unavailable."""
         ...
 
     async def close(self) -> None:
@@ -30,7 +30,7 @@ class DirectRenderer:
 
     async def render(self, request: RenderRequest) -> Rendered:
         """See Renderer."""
-        # The language is loaded by whoever has templates only.
+        # Load the template engine only when it is needed.
         from nomadpy.agent.template.rendering import render
 
         return render(request)

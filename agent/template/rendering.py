@@ -40,7 +40,7 @@ def render(request: RenderRequest) -> Rendered:
         )
         error = failures.execution_error(cause, call, request.source.text, has_secrets=has_secrets)
     if lookups.missing:
-        # It may only have failed for want of them.
+        # The failure may only be due to the missing inputs.
         error = ""
     return Rendered(
         output=b"" if error else to_bytes(output),

@@ -40,7 +40,7 @@ TELL_S = 3.0
 UNANSWERED_S = 30.0
 """The same, for a read that is still in progress. A slow read does not mean that the input is missing."""
 AGAIN_S = 30.0
-"""Between tries to render changed templates when the agent itself cannot."""
+"""The retry interval when rendering fails because of a client error."""
 _NAMED = 5
 _SECOND = 1_000_000_000
 
@@ -83,7 +83,7 @@ class TaskTemplates:
         self._environment: dict[str, str] = {}
 
     def close(self) -> None:
-        """Need no inputs any more."""
+        """Stop watching all inputs."""
         if known := self._followed.known():
             self._parts.seen[self._key] = known
         self._followed.close()
@@ -248,7 +248,7 @@ class TaskTemplates:
         if reacts.restart or reacts.signals or reacts.scripts:
             await asyncio.sleep(self._parts.entropy.uniform(0.0, reacts.splay_s))
         if reacts.restart:
-            # What the task has seen is noted by its next start: until then another agent process would restart it too.
+            # The next start records what the task has seen; until then, a new agent process would also restart it.
             self._subject.restart("Template with change_mode restart re-rendered")
             return None
         await self._react(reacts)
@@ -269,7 +269,7 @@ class TaskTemplates:
             )
 
     async def _rest(self, wait: Wait) -> None:
-        """Return when the inputs have not changed for a while, or have changed for too long."""
+        """Wait until the inputs have been stable for the quiet period, or the maximum wait has passed."""
         clock = self._parts.clock
         end = clock.monotonic() + wait.most_s
         while (left := end - clock.monotonic()) > 0:
@@ -280,7 +280,7 @@ class TaskTemplates:
                 return
 
     async def _greet(self, defined: Sequence[Definition], kept: Memory) -> Memory:
-        """Run the scripts that want to know of the first rendering."""
+        """Run the change scripts that are configured for the first render."""
         scripts = [one.script for one in defined if one.change_mode == "script"]
         first = [one for one in scripts if one is not None and one.run_on_first_render]
         if kept.greeted or not first:
@@ -306,7 +306,7 @@ class TaskTemplates:
                 self._subject.restart(f"Template change script {fault}", failed=True)
 
     async def _run_script(self, script: ChangeScript) -> str:
-        """What went wrong, "" for nothing. What it says is not shown: it may say what it has read."""
+        """Return an error message, or "" on success. The script's output is not shown, since it may contain secrets."""
         command = [script.command or "", *(script.args or ())]
         limit_s = (script.timeout or 5 * _SECOND) / _SECOND
         try:
@@ -348,7 +348,7 @@ class TaskTemplates:
         return rendered
 
     def _all_read(self, rendered: Iterable[Rendered]) -> bool:
-        """Whether all inputs have been read, be it that they do not exist."""
+        """Whether all inputs have been read, including those that turned out not to exist."""
         known = self._followed.known()
         return all(needed in known for result in rendered for needed in result.used)
 
@@ -381,7 +381,7 @@ class TaskTemplates:
         await self._state.save(memory.encode(kept))
 
     def _complain(self, results: Sequence[tuple[Definition, Rendered]]) -> None:
-        """Say which files stay as they are although their inputs changed."""
+        """Report files that were not updated even though their inputs changed."""
         for one, result in results:
             if result.error:
                 self._tell(f"Template {one.name!r} was not updated: {result.error}")
@@ -391,7 +391,7 @@ class TaskTemplates:
                 )
 
     def _named(self, missing: Sequence[Input]) -> str:
-        """The first of them, with the reasons why they cannot be read."""
+        """List the first few missing inputs, with the reasons they cannot be read."""
         known = [
             f"{one} ({fault})" if (fault := self._followed.fault(one)) else str(one)
             for one in missing[:_NAMED]

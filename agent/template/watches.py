@@ -24,8 +24,11 @@ log = logs.get(__name__)
 
 _REFUSALS = (InvalidRequestError, NotFoundError, PermissionDeniedError)
 PAUSE_S, LONGEST_PAUSE_S = 1.0, 8.0
-"""Between two reads of the same input. The index of a list is that of all lists of its kind, so servers may answer at once although
-nothing has changed in it; then the pause grows."""
+"""The minimum delay between reads of one input.
+
+All lists of a kind share one index, so a blocking query may return immediately with no change. The delay then
+grows.
+"""
 
 
 class Reading(msgspec.Struct, frozen=True, kw_only=True):
@@ -36,7 +39,7 @@ class Reading(msgspec.Struct, frozen=True, kw_only=True):
 
 
 Read = Callable[[Input, int], Awaitable[Reading]]
-"""Reads an input when it has changed since an index; 0 is at once. Raises NomadError."""
+"""Reads an input once it has changed since an index; 0 returns immediately. Raises NomadError."""
 
 
 class _Watch:
@@ -66,7 +69,7 @@ class Watches:
         return len(self._watches)
 
     async def run(self) -> None:
-        """Watch for ever."""
+        """Run the watches forever."""
         async with asyncio.TaskGroup() as group:
             self._group = group
             for watch in self._watches.values():
@@ -83,7 +86,7 @@ class Watches:
         return watch
 
     def remove(self, rights: object, wanted: Input, user: Followed) -> None:
-        """The user needs it no longer."""
+        """Unsubscribe a user from an input."""
         watch = self._watches[rights, wanted]
         del watch.users[user]
         if not watch.users:
@@ -115,7 +118,7 @@ class Watches:
                     )
                 self._failed(watch, cause)
                 if watch.users.pop(user, None) is not None:
-                    # Another user may have rights that this one has lost.
+                    # Another subscriber may still have permissions that this one has lost.
                     watch.users[user] = read
                 await asyncio.sleep(backoff.next_s())
                 continue
@@ -151,8 +154,7 @@ class Followed:
         reads: Callable[[Input], tuple[object, Read]],
         before: Mapping[Input, Any],
     ) -> None:
-        """reads: with which rights an input is read, and how. before: values that the task has had; they count while servers
-        do not answer."""
+        """reads: returns an input's permission key and reader. before: earlier values, used while servers are unreachable."""
         self.changes = Pulse()
         self._watches = watches
         self._reads = reads
@@ -174,7 +176,7 @@ class Followed:
                     self.changes.beat()
 
     def close(self) -> None:
-        """Follow nothing any more."""
+        """Stop following all inputs."""
         self.follow(())
 
     def known(self) -> dict[Input, Any]:

@@ -25,9 +25,10 @@ HELPER_TIMEOUT_S = 60.0
 async def find_header(
     image: str, config: DockerTaskConfig, policy: AuthPolicy, preparing: Preparing
 ) -> str:
-    """The X-Registry-Auth value for pulling `image`, "" for an anonymous pull.
+    """Return the X-Registry-Auth value for pulling `image`, or "" for an anonymous pull.
 
-    Raises DriverError when credentials cannot be found, unless the task goes on without (`auth_soft_fail`)."""
+    Raises DriverError if credentials cannot be found, unless `auth_soft_fail` is set.
+    """
     try:
         auth = config.auth
         if auth is not None and auth.variable:
@@ -42,7 +43,7 @@ async def find_header(
 
 
 async def _in_time(image: str, auth: TaskAuth | None, policy: AuthPolicy) -> str:
-    """Docker's library waits for a credential helper without a limit."""
+    """Apply a timeout, because the Docker SDK waits indefinitely for a credential helper."""
     try:
         async with asyncio.timeout(HELPER_TIMEOUT_S):
             return await asyncio.to_thread(registry_header, image, auth, policy)
@@ -55,7 +56,7 @@ async def _in_time(image: str, auth: TaskAuth | None, policy: AuthPolicy) -> str
 
 
 async def _from_variable(auth: TaskAuth, preparing: Preparing) -> TaskAuth:
-    """The credentials that a variable holds; what the job itself says beside it wins."""
+    """Read credentials from a variable. Values set in the job take precedence."""
     path = auth.variable
     try:
         items = await preparing.variable(path)
@@ -78,7 +79,7 @@ async def _from_variable(auth: TaskAuth, preparing: Preparing) -> TaskAuth:
 
 
 def registry_header(image: str, task_auth: TaskAuth | None, policy: AuthPolicy) -> str:
-    """The header for these credentials of a job, else for those of the operator's helper, else config file; blocking.
+    """Build the header from the job's credentials, the operator's helper or the config file, in that order. Blocking.
 
     Raises DriverError when a helper or file cannot be read.
     """
@@ -107,7 +108,7 @@ def registry_header(image: str, task_auth: TaskAuth | None, policy: AuthPolicy) 
     except (errors.DockerException, OSError, ValueError) as error:
         raise DriverError(f"failed to find docker auth for {image!r}: {error}") from error
     except (KeyError, TypeError, AttributeError) as error:
-        # The library does not check the form of the JSON that it reads.
+        # The SDK does not validate the structure of the JSON that it reads.
         raise DriverError(
             f"failed to find docker auth for {image!r}: the config file or the credential helper's "
             "output is not in Docker's format"
@@ -116,11 +117,11 @@ def registry_header(image: str, task_auth: TaskAuth | None, policy: AuthPolicy) 
 
 
 def _config_file(path: str) -> Any:
-    """Docker's library takes a file with a byte-order mark for one without credentials. None leaves the file to it."""
+    """Parse the file here, because the Docker SDK ignores one with a BOM. None falls back to the SDK."""
     try:
         return json.loads(read_text(Path(path).read_bytes()))
     except (OSError, ValueError) as error:
-        # The library says nothing: it takes the user's own file or no credentials.
+        # The SDK would silently fall back to the user's own file or to no credentials.
         log.warning("failed to read docker auth config", path=path, error=str(error))
         return None
 

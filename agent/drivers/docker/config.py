@@ -52,13 +52,13 @@ __all__ = [
 _MEGABYTE = 1024 * 1024
 _MIN_CPU_SHARES = 2
 _MAX_CPU_SHARES = 262144
-# While no agent follows the log, the daemon's own files are all there is.
+# While the agent is down, the daemon's log files are the only copy.
 _DEFAULT_LOGGING = {"max-file": "2", "max-size": "20m"}
 _PROPAGATION = {"private": "rprivate", "host-to-task": "rslave", "bidirectional": "rshared"}
 NVIDIA_DEVICES = "NVIDIA_VISIBLE_DEVICES"
-# A container's folders as it sees them itself.
+# A container's directories as seen from inside.
 SEEN = TaskPaths(alloc="/alloc", task="/", local="/local", secrets="/secrets", logs="/alloc/logs")
-# What names files of the host; the container's side of a volume or mount is translated here.
+# Keys that refer to host files. The container side of a volume or mount is translated here.
 HOST_KEYS = frozenset(("devices", "load", "logging", "mount", "mounts", "volumes"))
 
 
@@ -74,7 +74,7 @@ class ContainerSpec(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def config_faults(config: dict[str, Any]) -> list[str]:
-    """Every fault that needs no knowledge of the node."""
+    """Return every config error that can be detected without knowing the node."""
     found = faults(config, DockerTaskConfig)
     if found:
         return found
@@ -213,7 +213,7 @@ def container_name(task: TaskConfig) -> str:
 
 
 def is_ours(labels: dict[str, str] | None, task: TaskConfig) -> bool:
-    """Whether a container with these labels and the name of this task's was made for it."""
+    """Whether a container with this task's name and these labels was created for the task."""
     named = (labels or {}).get(f"{LABEL_PREFIX}task_name", task.task)
     return is_of(labels, task.alloc_id) and named == task.task
 
@@ -268,7 +268,7 @@ def _isolation(config: DockerTaskConfig, task: TaskConfig, policy: DockerPolicy)
 
 
 def _capabilities(config: DockerTaskConfig, policy: DockerPolicy) -> tuple[list[str], list[str]]:
-    """CapAdd and CapDrop: the container has the usual set where allowed, less cap_drop, plus cap_add."""
+    """Return CapAdd and CapDrop for the allowed defaults, minus cap_drop, plus cap_add."""
     allowed = {_cap(name) for name in policy.allow_caps}
     added = [_cap(name) for name in config.cap_add]
     dropped = {_cap(name) for name in config.cap_drop}
@@ -278,7 +278,7 @@ def _capabilities(config: DockerTaskConfig, policy: DockerPolicy) -> tuple[list[
             f"driver does not have the following capabilities configured: [{', '.join(refused)}]"
         )
     if "all" in added:
-        # Docker knows which there are, and takes away what is named beside it.
+        # Docker knows the full set, and removes the ones that are also dropped.
         return ["ALL"], sorted(name.upper() for name in dropped - {"all"})
     base = {name for name in DEFAULT_CAPS if name in allowed or "all" in allowed}
     kept = set() if "all" in dropped else base - dropped
@@ -302,7 +302,7 @@ def _limits(
     memory, cpu = task.resources.memory, task.resources.cpu
     most_mb = max(config.memory_hard_limit, memory.memory_max_mb, 0)
     if memory.memory_max_mb < 0 and most_mb == 0:
-        # No hard limit: the container gives back what is over its share only when the host needs it.
+        # No hard limit: memory above the reservation is reclaimed only when the host needs it.
         result["MemoryReservation"] = memory.memory_mb * _MEGABYTE
     elif most_mb > memory.memory_mb:
         result["Memory"] = most_mb * _MEGABYTE
@@ -310,7 +310,7 @@ def _limits(
     else:
         result["Memory"] = memory.memory_mb * _MEGABYTE
     if "Memory" in result:
-        # Equal limits mean no swap: memory that was promised must be memory.
+        # Equal limits disable swap, so reserved memory is real memory.
         result["MemorySwap"] = result["Memory"]
     result["CpuShares"] = min(max(cpu.cpu_shares, _MIN_CPU_SHARES), _MAX_CPU_SHARES)
     if cpu.reserved_cores and not config.cpuset_cpus:
@@ -389,7 +389,7 @@ def _binds(
     for source, target in standard:
         if ":" in source:
             raise ConfigRefusedError(f"cannot mount {source!r}: the path contains a colon")
-        # A container that mounts a folder above can put a link there, which Docker would follow.
+        # A container that mounts a parent directory can put a symlink there, which Docker would follow.
         if resolve(source) != posixpath.join(resolve(root), posixpath.relpath(source, root)):
             raise ConfigRefusedError(f"{source} was replaced by a symlink; start a new allocation")
         binds.append(f"{source}:{target}" + (f":{label}" if label else ""))
@@ -414,7 +414,7 @@ def _binds(
 
 
 def _labelled_bind(volume: TaskVolume, task: TaskConfig, label: str) -> str:
-    """A volume as a bind: only this form can say which SELinux label the directory is to get."""
+    """Express a volume as a bind, the only form that supports an SELinux label."""
     target = _volume_target(volume, task)
     for path in (volume.path, target):
         if ":" in path:
@@ -464,7 +464,7 @@ def _own_files(config: DockerTaskConfig) -> list[str]:
 
 
 def _given_mount(mount: TaskMount, task: TaskConfig) -> dict[str, Any]:
-    """What a device needs inside, e.g. its libraries; the operator's plugin says so, which needs no volumes.enabled."""
+    """A mount that a device needs, such as its libraries. It comes from a plugin, so volumes.enabled is not required."""
     result: dict[str, Any] = {
         "Type": "bind",
         "Source": mount.host_path,
@@ -530,12 +530,12 @@ def _host_path(
 
 
 def _target(target: str, task: TaskConfig) -> str:
-    """A path inside the container; beside one of the host, `${NOMAD_TASK_DIR}` was the host's path here too."""
+    """Return a container path. When paired with a host path, `${NOMAD_TASK_DIR}` was expanded to the host's path here too."""
     return posixpath.join("/", translated(target, task.paths, SEEN))
 
 
 def container_labels(task: TaskConfig, extra: list[str] | None) -> dict[str, str]:
-    """The allocation's id, by which its containers are known, and what the operator wants beside it; None wants all."""
+    """The allocation ID label that identifies containers, plus the operator's extra labels; None selects all."""
     values = {
         "alloc_id": task.alloc_id,
         "job_id": task.job_id,
@@ -586,6 +586,6 @@ def _cap(name: str) -> str:
 
 
 def _drop_empty(values: dict[str, Any]) -> None:
-    """Let the daemon's defaults hold where nothing was said."""
+    """Remove unset values so that the daemon's defaults apply."""
     for name in [name for name, value in values.items() if value in ("", None, [], {}, 0)]:
         del values[name]

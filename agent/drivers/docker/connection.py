@@ -102,7 +102,7 @@ class Connection:
             self._decrypt(self._tls)
 
     def _decrypt(self, tls: ssl.SSLObject) -> None:
-        # Every complete record is read at once, because `unwrap` fails on unread application data.
+        # Read every complete record immediately, because `unwrap` fails on unread application data.
         with contextlib.suppress(ssl.SSLWantReadError):
             with contextlib.suppress(ssl.SSLZeroReturnError):
                 while data := tls.read(_CHUNK):

@@ -29,7 +29,7 @@ class DanglingContainers:
     def __init__(
         self, engine: DockerEngine, policy: DanglingPolicy, clock: Clock, alloc_dir: str
     ) -> None:
-        """Raises ValueError for a time that is none."""
+        """Raises ValueError for an invalid duration."""
         self._engine = engine
         self._policy = policy
         self._clock = clock
@@ -39,15 +39,15 @@ class DanglingContainers:
         self._task: asyncio.Task[None] | None = None
 
     def watch(self) -> None:
-        """Look for them from now on, as the operator wants."""
+        """Start periodic scans, if enabled."""
         if self._task is None and self._policy.enabled and self._alloc_dir:
-            # It lives as long as the driver, which no task group of a call does; close() ends it.
+            # This task lives as long as the driver, so no call's task group can own it; close() cancels it.
             self._task = asyncio.get_running_loop().create_task(
                 self._run(), name="docker-dangling-containers"
             )
 
     async def close(self) -> None:
-        """Stop looking."""
+        """Stop scanning."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
@@ -62,7 +62,7 @@ class DanglingContainers:
                 log.info("failed to scan for dangling containers", reason=error.message)
 
     async def collect(self) -> None:
-        """Remove those that are there now. Raises DriverError."""
+        """Remove the current dangling containers. Raises DriverError."""
         running = await self._engine.containers_with(f"{LABEL_PREFIX}alloc_id")
         created_before_s = self._clock.now_ns() / 1e9 - self._grace_s
         # Containers mount resolved paths.

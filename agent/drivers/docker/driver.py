@@ -63,10 +63,10 @@ FINGERPRINT_TIMEOUT_S = 45.0
 LOG_IDLE_S = 5.0
 KILL_GRACE_S = 30.0
 HEALTH_S = 1.0
-"""How often the health of a container is asked for at first; HEALTH_LATER_S once it has passed."""
+"""The initial polling interval for container health. HEALTH_LATER_S applies once the check has passed."""
 HEALTH_LATER_S = 5.0
 HEALTH_NOTICES = 4
-"""How many changes of its health a task's users hear of at once; later ones every HEALTH_QUIET_S at most."""
+"""How many health changes are reported immediately. Later ones are limited to one per HEALTH_QUIET_S."""
 HEALTH_QUIET_S = 600.0
 
 
@@ -93,7 +93,7 @@ class _Task:
         self.follower: asyncio.Task[None] | None = None
 
     async def log_written(self) -> None:
-        """Return when all that the ended container said is in its files, or nothing has come for LOG_IDLE_S."""
+        """Wait until the exited container's output is fully written, or has been idle for LOG_IDLE_S."""
         while self.log is not None and self.follower is not None and not self.follower.done():
             before = self.log.batches
             await asyncio.wait([self.follower], timeout=LOG_IDLE_S)
@@ -184,11 +184,11 @@ class DockerDriver:
         )
 
     def validate(self, config: dict[str, Any]) -> list[str]:
-        """Every fault of a task's config that needs no knowledge of the node."""
+        """Return every config error that can be detected without knowing the node."""
         return docker_config.config_faults(config)
 
     async def make_ready(self, task: TaskConfig, preparing: Preparing) -> TaskConfig:
-        """See MakesReady: have the image here."""
+        """See MakesReady: pull or load the image."""
         _, config = await self._checked(task)
         image = await self._images.have(task, config, preparing)
         self._images.keep_for_start(image.id)
@@ -196,9 +196,10 @@ class DockerDriver:
         return msgspec.structs.replace(task, fetched=fetched)
 
     async def start(self, task: TaskConfig) -> Started:
-        """Make the container and start it; without `make_ready` before, have the image first.
+        """Create and start the container, fetching the image first if `make_ready` was not called.
 
-        Raises DriverError; then no container is left."""
+        Raises DriverError, leaving no container behind.
+        """
         task, config = await self._checked(task)
         fetched = task.fetched.get("image", "")
         image = await self._images.take(fetched) if fetched else ""
@@ -319,14 +320,14 @@ class DockerDriver:
         await self._track(self._tasks[task.id], facts)
 
     async def wait(self, task_id: str) -> ExitResult:
-        """The end of the container, through restarts of the daemon; its log is complete then."""
+        """Wait for the container to exit and its log to be complete, even across daemon restarts."""
         task = self._find(task_id)
         result = await end_of(self._engine, task)
         await task.log_written()
         return result
 
     async def stop(self, task_id: str, *, signal: str, timeout_s: float) -> None:
-        """Signal the first process of the container, as its image wants it, then SIGKILL all of it."""
+        """Send the image's stop signal to the container's init process, then SIGKILL the container."""
         task = self._find(task_id)
         task.signalled = True
         if not await self._kill(task, signal or await self._stop_signal(task)):
@@ -359,7 +360,7 @@ class DockerDriver:
         try:
             if self._policy.gc.container:
                 await self._engine.remove(task.container)
-            # Always: what an agent knows of a task that an earlier process started does not have its network.
+            # Always try: a task restored from an earlier agent process has no record of its network.
             await docker_join.close_network(self._engine, task.config)
         finally:
             self._images.release(task.image)
@@ -370,7 +371,7 @@ class DockerDriver:
             await asyncio.to_thread(os.unlink, position)
 
     async def stats(self, task_id: str) -> ResourceUsage:
-        """Use of the whole container."""
+        """Return the resource usage of the whole container."""
         task = self._find(task_id)
         raw = await self._engine.stats(task.container)
         _, peak = await asyncio.to_thread(cgroups.memory_use, task.cgroups)
@@ -414,7 +415,7 @@ class DockerDriver:
         return merge(produce)
 
     async def close(self) -> None:
-        """Stop following; containers go on."""
+        """Stop following logs. Containers keep running."""
         for task in self._tasks.values():
             await _cancel(task.follower)
         self._tasks.clear()
@@ -430,9 +431,9 @@ class DockerDriver:
         return sum([await self._remove_named(alloc_id, task) for task in tasks])
 
     async def _remove_named(self, alloc_id: str, task: str, *, task_too: bool = True) -> bool:
-        """Remove what is named after a task and was made for it: the holder of its network, and its own container too.
+        """Remove a task's container and its network helper by name.
 
-        Returns whether that one ran.
+        Returns whether the task's container was running.
         """
         ran = False
         name = f"{task}-{alloc_id}"
@@ -481,7 +482,7 @@ class DockerDriver:
     async def _create(
         self, task: TaskConfig, config: DockerTaskConfig, body: dict[str, Any]
     ) -> str:
-        """Create it; a container that holds the name is removed when it was this task's own."""
+        """Create the container, first removing one with the same name if it belonged to this task."""
         name = docker_config.container_name(task)
         attempts = config.container_exists_attempts or self._policy.container_exists_attempts
         for attempt in range(max(1, attempts)):
@@ -565,7 +566,7 @@ class DockerDriver:
                 max_bytes=task.log_max_file_mb * 1024 * 1024,
                 position_path=_position_path(task),
             )
-            # It lives as long as the driver, which no task group of a call does; close() and destroy() end it.
+            # This task lives as long as the driver, so no call's task group can own it; close() and destroy() cancel it.
             entry.follower = asyncio.get_running_loop().create_task(
                 _guarded(follower, task.id), name=f"docker-logs-{task.id}"
             )
@@ -608,7 +609,7 @@ async def _guarded(follower: LogFollower, task_id: str) -> None:
     try:
         await follower.run()
     except Exception:
-        # A log that breaks must not take the container with it.
+        # A logging failure must not affect the container.
         log.exception("stopped following container logs", task=task_id)
 
 

@@ -55,7 +55,7 @@ def is_stop_signal(signal: str) -> bool:
 
 
 async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
-    """Return when the container has ended for good, however long the daemon is away meanwhile."""
+    """Wait for the container's final exit, however long the daemon is down."""
     delay_s = RETRY_FIRST_S
     away = False
     while True:
@@ -138,12 +138,12 @@ async def _was_stopped(engine: DockerEngine, task: Ending, ended_ns: int) -> boo
 def _exit_result(code: int, state: dict[str, Any], memory_limit: int) -> ExitResult:
     """memory_limit: in bytes, 0 for none."""
     code = int(state.get("ExitCode", code))
-    # The daemon has no field for it; a shell's convention is all there is.
+    # The daemon does not report the signal, so rely on the shell's exit code convention.
     signal = code - 128 if 128 < code <= 128 + 64 else 0
     return ExitResult(
         exit_code=code,
         signal=signal,
-        # The daemon says so of a child's end too, which the task itself may have survived.
+        # The daemon also sets this when a child is killed, which the task itself may have survived.
         oom_killed=bool(state.get("OOMKilled")) and code != 0,
         error=str(state.get("Error") or ""),
         limits_met=(

@@ -32,7 +32,7 @@ API_VERSION = (1, 47)
 """The newest API version that the driver requests. A daemon's own version applies if it is older."""
 _FALLBACK_API_VERSION = (1, 41)
 DAEMON_ERROR = "daemon"
-"""The stream of a log message that is the daemon's own: it could not read its files."""
+"""The stream ID that the daemon uses to report that it could not read its log files."""
 _STREAM_NAMES = {0: "stdin", 1: "stdout", 2: "stderr"}
 _LOG_ERROR = b"Error grabbing logs: "
 # By scheme: the port without TLS and with it.
@@ -113,7 +113,7 @@ class DockerEngine:
         return await self._list("/images/json", {"all": "1"})
 
     async def remove_image(self, name: str) -> None:
-        """Take away one name, and with its last one the image. Raises EngineError 409 when a container uses it."""
+        """Remove a tag, and the image if that was its last tag. Raises EngineError 409 if a container uses it."""
         try:
             await self._json("DELETE", f"/images/{quote(name, safe='/:@')}")
         except EngineError as error:
@@ -121,7 +121,7 @@ class DockerEngine:
                 raise
 
     async def containers_of(self, image: str) -> list[dict[str, Any]]:
-        """The containers that were made of an image, by its id, ended ones too."""
+        """List the containers created from an image ID, including stopped ones."""
         filters = json.dumps({"ancestor": [image]})
         return await self._list("/containers/json", {"all": "1", "filters": filters})
 
@@ -166,12 +166,12 @@ class DockerEngine:
                 raise
 
     async def wait(self, container: str) -> int:
-        """Return its exit code when it does not run any more; no timeout."""
+        """Wait for the container to exit, with no timeout, and return its exit code."""
         answer = await self._json("POST", f"/containers/{container}/wait", timeout_s=None)
         return int(answer["StatusCode"])
 
     async def signals_sent(self, container: str, since_ns: int, until_ns: int) -> set[str]:
-        """The numbers of the signals that it was sent between two times of the past. The daemon knows its last 256 events."""
+        """Return the signal numbers sent to the container between two times. The daemon keeps only its last 256 events."""
         filters = {"container": [container], "event": ["kill"]}
         params = {
             "since": f"{since_ns // 10**9}.{since_ns % 10**9:09d}",

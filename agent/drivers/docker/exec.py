@@ -18,7 +18,7 @@ from nomadpy.agent.drivers.session import Put, pump_inputs
 log = logs.get(__name__)
 
 EXIT_WITHIN_S = 2.0
-"""How long after the end of the output the daemon may take to know the exit code."""
+"""How long to wait for the exit code after the output ends."""
 _POLL_S = 0.05
 
 
@@ -31,7 +31,7 @@ async def run_command(
     *,
     tty: bool,
 ) -> None:
-    """Return when it has ended and its exit code was put. Raises DriverError."""
+    """Run the command and emit its exit code. Raises DriverError."""
     body = {
         "AttachStdin": True,
         "AttachStdout": True,

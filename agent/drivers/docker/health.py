@@ -24,7 +24,7 @@ class Health(msgspec.Struct, frozen=True):
 
     @property
     def sentence(self) -> str:
-        """For the task's users."""
+        """The message for the task event."""
         if self.status == "unhealthy":
             return f"Image health check failed: {self.why or 'no reason given'}"
         return f"Image health check {'passed' if self.status == 'healthy' else 'started'}"

@@ -58,7 +58,7 @@ class Images:
     def __init__(
         self, engine: DockerEngine, policy: DockerPolicy, clock: Clock, folder: str = ""
     ) -> None:
-        """folder: for the file that outlives the agent, "" for none. Raises ValueError for a time that is none."""
+        """folder: where to persist the list of pulled images; "" for nowhere. Raises ValueError for an invalid duration."""
         self._engine = engine
         self._policy = policy
         self._clock = clock
@@ -77,9 +77,10 @@ class Images:
         self._collector: asyncio.Task[None] | None = None
 
     async def have(self, task: TaskConfig, config: DockerTaskConfig, preparing: Preparing) -> Found:
-        """The image, loaded or pulled when it is not here or may be newer elsewhere. Raises DriverError.
+        """Return the image, loading or pulling it if it is missing or may be outdated. Raises DriverError.
 
-        It is counted as used: `release` it."""
+        The caller must `release` it.
+        """
         await self.watch()
         name = image_name(config.image)
         if config.load:
@@ -118,7 +119,7 @@ class Images:
             return str(found["Id"])
 
     def keep_for_start(self, image: str) -> None:
-        """Release it a little later, when the task that it was fetched for has started or never will."""
+        """Release the image after a delay long enough for its task to start."""
 
         def end() -> None:
             self._kept.discard(timer)
@@ -128,23 +129,23 @@ class Images:
         self._kept.add(timer)
 
     def hold(self, image: str) -> None:
-        """A task uses the image."""
+        """Add a reference to the image."""
         self._uses[image] += 1
         self._note(image, unused=False)
 
     def release(self, image: str) -> None:
-        """A task uses it no more."""
+        """Drop a reference to the image."""
         self._uses[image] -= 1
         if self._uses[image] <= 0:
             del self._uses[image]
             self._note(image, unused=True)
 
     async def watch(self) -> None:
-        """See to it that unused images are removed from now on, as the operator wants."""
+        """Start garbage collecting unused images, if enabled."""
         if self._pulled is None:
             self._pulled = await asyncio.to_thread(_load_ledger, self._path)
         if self._collector is None and self._policy.gc.image:
-            # It lives as long as the driver, which no task group of a call does; close() ends it.
+            # This task lives as long as the driver, so no call's task group can own it; close() cancels it.
             self._collector = asyncio.get_running_loop().create_task(
                 self._collect_for_ever(), name="docker-images"
             )
@@ -226,7 +227,7 @@ class Images:
         assert self._pulled is not None
         known = self._pulled.get(image)
         if known is None and image in present:
-            # Somebody else brought it.
+            # This client did not pull it.
             return
         names = known.names if known else []
         namespaces = known.namespaces if known else owners
@@ -258,7 +259,7 @@ class Images:
         self._save()
 
     def _save(self) -> None:
-        """Write the file aside and put it in its place: a few hundred bytes, without a sync."""
+        """Replace the file atomically. It is a few hundred bytes and is not synced."""
         self._changed.set()
         if self._path is None:
             return
@@ -287,7 +288,7 @@ class Images:
         """Seconds until the next image may go; None while all are used."""
         assert self._pulled is not None
         for image in self._pulled:
-            # What an earlier agent wrote down may have changed while none ran.
+            # The recorded state may have changed while no agent was running.
             self._note(image, unused=image not in self._uses)
         since_ns = [p.unused_since_ns for p in self._pulled.values() if p.unused_since_ns]
         if not since_ns:
@@ -312,13 +313,13 @@ class Images:
                 log.info("unused image removed", image=pulled.names)
                 del self._pulled[image]
             else:
-                # After another delay it is looked at again.
+                # It is checked again after another delay.
                 later = msgspec.structs.replace(pulled, unused_since_ns=self._clock.now_ns())
                 self._pulled[image] = later
             self._save()
 
     async def _remove(self, image: str, names: list[str]) -> bool:
-        """Take away the names that we gave it, and the image when it has no other. False while a container uses it."""
+        """Remove the tags that the client pulled, and the image if it has no others. False if a container uses it."""
         if await self._engine.containers_of(image):
             return False
         for name in names:
@@ -342,12 +343,12 @@ def image_name(image: str) -> str:
 
 
 def is_latest(name: str) -> bool:
-    """Whether what `image_name` gave stands for another image now and then, by common understanding."""
+    """Whether a name from `image_name` conventionally refers to a moving tag."""
     return "@" not in name and name.endswith(":latest")
 
 
 def _load_ledger(path: Path | None) -> dict[str, Pulled]:
-    """What earlier agents pulled. Without the file nothing of theirs is removed, which costs room only."""
+    """Load the images that earlier agents pulled. Without the file they are never removed, which only wastes disk space."""
     if path is None:
         return {}
     try:

@@ -7,8 +7,8 @@ only a 200-byte program, and lives as long as the task's container.
 | Part | What it is |
 |---|---|
 | name | `<task>-<allocation>-network` |
-| program | opens `/nomadpy-netns`, enters it and waits for ever; exits with the error's number when it cannot |
-| rights | CAP_SYS_ADMIN, which entering needs, and no network |
+| program | opens `/nomadpy-netns`, enters it and waits forever; exits with the errno on failure |
+| privileges | CAP_SYS_ADMIN, which setns requires, and no network |
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ ENTER_TIMEOUT_S = 10.0
 SUFFIX = "-network"
 _POLL_S = 0.01
 PROGRAM = "/nomadpy-join"
-"""Where the helper's container has its program, a file beside those of its allocation."""
+"""The path of the helper program in its container. The file is stored in the allocation directory."""
 _NAMESPACE = "/nomadpy-netns"
 _LOAD_ADDRESS = 0x400000
 _HEADERS = 64 + 56
@@ -148,7 +148,7 @@ def _body(task: TaskConfig, config: DockerTaskConfig, image: str, path: str) -> 
         "Hostname": config.hostname or task.hostname,
         "Labels": container_labels(task, []),
         "Healthcheck": {"Test": ["NONE"]},
-        # As a first process it does not hear any other signal, and a daemon that stops would wait for it.
+        # As PID 1 it ignores all other signals, and a stopping daemon would wait for it.
         "StopSignal": "SIGKILL",
         "HostConfig": {
             "NetworkMode": "none",
@@ -172,7 +172,7 @@ def _body(task: TaskConfig, config: DockerTaskConfig, image: str, path: str) -> 
 
 
 def _write_program(task: TaskConfig) -> str:
-    """Put the program beside the allocation's files, once for each task; returns its path."""
+    """Write the helper program to the allocation directory, once per task, and return its path."""
     folder = os.path.join(os.path.dirname(task.paths.alloc.rstrip("/")), STATE_DIR)
     os.makedirs(folder, exist_ok=True)
     path = os.path.join(folder, f"{task.task}.join")

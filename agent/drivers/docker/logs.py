@@ -36,7 +36,7 @@ OVERLAP_NS = 60 * 10**9
 LAST_OVERLAP_NS = 10**9
 STREAMS = ("stdout", "stderr")
 _STAMPS = 8192
-"""How many messages back a repetition is recognized: Docker repeats up to a few thousand when it rotates its own files."""
+"""How many messages are remembered to detect duplicates. Docker repeats up to a few thousand when it rotates its logs."""
 
 
 class StreamPosition(msgspec.Struct, kw_only=True):
@@ -85,11 +85,11 @@ class _Stream:
 
     @property
     def newest(self) -> tuple[int, int]:
-        """The time of the last message that was taken, and how many of that time were."""
+        """The timestamp of the last message written, and how many messages had that timestamp."""
         return self._taken
 
     def rewind(self) -> None:
-        """Messages come again from some point at or before the last that was taken."""
+        """Prepare for messages to be replayed from at or before the last one written."""
         self._seen = (0, 0)
         self._replaying = True
 
@@ -128,7 +128,7 @@ class _Stream:
         self._log.close()
 
     def _advance(self) -> None:
-        # Until the skipped bytes are all seen again, or while some are not on disk, the old position is the true one.
+        # Keep the old position until all skipped bytes have been replayed and everything is on disk.
         if self.skip or self._log.has_pending:
             return
         self.rotated = self.rotated or self._log.index != self.position.index
@@ -171,11 +171,11 @@ class LogFollower:
         self._persisted_at = 0.0
         self._last_error = b""
         self.batches = 0
-        """How many batches of messages came so far: it stands still when nothing comes."""
+        """The number of batches received so far, used to detect an idle stream."""
 
     @staticmethod
     def begin(prefix: str, position_path: str) -> None:
-        """Before a new container starts: what the files hold now is not its own. Blocking; raises OSError."""
+        """Before a new container starts, record that the files' current contents are not its output. Blocking; raises OSError."""
         positions = {}
         for name in STREAMS:
             found = indexes(f"{prefix}.{name}")
@@ -185,7 +185,7 @@ class LogFollower:
         _save(position_path, positions)
 
     async def run(self) -> None:
-        """Follow until the container has ended and all it said is written; survives daemon restarts."""
+        """Follow the log until the container has exited and all output is written. Survives daemon restarts."""
         streams = await asyncio.to_thread(self._open)
         try:
             while True:
@@ -205,7 +205,7 @@ class LogFollower:
                 for stream in streams.values():
                     stream.rewind()
         finally:
-            # Short and without a wait, so that a cancelled follower is quick too.
+            # This is short and never waits, so canceling a follower is fast.
             self._persist(streams, force=True)
             for stream in streams.values():
                 stream.close()
@@ -219,7 +219,7 @@ class LogFollower:
         while not await self._is_running():
             before = [stream.newest for stream in streams.values()]
             if not any(stamp for stamp, _ in before):
-                # Nothing came, or nothing with a time by which a repetition could be told.
+                # No messages, or none with a timestamp that could identify a duplicate.
                 return True
             for stream in streams.values():
                 stream.rewind()
@@ -238,7 +238,7 @@ class LogFollower:
     def _take(self, streams: dict[str, _Stream], frames: list[LogFrame]) -> None:
         self.batches += 1
         for frame in frames:
-            # The error comes again with every connection.
+            # The error would recur on every connection.
             if frame.stream == DAEMON_ERROR and frame.data != self._last_error:
                 self._last_error = frame.data
                 reason = frame.data.decode(errors="replace").strip()
@@ -279,7 +279,7 @@ class LogFollower:
 
 
 def _load(path: str) -> dict[str, StreamPosition]:
-    """The saved positions. Without any, everything comes again: twice is better than never."""
+    """Load the saved positions. Without them the whole log is replayed, since duplicates are better than lost lines."""
     saved: dict[str, StreamPosition] = {}
     try:
         with open(path, "rb") as file:

@@ -14,9 +14,9 @@ _SHARED = ("host", "none")
 def driver_network(
     config: DockerTaskConfig, facts: dict[str, Any], ports: dict[str, int]
 ) -> DriverNetwork | None:
-    """The container's network; None without an address of its own. facts: what the daemon says of the container.
+    """Return the container's network, or None if it has no address of its own. facts: Docker's inspect output.
 
-    Its address is the one to advertise in a network other than Docker's bridge, and when an IPv6 address is asked for.
+    The address is advertised on networks other than Docker's bridge, and when an IPv6 address is requested.
     """
     key = "GlobalIPv6Address" if config.advertise_ipv6_address else "IPAddress"
     advertise = config.advertise_ipv6_address or config.network_mode not in (

@@ -11,7 +11,7 @@ from typing import Any
 from nomadpy.jobspec.durations import SECOND, format_duration
 
 _UNITS = ("B", "KiB", "MiB", "GiB")
-# What the daemon says of a layer, in the order in which a layer passes it.
+# The statuses that the daemon reports for a layer, in order.
 _DOWNLOADED = ("Verifying Checksum", "Download complete", "Extracting", "Pull complete")
 _HERE = ("Already exists", "Pull complete")
 _BEGUN = ("Pulling fs layer", "Waiting", "Downloading", *_DOWNLOADED)
@@ -59,7 +59,7 @@ class PullProgress:
             layer.done = layer.done or status in _HERE
 
     def text(self, now_s: float) -> str:
-        """How far it is, such as `120 MiB of 480 MiB, 9.0 MiB/s, about 40s left`."""
+        """Format the progress, such as `120 MiB of 480 MiB, 9.0 MiB/s, about 40s left`."""
         layers = list(self._layers.values())
         if not layers:
             return "waiting for the registry to list the layers"
@@ -79,7 +79,7 @@ class PullProgress:
 
 
 def size_text(size: int) -> str:
-    """Bytes for people: `512 B`, `1.4 MiB`, `480 MiB`."""
+    """Format a size for display: `512 B`, `1.4 MiB`, `480 MiB`."""
     value, unit = float(size), 0
     while value >= 1024 and unit < len(_UNITS) - 1:
         value, unit = value / 1024, unit + 1

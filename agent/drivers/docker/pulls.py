@@ -19,11 +19,11 @@ from nomadpy.jobspec.durations import SECOND, format_duration
 log = logs.get(__name__)
 
 PROGRESS_S = 10.0
-"""When users first hear how far a pull is. Each pause after that is three times as long: a task keeps ten events."""
+"""The delay before the first progress event. Each later delay triples, because a task keeps only ten events."""
 _LONGER = 3
 
 Tell = Callable[[str], None]
-"""Takes a sentence for a task's users."""
+"""Emits a task event with the given message."""
 
 Fetch = Callable[[str, str], AsyncIterator[dict[str, Any]]]
 """Pulls an image by name and credentials, yielding the daemon's messages."""
@@ -75,7 +75,7 @@ class Pulls:
             ) from cause
 
     async def close(self) -> None:
-        """End all of them."""
+        """Cancel all pulls."""
         for pull in list(self._running.values()):
             await pull.cancel()
         self._running.clear()
@@ -86,7 +86,7 @@ class Pulls:
             return await pull.wait(listener)
         finally:
             if self._running.get(pull.name) is pull and not pull.is_wanted:
-                # Whoever comes next begins anew, and does not meet a pull that is being cancelled.
+                # The next caller starts a new pull instead of joining one that is being canceled.
                 del self._running[pull.name]
                 await pull.cancel()
 
@@ -132,12 +132,12 @@ class _Pull:
         self._loop = asyncio.get_running_loop()
         self._progress = PullProgress(self._loop.time())
         self._listeners: list[_Listener] = []
-        # It ends with its last listener, which no task group of one call can express.
+        # It ends with its last listener, so no single call's task group can own it.
         self._task = self._loop.create_task(self._run(), name=f"docker-pull {name}")
 
     @property
     def is_wanted(self) -> bool:
-        """Whether it goes on, and somebody waits for it."""
+        """Whether the pull is still running and a task is waiting for it."""
         return bool(self._listeners) and not self._task.done()
 
     def progress_text(self) -> str:

@@ -20,9 +20,9 @@ _REFUSING = ("SCMP_ACT_ERRNO", "SCMP_ACT_KILL", "SCMP_ACT_KILL_PROCESS", "SCMP_A
 
 
 def with_profiles(task: TaskConfig, policy: DockerPolicy) -> TaskConfig:
-    """The task with the content of its profiles; blocking. Its config has no faults.
+    """Return the task with its seccomp profiles inlined. Blocking. The config must be valid.
 
-    Raises DriverError for a file that is not there, is no profile, or lies where the task may not mount from.
+    Raises DriverError if a file is missing, is not a profile, or is in a location that the task cannot mount.
     """
     options = decode(task.config, DockerTaskConfig).security_opt
     read = [_read(option, task, policy) for option in options]

@@ -66,7 +66,7 @@ class SupervisorClient:
             sock.close()
 
     async def ensure(self) -> None:
-        """Make sure that one listens. Raises DriverError with what the new one said."""
+        """Make sure that a supervisor is listening. Raises DriverError with its output if it fails to start."""
         async with self._spawning:
             try:
                 await self.request("ping")
@@ -74,7 +74,7 @@ class SupervisorClient:
                 await self._fork_server.start(self._directory, self._cgroups)
 
     def record(self, key: str) -> dict[str, Any] | None:
-        """What is written down of task `key`; None when nothing is. Raises DriverError when it cannot be read now."""
+        """Return the record of task `key`, or None. Raises DriverError if it cannot be read right now."""
         path = self._path(tasks.record_name(key))
         try:
             with open(path, encoding="utf-8") as file:
@@ -88,7 +88,7 @@ class SupervisorClient:
             ) from error
 
     def records(self) -> list[tuple[str, bool]]:
-        """All tasks that are written down here: (key, whether it has not ended as far as is written)."""
+        """List all recorded tasks as (key, whether the record shows it still running)."""
         try:
             names = sorted(os.listdir(self._directory))
         except FileNotFoundError:
@@ -126,7 +126,7 @@ class SupervisorClient:
         try:
             folder = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
-                # A socket's path holds 107 bytes; an allocation's may be longer.
+                # A socket path is limited to 107 bytes, and an allocation's path may be longer.
                 path = f"/proc/self/fd/{folder}/{supervisor_main.SOCKET}"
                 for _ in range(CONNECT_ATTEMPTS):
                     if _connected(sock, path):
@@ -147,7 +147,7 @@ class SupervisorClient:
 
 def _remove_rest(record: dict[str, Any]) -> None:
     process.remove_cgroups(record["cgroups"])
-    # Records of earlier versions know no containers.
+    # Records from earlier versions have no container fields.
     if record.get("bundle"):
         process.remove_tree(record["bundle"])
 

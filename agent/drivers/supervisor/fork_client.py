@@ -26,7 +26,7 @@ class ForkServer:
         self._asking = asyncio.Lock()
 
     async def start(self, directory: str, cgroups: Sequence[str]) -> None:
-        """Start the supervisor of a directory; one that runs already is fine. Raises DriverError with what it said."""
+        """Start the supervisor for a directory unless it is already running. Raises DriverError with its output."""
         request = json.dumps({"directory": directory, "cgroups": list(cgroups)}).encode()
         async with self._asking:
             try:
@@ -49,7 +49,7 @@ class ForkServer:
             )
 
     def close(self) -> None:
-        """End the fork server; supervisors go on."""
+        """Stop the fork server. Supervisors keep running."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None
@@ -66,7 +66,7 @@ class ForkServer:
             except (BrokenPipeError, ConnectionResetError):
                 answer = b""
         except BaseException:
-            # An answer that comes later would be taken for that of the next request.
+            # A late response would be mistaken for the next request's.
             self.close()
             raise
         if not answer:

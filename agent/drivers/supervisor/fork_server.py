@@ -58,6 +58,6 @@ def _start(directory: str, cgroups: list[str], agent: socket.socket) -> dict[str
 
 if __name__ == "__main__":
     if os.fork():
-        # Whoever started it goes on as soon as it serves.
+        # The caller continues as soon as the supervisor is listening.
         os._exit(0)
     serve(socket.socket(fileno=int(sys.argv[1])))

@@ -69,7 +69,7 @@ class Supervisor:
         self._ready: dict[int, Callable[[], None]] = {}
         self._tasks: dict[str, Task] = {}
         self._connections: dict[int, Connection] = {}
-        # Who ended while a runtime made a container: it may be the container itself.
+        # Processes that exited while a runtime was creating a container; one may be the container itself.
         self._unclaimed: dict[int, int] = {}
         self._leaving = False
         self._shutdown_until = 0.0
@@ -86,7 +86,7 @@ class Supervisor:
         self._watch(listener.fileno(), self._accept)
 
     def run(self) -> None:
-        """Serve until nothing has run for IDLE_S; the records on disk then say all there is to say."""
+        """Serve until no task has run for IDLE_S. By then, the records on disk are complete."""
         while True:
             for fd, _ in self._poll.poll(self._timeout_ms()):
                 action = self._ready.get(fd)
@@ -180,7 +180,7 @@ class Supervisor:
         if operation == "signal":
             process.deliver(task.identity.pid, request["signal"])
         elif operation == "signal_group":
-            # Asked by agents of earlier versions, which may come back.
+            # Sent by earlier agent versions, which may return after a downgrade.
             os.killpg(task.identity.pid, request["signal"])
         elif operation == "kill":
             task.kill()
@@ -220,7 +220,7 @@ class Supervisor:
         self._unwatch(connection.sock.fileno())
         self._connections.pop(connection.sock.fileno(), None)
         if connection.session is not None and not connection.answered:
-            # The one who asked for this program is gone, so nobody wants it.
+            # The requester disconnected, so the program is no longer needed.
             process.kill_family(connection.session, "", [])
         connection.close()
 
@@ -256,7 +256,7 @@ class Supervisor:
             self._unclaimed[pid] = status
 
     def _launched(self, task: Task, status: int) -> None:
-        """A runtime has ended: tell who waits for the container, which may have ended as well."""
+        """A runtime has exited: notify whoever is waiting for the container, which may also have exited."""
         try:
             failure = task.launched(status)
         except OSError as error:
@@ -296,7 +296,7 @@ class Supervisor:
                 try:
                     task.finish()
                 except OSError as error:
-                    # The disk refuses the record; whoever waits still gets the answer from memory.
+                    # The record could not be written, but waiters still get the result from memory.
                     print(f"record of {task.key}: {error}", file=sys.stderr, flush=True)  # noqa: T201
                 for connection in list(self._connections.values()):
                     if connection.waits_for is task:
@@ -335,7 +335,7 @@ def _now() -> float:
 
 
 def _listen() -> socket.socket:
-    """Bind the socket that only this user may use. Under the lock, so what lies there is a dead one's."""
+    """Bind the socket, accessible only to this user. The lock is held, so any existing socket is stale."""
     process.unlink_if_there(SOCKET)
     os.umask(0o177)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)

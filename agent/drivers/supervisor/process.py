@@ -194,7 +194,7 @@ def fork(spec: Spec, stdio: tuple[int, int, int], *, tty: bool = False) -> Held:
 
 
 def _become(spec: Spec, stdio: tuple[int, int, int], *, tty: bool) -> None:
-    """In the child: leave the supervisor's surroundings and run the program. Returns never, or raises."""
+    """In the child: detach from the supervisor and exec the program. Raises on failure and never returns."""
     os.setsid()
     for folder in (*spec.cgroups, *spec.join):
         _write_file(f"{folder}/cgroup.procs", "0")
@@ -313,10 +313,10 @@ def family(leader: Identity, mark: str) -> list[int]:
 
 
 def kill_family(leader: Identity, mark: str, cgroups: list[str], *, strayed: bool = False) -> int:
-    """SIGKILL everything that came of `leader`, until none is left or it is hopeless; returns how many were hit.
+    """SIGKILL all descendants of `leader`, retrying for a limited time, and return how many were killed.
 
-    strayed: also what left the task's groups, which a process with the rights for it can, but not its session. Only while
-    the leader lives or has just ended: later its pid may name another session.
+    strayed: also kill privileged processes that left the task's cgroups but not its session. Safe only while the
+    leader is alive or has just exited, because its PID may later identify another session.
     """
     hit: set[int] = set()
     for _ in range(_KILL_PASSES):
@@ -326,7 +326,7 @@ def kill_family(leader: Identity, mark: str, cgroups: list[str], *, strayed: boo
         if not members:
             break
         for folder in cgroups:
-            # Version 2 kills a whole group at once, which no fork can outrun. Version 1 can forbid forks.
+            # cgroup v2 kills a group atomically, so no fork can escape. cgroup v1 can block forks instead.
             for name, text in (("cgroup.kill", "1"), ("pids.max", "0")):
                 if os.path.exists(f"{folder}/{name}"):
                     _write_quietly(f"{folder}/{name}", text)
@@ -354,7 +354,7 @@ def read_stat_alive(pid: int) -> bool:
 
 
 def oom_kills(cgroups: list[str]) -> int:
-    """How often the kernel killed for want of memory in `cgroups`; 0 where it does not count."""
+    """The number of OOM kills in `cgroups`; 0 if the kernel does not report it."""
     total = 0
     for folder in cgroups:
         for name in ("memory.events", "memory.oom_control"):
@@ -367,7 +367,7 @@ def oom_kills(cgroups: list[str]) -> int:
 
 
 def limit_facts(cgroups: list[str]) -> dict[str, int]:
-    """What the groups tell of their limits: processes killed for want of memory, its peak in bytes, forks refused."""
+    """Read the cgroups' limit counters: OOM kills, peak memory in bytes, and rejected forks."""
     return {
         "oom_kills": oom_kills(cgroups),
         "memory_peak": max(

@@ -12,7 +12,7 @@ import stat
 PENDING_LIMIT = 256 * 1024
 _LINE_ROOM = 16 * 1024
 _NEWLINE = 0x0A
-# The task can write to the folder: a link must not lead us out of it, a pipe must not hold us.
+# The task can write to this directory, so do not follow symlinks or block on a pipe.
 _SAFE = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 _FLAGS = os.O_WRONLY | os.O_APPEND | os.O_CREAT | _SAFE
 
@@ -50,7 +50,7 @@ class RotatingLog:
         if self.has_pending:
             self._flush()
         if self._lost_now or (self._pending and len(self._pending) + len(data) > PENDING_LIMIT):
-            # A hole is a hole: what comes after it in the same outage is lost too, so the log has one gap.
+            # After the first drop, drop everything until the outage ends, so the log has only one gap.
             self._lost_now += len(data)
             self.lost_bytes += len(data)
             return

@@ -127,9 +127,10 @@ class Task:
         self._config = None
 
     def launched(self, status: int) -> str:
-        """The runtime has ended: take its container over. Returns why there is none, "" when there is.
+        """Adopt the container after its runtime exits. Returns an error message, or "" on success.
 
-        Raises OSError when that cannot be written down; the container runs then."""
+        Raises OSError if the record cannot be saved; the container is still running in that case.
+        """
         self.launcher = None
         try:
             with open(f"{self.bundle}/{PID_FILE}", encoding="ascii") as file:
@@ -158,7 +159,7 @@ class Task:
         self.drain_until = time.monotonic() + DRAIN_S  # noqa: TID251 - its own process, no Clock
 
     def finish(self) -> None:
-        """All output is read, or long enough was waited: write down how it ended."""
+        """Record the exit status, once all output has been read or the wait has timed out."""
         assert self.status is not None
         for stream in self.streams:
             stream.close()
@@ -166,7 +167,7 @@ class Task:
         killed = os.WTERMSIG(self.status) if os.WIFSIGNALED(self.status) else 0
         oom = process.oom_kills(self.cgroups) > self._oom_before
         self.exit = {
-            # Shells and the wire say it so.
+            # The convention used by shells and the API.
             "exit_code": 128 + killed if killed else os.WEXITSTATUS(self.status),
             "signal": killed,
             "oom_killed": bool(killed and oom),
@@ -187,7 +188,7 @@ class Task:
         process.kill_family(self.identity, self.mark, self.cgroups, strayed=True)
 
     def save(self) -> None:
-        """Write the record aside, sync it, put it in place. Raises OSError."""
+        """Atomically write and sync the record. Raises OSError."""
         record = {
             "key": self.key,
             "pid": self.identity.pid,
@@ -261,7 +262,7 @@ def key_of(name: str) -> str | None:
 
 def _spec(request: dict[str, Any], mark: str) -> process.Spec:
     names = "argv path env cwd uid gid groups cgroups join oom_score_adj".split()
-    # An agent of an earlier version says nothing of networks.
+    # Earlier agent versions do not send a network.
     joined = request.get("network")
     network = process.Network(**joined) if joined else None
     return process.Spec(mark=mark, network=network, **{name: request[name] for name in names})
