@@ -120,12 +120,12 @@ async def test_a_driver_that_cannot_be_loaded_is_there_with_the_reason(
 @pytest.mark.parametrize(
     ("outcome", "reason"),
     [
-        (KeyError("shelf"), r"driver 'plain' broke in start: KeyError\('shelf'\)"),
-        (SystemExit(3), r"broke in start: SystemExit\(3\)"),
+        (KeyError("shelf"), r"driver 'plain' failed unexpectedly in start: KeyError\('shelf'\)"),
+        (SystemExit(3), r"failed unexpectedly in start: SystemExit\(3\)"),
         (None, "returned None, expected Started"),
         (
             Started(handle=TaskHandle(driver="plain", task_id="a/t", state={"x": object()})),
-            "broke in start: TypeError",
+            "failed unexpectedly in start: TypeError",
         ),
     ],
 )
@@ -135,7 +135,7 @@ async def test_what_a_driver_raises_or_answers_wrongly_is_an_error_of_the_task(
     driver = load({"start": outcome})
     with pytest.raises(DriverError, match=reason):
         await driver.start(TASK)
-    with pytest.raises(DriverError, match="broke in stop: SystemExit"):
+    with pytest.raises(DriverError, match="failed unexpectedly in stop: SystemExit"):
         await driver.stop("a/t", signal="", timeout_s=1)
 
 

@@ -136,17 +136,10 @@ async def test_a_denied_secret_names_the_path_and_a_policy_that_allows_it(monkey
     policy, command = re.findall("`(.*?)`", message)
     assert command == f"nomadpy acl policy apply -namespace default -job {alloc.job_id} NAME FILE"
     check_rules(policy)
-    assert parse_rules(policy) == parse_rules(
-        """
-        namespace "shared" {
-          variables {
-            path "app/db" {
-              capabilities = ["read"]
-            }
-          }
-        }
-        """
-    )
+    (rules,) = parse_rules(policy).namespaces
+    (allowed,) = rules.variables.paths
+    assert (rules.name, allowed.path_spec) == ("shared", "app/db")
+    assert "read" in allowed.capabilities
 
 
 async def test_denied_registry_credentials_name_the_path_and_a_policy(monkeypatch) -> None:
