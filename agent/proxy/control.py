@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from nomadpy.agent.proxy.messages import FDS_AT_ONCE, MAX_MESSAGE, SOCKET, Request, Status
+from nomadpy.rpc.accept import accept_connection
 
 ACCEPT_PAUSE_S = 0.1
 REQUEST_S = 30.0
@@ -32,7 +33,6 @@ class Control:
 
     async def serve(self) -> None:
         """Listen in the working directory, in the place of an older process, and answer forever."""
-        loop = asyncio.get_running_loop()
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as listener:
             own = f"{SOCKET}.{os.getpid()}"
             listener.bind(own)
@@ -42,7 +42,7 @@ class Control:
             async with asyncio.TaskGroup() as group:
                 while True:
                     try:
-                        sock, _ = await loop.sock_accept(listener)
+                        sock, _ = await accept_connection(listener)
                     except OSError:
                         # Connections may have used up all file descriptors; keep serving them.
                         await asyncio.sleep(ACCEPT_PAUSE_S)

@@ -34,6 +34,7 @@ from nomadpy.pki.tls import (
     rpc_server_context,
 )
 from nomadpy.rpc import lanes
+from nomadpy.rpc.accept import accept_connection
 from nomadpy.rpc.first_success import first_success
 from nomadpy.rpc.lookup import Addresses, Lookups
 from nomadpy.rpc.network import Accept
@@ -362,10 +363,9 @@ class ListeningSocket:
         self._socket.close()
 
     async def _accept(self) -> None:
-        loop = asyncio.get_running_loop()
         while True:
             try:
-                connection, peer = await loop.sock_accept(self._socket)
+                connection, peer = await accept_connection(self._socket)
             except OSError as error:
                 # Out of file descriptors, mostly: those who wait in the backlog wait a little longer.
                 log.error(
