@@ -43,7 +43,14 @@ def live_tasks(job_prefix: str) -> list[Live]:
             process = _process(entry, job_prefix.encode())
             if process is not None:
                 found[process.live.pid] = process
-    roots = [p.live for p in found.values() if not _same_task(found.get(p.parent), p)]
+    # A child looks like a root if it and its parent exit between the two reads, so each root is read again.
+    roots = [
+        p.live
+        for pid, p in found.items()
+        if not _same_task(found.get(p.parent), p)
+        and (again := _process(Path(f"/proc/{pid}"), job_prefix.encode())) is not None
+        and again.live == p.live
+    ]
     return sorted(roots, key=lambda one: (one.alloc, one.task, one.pid))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import os
 from pathlib import Path
 from typing import ClassVar
 
@@ -10,7 +11,7 @@ import pytest
 from histories import event, history, read, write
 from hypothesis import given
 from hypothesis import strategies as st
-from jepsen_style import generator, release
+from jepsen_style import generator, processes, release
 from jepsen_style.checker.logs import check_logs
 from jepsen_style.checker.struck import UNVERIFIED, check_struck, meets
 from jepsen_style.cluster import OwnCluster
@@ -213,6 +214,38 @@ def test_nemeses_with_incompatible_equipment_do_not_share_a_run() -> None:
         assert conflict(name, [name, other]) == f"cannot share a run with {other}"
         assert conflict(other, [name, other]) == ""
     assert conflict("address-one", expand(["address", "revoke", "partition"])) == ""
+
+
+@pytest.mark.parametrize(
+    ("version", "function", "valid"),
+    [
+        ("0.1.0", "_sock_accept", True),
+        ("0.1.0", "apply", False),
+        ("0.1.0+g4925dc58", "_sock_accept", False),
+    ],
+)
+def test_only_the_previous_release_may_log_its_known_shutdown_race(
+    version, function, valid
+) -> None:
+    log = (
+        f"    Version: 0.1.0\n    Version: {version}\n"
+        "  Traceback (most recent call last):\n"
+        f'    File "selector_events.py", line 717, in {function}\n'
+        "  asyncio.exceptions.InvalidStateError: invalid state\n"
+    )
+    assert check_logs({"server-1": log}).valid is valid
+
+
+def test_a_child_that_exits_with_its_parent_during_a_scan_is_not_a_task(monkeypatch) -> None:
+    live = processes.Live(alloc="a", name="n", job="j", task="t", pid=os.getpid(), started=1)
+    for reads, expected in ((1, []), (2, [live])):
+        left = [processes._Process(live, parent=0)] * reads
+
+        def read_process(entry, _, left=left):
+            return left.pop() if left and entry.name == str(live.pid) else None
+
+        monkeypatch.setattr(processes, "_process", read_process)
+        assert processes.live_tasks("j") == expected
 
 
 def test_the_previous_release_is_unavailable_without_git_history(monkeypatch, tmp_path) -> None:

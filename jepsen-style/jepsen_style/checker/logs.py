@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Mapping, Sequence
 
+from jepsen_style import release
 from nomadpy.chaos.checker.result import Result
 from nomadpy.chaos.workload.base import CANARY
 
@@ -26,7 +28,16 @@ def check_logs(texts: Mapping[str, str], *, starved: bool = False) -> Result:
     """texts: each node's log by its name. starved: nodes were denied memory or processes on purpose; if not, a refusal is a leak."""
     for node, whole in sorted(texts.items()):
         lines = whole.splitlines()
+        version = ""
         for number, line in enumerate(lines):
+            if line.lstrip().startswith("Version: "):
+                version = line.split()[-1]
+            if (
+                version == release.VERSION
+                and TRACEBACK in line
+                and _is_accept_race(lines[number + 1 :])
+            ):
+                continue
             if starved and TRACEBACK in line and _is_refusal(lines[number + 1 :]):
                 continue
             if any(sign in line for sign in SIGNS):
@@ -51,6 +62,12 @@ def check_logs(texts: Mapping[str, str], *, starved: bool = False) -> Result:
         valid=True if texts else None,
         summary=f"{len(texts)} logs contain no internal errors or secrets",
     )
+
+
+def _is_accept_race(after: Sequence[str]) -> bool:
+    """Whether a traceback is the harmless one that the previous release logs if a connection arrives as it exits."""
+    frames = list(itertools.takewhile(lambda line: line.startswith("    "), after))
+    return any(line.endswith("in _sock_accept") for line in frames)
 
 
 def _is_refusal(after: Sequence[str]) -> bool:
