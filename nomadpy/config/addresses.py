@@ -36,7 +36,7 @@ def listen_addresses(
         else:
             out.append(join_host_port(_host(one, path, config), port))
     if not out:
-        raise ConfigError(f"{config.origin(path)}{path} names no address")
+        raise ConfigError(f"{config.origin(path)}{path} does not contain an address")
     return out
 
 
@@ -66,7 +66,8 @@ def advertise_address(
     if config.dev_mode:
         return join_host_port("127.0.0.1", port)
     raise ConfigError(
-        f'no private address was found on this machine to advertise for {service}: set advertise {{ {service} = "ADDRESS" }}'
+        f"no private address found on this host to advertise for {service}; set advertise {{ "
+        f'{service} = "ADDRESS" }}'
     )
 
 
@@ -116,7 +117,7 @@ def join_host_port(host: str, port: int) -> str:
 
 def _port(text: str, address: str) -> int:
     if not (text.isascii() and text.isdigit()) or not 0 < int(text) < 65536:
-        raise ConfigError(f"{address!r} has no port between 1 and 65535 after its colon")
+        raise ConfigError(f"{address!r} has an invalid port; it must be between 1 and 65535")
     return int(text)
 
 
@@ -131,7 +132,7 @@ def _host(text: str, path: str, config: Config) -> str:
         # A name must not look like an address that was mistyped.
         if not _HOST.fullmatch(host) or host.rpartition(".")[2].isdigit():
             raise ConfigError(
-                f"{config.origin(path)}{path}: {text!r} is not an address or host name"
+                f"{config.origin(path)}{path}: {text!r} is not an IP address or hostname"
             ) from None
     return host
 
@@ -147,11 +148,12 @@ def _resolve(said: str, path: str, config: Config, interfaces: Interfaces) -> st
             address = next(iter(interfaces.get(argument, ())), "")
         else:
             raise ConfigError(
-                f'{config.origin(path)}{path}: {found[0]} is not known; GetPrivateIP and GetInterfaceIP "NAME" are'
+                f"{config.origin(path)}{path}: {found[0]} is not supported; use GetPrivateIP or "
+                'GetInterfaceIP "NAME"'
             )
         if not address:
             raise ConfigError(
-                f"{config.origin(path)}{path}: {found[0]} found no address on this machine"
+                f"{config.origin(path)}{path}: {found[0]} matched no address on this host"
             )
         return address
 

@@ -18,7 +18,9 @@ def audit_faults(config: Config) -> list[str]:
     sinks = config.audit.sink
     faults = [fault for name, sink in sinks.items() for fault in _sink(config, name, sink)]
     if len(sinks) > 1:
-        faults.append(f"{config.origin('audit.sink')}audit has {len(sinks)} sinks: keep one")
+        faults.append(
+            f"{config.origin('audit.sink')}audit has {len(sinks)} sinks, but only one is supported"
+        )
     for name, one in config.audit.filter.items():
         faults += _filter(config, name, one)
     return faults
@@ -41,9 +43,9 @@ def _sink(config: Config, name: str, sink: AuditSink) -> list[str]:
         faults.append(f"{config.origin(f'{path}.path')}{path}.path must be an absolute path")
     if not (sink.mode.isdigit() and set(sink.mode) <= set("01234567") and len(sink.mode) <= 4):
         place = config.origin(f"{path}.mode")
-        faults.append(f'{place}{path}.mode must be the rights of a file, such as "0600"')
+        faults.append(f'{place}{path}.mode must be an octal file mode, such as "0600"')
     if min(sink.rotate_bytes, sink.rotate_duration, sink.rotate_max_files) < 0:
-        faults.append(f"{config.origin(path)}{path}: limits of rotation must not be negative")
+        faults.append(f"{config.origin(path)}{path}: rotation limits must not be negative")
     return faults
 
 
@@ -58,5 +60,5 @@ def _filter(config: Config, name: str, one: AuditFilter) -> list[str]:
         faults.append(f"{place}{path}.stages: {unknown[0]!r} is not one of {', '.join(STAGES)}")
     if not (one.endpoints and one.stages and one.operations):
         # An event must match in all three, so an empty list leaves nothing out.
-        faults.append(f"{config.origin(path)}{path} needs endpoints, stages and operations")
+        faults.append(f"{config.origin(path)}{path} requires endpoints, stages and operations")
     return faults

@@ -108,10 +108,12 @@ def autoscaler_faults(block: AutoscalerBlock) -> list[tuple[str, str]]:
     if sizing.evaluate_after < 0:
         faults.append(("dynamic_application_sizing.evaluate_after", "must not be negative"))
     if not _S <= sizing.sample_interval <= 3600 * _S:
-        faults.append(("dynamic_application_sizing.sample_interval", "must be 1s to 1h"))
+        faults.append(("dynamic_application_sizing.sample_interval", "must be between 1s and 1h"))
     for name, pool in block.node_pool.items():
         if name == "all" or not re.fullmatch(r"[a-zA-Z0-9_-]{1,128}", name):
-            faults.append((f"node_pool.{name}", "must be named as a pool that nodes can join"))
+            faults.append(
+                (f"node_pool.{name}", "must be labeled with the name of a pool that nodes can join")
+            )
         faults += [(f"node_pool.{name}.{key}", fault) for key, fault in _pool_faults(pool)]
     return faults
 
@@ -123,16 +125,16 @@ def _pool_faults(pool: ScaledPool) -> list[tuple[str, str]]:
             ("command", "must be the absolute path of the script that adds and removes nodes")
         )
     if pool.max < max(1, pool.min):
-        faults.append(("max", "must be set, to at least 1 and at least min"))
+        faults.append(("max", "is required, and must be at least 1 and no less than min"))
     for key, least, most in (
         ("min", 0, 100_000),
         ("max_step", 1, 100),
         ("unneeded_percent", 0, 100),
     ):
         if not least <= getattr(pool, key) <= most:
-            faults.append((key, f"must be {least} to {most}"))
+            faults.append((key, f"must be between {least} and {most}"))
     faults += [
-        (key, "must be 1s to 8760h")
+        (key, "must be between 1s and 8760h")
         for key in _POOL_TIMES
         if not _S <= getattr(pool, key) <= 8760 * 3600 * _S
     ]
@@ -142,19 +144,20 @@ def _pool_faults(pool: ScaledPool) -> list[tuple[str, str]]:
 def _apm_faults(name: str, apm: Apm) -> list[str]:
     faults: list[str] = []
     if name in RESERVED:
-        faults.append("has the name of a source that is always there: give it another")
+        faults.append("has the name of a built-in source; choose another name")
     driver = driver_of(name, apm)
     if driver not in DRIVERS:
-        faults.append(f"needs a driver of {', '.join(DRIVERS)}, not {driver!r}")
+        faults.append(f"driver must be one of {', '.join(DRIVERS)}, not {driver!r}")
     for key, value in apm.config.items():
         if key not in _CONFIG and not key.startswith(_HEADER):
             hint = did_you_mean(key, _CONFIG)
             faults.append(f"config has no setting {key!r}. {hint}".rstrip())
         elif not isinstance(value, str | int | float) or any(c in str(value) for c in "\r\n\0"):
-            faults.append(f"config.{key} must be a text of one line")
+            faults.append(f"config.{key} must be a single-line string")
     if not _is_address(str(apm.config.get("address") or "")):
         faults.append(
-            "needs config.address, a URL such as http://10.0.0.5:9090 without a user: there is basic_auth_user"
+            "requires config.address, a URL such as http://10.0.0.5:9090; put credentials in "
+            "basic_auth_user, not in the URL"
         )
     return faults
 

@@ -12,6 +12,6 @@ def parse_size(text: str) -> int:
     """Bytes. GB counts by 1,000 and GiB by 1,024, as in Nomad. Raises ValueError."""
     found = _SIZE.fullmatch(text.strip())
     if found is None or (found[3] and not found[2]):
-        raise ValueError(f'{text!r} is no amount of bytes: write "100GB" or "512MiB"')
+        raise ValueError(f'{text!r} is not a valid size; use a value such as "100GB" or "512MiB"')
     step = 1024 if found[3] else 1000
     return int(float(found[1]) * step ** _STEPS.index(found[2].lower() or " "))

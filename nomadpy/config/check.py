@@ -62,7 +62,7 @@ def check_tls(config: Config) -> list[str]:
         )
     if config.tls.rpc or config.tls.http:
         faults += [
-            f"tls.{name} is missing, and TLS is on"
+            f"tls.{name} is required when TLS is enabled"
             for name in ("ca_file", "cert_file", "key_file")
             if not getattr(config.tls, name)
         ]
@@ -88,15 +88,17 @@ def _tls_warnings(config: Config) -> list[str]:
     warnings: list[str] = []
     if not (config.tls.rpc and config.tls.http) and not config.dev_mode:
         warnings.append(
-            "without TLS this node is for this machine only: other machines cannot reach it"
+            "TLS is disabled, so this agent is local only and other hosts cannot reach it"
         )
     if config.tls.http and not config.tls.verify_https_client and not config.acl.enabled:
         warnings.append(
-            "tls.verify_https_client is off: whoever reaches the HTTP address may use it without a certificate"
+            "tls.verify_https_client is off: anyone who can reach the HTTP address can connect "
+            "without a certificate"
         )
     if config.tls.rpc_upgrade_mode:
         warnings.append(
-            "tls.rpc_upgrade_mode has no effect: rpc without TLS is never accepted beside rpc with TLS"
+            "tls.rpc_upgrade_mode has no effect: plaintext RPC is never accepted when TLS is "
+            "enabled"
         )
     return warnings
 
@@ -136,7 +138,7 @@ def _mode(config: Config) -> list[str]:
     if not config.dev_mode:
         if not config.data_dir:
             faults.append(
-                'Must specify "data_dir": the directory that holds what must survive a restart'
+                'Must specify "data_dir", the directory where the agent persists its state'
             )
         elif not config.data_dir.startswith("/"):
             faults.append(
@@ -152,14 +154,15 @@ def _mode(config: Config) -> list[str]:
 def _regions(config: Config) -> list[str]:
     others, source = config.other_regions, config.server.authoritative_region
     faults = [
-        f"{config.origin('server.federated_regions')}server.federated_regions must list names of regions, not {name!r}"
+        f"{config.origin('server.federated_regions')}server.federated_regions contains an invalid "
+        f"region name: {name!r}"
         for name in others
         if not re.fullmatch(r"[A-Za-z0-9_-]+", name)
     ]
     if others and source not in ("", config.region, *others):
         faults.append(
-            f"{config.origin('server.authoritative_region')}server.authoritative_region {source!r} is not in "
-            "server.federated_regions: add it there"
+            f"{config.origin('server.authoritative_region')}server.authoritative_region "
+            f"{source!r} must also be listed in server.federated_regions"
         )
     return faults
 
@@ -168,7 +171,8 @@ def _names(config: Config) -> list[str]:
     faults: list[str] = []
     if not config.region or any(char in config.region for char in "/\0 \t\n"):
         faults.append(
-            f"{config.origin('region')}region must be a name without slashes and spaces, not {config.region!r}"
+            f"{config.origin('region')}region must be a name without slashes or spaces, not "
+            f"{config.region!r}"
         )
     if (
         not config.datacenter
@@ -176,11 +180,12 @@ def _names(config: Config) -> list[str]:
         or any(c in config.datacenter for c in "\0 \t\n")
     ):
         faults.append(
-            f"{config.origin('datacenter')}datacenter must be a name without spaces and '*', not {config.datacenter!r}"
+            f"{config.origin('datacenter')}datacenter must be a name without spaces or '*', not "
+            f"{config.datacenter!r}"
         )
     if any(char in config.name for char in "\0 \t\n/"):
         faults.append(
-            f"{config.origin('name')}name must not hold spaces or slashes: {config.name!r}"
+            f"{config.origin('name')}name must not contain spaces or slashes: {config.name!r}"
         )
     if config.log_level.upper() not in LOG_LEVELS:
         hint = did_you_mean(config.log_level, [level.lower() for level in LOG_LEVELS])
@@ -211,7 +216,7 @@ def _server(config: Config) -> list[str]:
             f"must be between 1 and job_max_priority ({server.job_max_priority})",
         )
     if server.job_max_count < 0:
-        refuse("job_max_count", "must not be negative; 0 is no limit")
+        refuse("job_max_count", "must not be negative; 0 means no limit")
     if not 1 <= server.raft_multiplier <= 10:
         refuse("raft_multiplier", "must be between 1 and 10")
     if server.auto_finalize_after < 0:
@@ -223,18 +228,19 @@ def _server(config: Config) -> list[str]:
     if server.job_tracked_versions < 1:
         refuse("job_tracked_versions", "must be at least 1")
     if server.max_heartbeats_per_second <= 0:
-        refuse("max_heartbeats_per_second", "must be above zero")
+        refuse("max_heartbeats_per_second", "must be greater than zero")
     for name in ("heartbeat_grace", "min_heartbeat_ttl", "failover_heartbeat_ttl"):
         if getattr(server, name) <= 0:
-            refuse(name, "must be above zero")
+            refuse(name, "must be greater than zero")
     if server.task_certificate_ttl < 10_000_000_000:
-        refuse("task_certificate_ttl", "must be at least 10s, so that it can be renewed in time")
+        refuse("task_certificate_ttl", "must be at least 10s so that it can be renewed in time")
     if server.node_certificate_ttl < 10_000_000_000:
-        refuse("node_certificate_ttl", "must be at least 10s, so that it can be renewed in time")
+        refuse("node_certificate_ttl", "must be at least 10s so that it can be renewed in time")
     for kind in server.enabled_schedulers:
         if kind not in ("service", "batch", "system", "sysbatch", "_core"):
             refuse(
-                "enabled_schedulers", f"names {kind!r}; known are service, batch, system, sysbatch"
+                "enabled_schedulers",
+                f"contains unknown scheduler {kind!r}; use service, batch, system or sysbatch",
             )
     if server.fair_share.mode not in ("weighted", "dominant", "priority"):
         refuse(
@@ -243,18 +249,21 @@ def _server(config: Config) -> list[str]:
         )
     for namespace, share in server.fair_share.namespace.items():
         if not 0 < share.weight < float("inf"):
-            refuse(f"fair_share.namespace.{namespace}.weight", "must be above zero")
+            refuse(f"fair_share.namespace.{namespace}.weight", "must be greater than zero")
     for name, fault in autoscaler_faults(server.autoscaler):
         refuse(f"autoscaler.{name}", fault)
     tracker = server.plan_rejection_tracker
     if tracker.enabled and (tracker.node_threshold <= 0 or tracker.node_window <= 0):
-        refuse("plan_rejection_tracker", "needs a node_threshold and a node_window above zero")
+        refuse(
+            "plan_rejection_tracker",
+            "requires node_threshold and node_window to be greater than zero",
+        )
     pace = server.eviction_pace
     if not 0 <= pace.silent_share <= 1:
-        refuse("eviction_pace.silent_share", "must be from 0 to 1; 1 never slows down")
+        refuse("eviction_pace.silent_share", "must be between 0 and 1; 1 disables throttling")
     if pace.interval <= 0 or pace.window <= 0 or pace.min_nodes < 0:
         refuse(
-            "eviction_pace", "needs an interval and a window above zero, and no negative min_nodes"
+            "eviction_pace", "requires a positive interval and window, and a non-negative min_nodes"
         )
     algorithm = server.default_scheduler_config.scheduler_algorithm
     if algorithm not in SCHEDULER_ALGORITHMS:
@@ -274,7 +283,8 @@ def _client(config: Config) -> list[str]:
 
     if not 0 < client.min_dynamic_port <= client.max_dynamic_port < 65536:
         refuse(
-            "min_dynamic_port", "and max_dynamic_port must be ports, the first not above the second"
+            "min_dynamic_port",
+            "and max_dynamic_port must be valid ports, and the minimum must not exceed the maximum",
         )
     for name in (
         "cpu_total_compute",
@@ -287,16 +297,19 @@ def _client(config: Config) -> list[str]:
             refuse(name, "must not be negative")
     pressure = client.pressure
     if not (0 <= pressure.disk <= 100 and 0 <= pressure.memory <= 100):
-        refuse("pressure", "needs disk and memory from 0 to 100 percent; 0 is off")
+        refuse(
+            "pressure",
+            "requires disk and memory to be between 0 and 100 percent; 0 disables the check",
+        )
     if pressure.relief < 0 or pressure.interval < 1_000_000_000:
-        refuse("pressure", "needs a relief of at least 0 and an interval of at least 1s")
+        refuse("pressure", "requires relief to be at least 0 and interval to be at least 1s")
     if client.artifact.decompression_file_count_limit < 0:
         refuse("artifact.decompression_file_count_limit", "must not be negative")
     if client.gc_parallel_destroys < 1:
         refuse("gc_parallel_destroys", "must be at least 1")
     for label, volume in client.host_volume.items():
         if not volume.path.startswith("/"):
-            refuse(f"host_volume.{label}", f"needs an absolute path, not {volume.path!r}")
+            refuse(f"host_volume.{label}", f"requires an absolute path, not {volume.path!r}")
     for name, version in (("bridge_network_subnet", 4), ("bridge_network_subnet_ipv6", 6)):
         subnet = getattr(client, name)
         if (subnet or version == 4) and (fault := _network_fault(subnet, version)):
@@ -304,13 +317,14 @@ def _client(config: Config) -> list[str]:
     if not re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}", client.bridge_network_name):
         refuse(
             "bridge_network_name",
-            f"must be a name for an interface, of at most 15 characters, not {client.bridge_network_name!r}",
+            "must be a valid interface name of at most 15 characters, not "
+            f"{client.bridge_network_name!r}",
         )
     for label, network in client.host_network.items():
         if network.cidr and (fault := _network_fault(network.cidr, 0)):
             refuse(f"host_network.{label}.cidr", fault)
         for fault in reserved_port_faults(network.reserved_ports):
-            refuse(f"host_network.{label}.reserved_ports", f"is wrong: {fault}")
+            refuse(f"host_network.{label}.reserved_ports", f"is invalid: {fault}")
     for label, device in client.device.items():
         for fault in device_faults(label, device):
             refuse(f"device.{label}", fault)
@@ -329,9 +343,9 @@ def _network_fault(text: str, version: int) -> str:
     try:
         found = ipaddress.ip_network(text, strict=bool(version))
     except ValueError:
-        return f"must be a range of addresses such as 10.0.0.0/16, not {text!r}"
+        return f"must be a CIDR block such as 10.0.0.0/16, not {text!r}"
     if version and found.version != version:
-        return f"must be a range of IPv{version} addresses, not {text!r}"
+        return f"must be an IPv{version} CIDR block, not {text!r}"
     return ""
 
 
@@ -360,7 +374,7 @@ def reserved_port_faults(text: str) -> list[str]:
         ):
             faults.append(f"{part!r} is not a port or a range")
         elif not 0 < int(ends[0]) <= int(ends[-1]) < 65536:
-            faults.append(f"{part!r} is not within 1-65535, or ends before it begins")
+            faults.append(f"{part!r} must be within 1-65535, with the lower port first")
     return faults
 
 

@@ -82,7 +82,7 @@ DEFAULTS = (
         ("telemetry", "require_token"),
         True,
         "agent",
-        "anyone can read /v1/metrics, which names the jobs of every namespace",
+        "anyone can read /v1/metrics, which includes job names from every namespace",
     ),
     ClusterDefault(
         (*_EXEC, "allowed_modes"),
@@ -105,7 +105,7 @@ DEFAULTS = (
         (*_EXEC, "dynamic_users"),
         True,
         "client",
-        "the exec tasks of all namespaces run as the same user",
+        "exec tasks in all namespaces run as the same user",
     ),
     ClusterDefault(
         # Many Nomad jobs use the host's network, and so does every exec task without a group network.

@@ -61,29 +61,31 @@ def device_faults(name: str, device: Device) -> list[str]:
     if len(parts) != 3 or not all(part.strip() for part in parts):
         faults.append("must be named VENDOR/TYPE/MODEL")
     if not device.instances:
-        faults.append("has no devices: name them in ids, or in instance blocks")
+        faults.append("has no devices; list them in ids or in instance blocks")
     twice = sorted(
         {one for one in device.ids if device.ids.count(one) > 1 or one in device.instance}
     )
-    faults += [f"names the device {one!r} twice" for one in twice]
+    faults += [f"lists device {one!r} twice" for one in twice]
     if any(not one or "," in one for one in device.instances):
-        faults.append("has a device without a name, or with a comma in it")
+        faults.append("has a device ID that is empty or contains a comma")
     if not device.permissions or set(device.permissions) - set("rwm"):
-        faults.append(f"permissions are letters of rwm, not {device.permissions!r}")
+        faults.append(
+            f"permissions must be a combination of r, w and m, not {device.permissions!r}"
+        )
     for node in (
         *device.device_nodes,
         *(n for i in device.instance.values() for n in i.device_nodes),
     ):
         if not all(path.startswith("/") for path in node_paths(node)):
             faults.append(
-                f"device node {node!r} must be an absolute path, or two with a colon between"
+                f"device node {node!r} must be an absolute path, or two separated by a colon"
             )
     for path, mount in device.mount.items():
         if not path.startswith("/") or (mount.target and not mount.target.startswith("/")):
-            faults.append(f"mount {path!r} must have absolute paths")
+            faults.append(f"mount {path!r} must use absolute paths")
     for one, instance in device.instance.items():
         if instance.numa_node >= 0 and not instance.pci_bus_id:
-            faults.append(f"instance {one!r} has a numa_node, which needs a pci_bus_id")
+            faults.append(f"instance {one!r} sets numa_node, which requires pci_bus_id")
     return faults
 
 
@@ -91,9 +93,9 @@ def plugin_faults(plugin: DevicePlugin) -> list[str]:
     """What is wrong with a plugin that is a program."""
     faults: list[str] = []
     if not plugin.command.startswith("/"):
-        faults.append(f"needs a command with an absolute path, not {plugin.command!r}")
+        faults.append(f"command must be an absolute path, not {plugin.command!r}")
     faults += [
-        f"{name} must be above zero"
+        f"{name} must be greater than zero"
         for name in ("fingerprint_interval", "timeout")
         if getattr(plugin, name) <= 0
     ]

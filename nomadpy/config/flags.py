@@ -77,4 +77,4 @@ def _read(path: str, value: Any, flag: str) -> Any:
     try:
         return read_flag(path, value, flag)
     except KeyError:
-        raise ConfigError(f"-{flag}: there is no such setting") from None
+        raise ConfigError(f"-{flag}: unknown setting") from None

@@ -40,12 +40,14 @@ def keyring_faults(config: Config) -> list[str]:
         origin = config.origin("keyring")
         if name in ELSEWHERE:
             faults.append(
-                f'{origin}{place}: this key store is not part of this version; keyring "file" keeps keys out of the state'
+                f'{origin}{place}: this key provider is not supported; use keyring "file" to keep '
+                "keys out of the cluster state"
             )
             continue
         if name not in PROVIDERS:
             faults.append(
-                f"{origin}{place}: providers are {', '.join(PROVIDERS)}. {did_you_mean(name, PROVIDERS)}".rstrip()
+                f"{origin}{place}: the provider must be one of {', '.join(PROVIDERS)}. "
+                f"{did_you_mean(name, PROVIDERS)}".rstrip()
             )
             continue
         for field, value in block.items():
@@ -56,7 +58,9 @@ def keyring_faults(config: Config) -> list[str]:
                 faults.append(f"{origin}{place}: active must be true or false")
         path = block.get("path", "")
         if name == "file" and not (isinstance(path, str) and path.startswith("/")):
-            faults.append(f'{origin}{place} needs path = "...", the absolute path of the key')
+            faults.append(
+                f'{origin}{place} requires path = "...", the absolute path of the key file'
+            )
         if block.get("active") is True:
             active.append(name)
     if len(active) > 1:

@@ -151,7 +151,7 @@ def _files(path: str) -> list[Path]:
     """The files that a path stands for: itself, or what a folder holds (not its folders), by name."""
     place = Path(path)
     if not place.exists():
-        raise ConfigError(f"there is no file or folder {path!r} to read the configuration from")
+        raise ConfigError(f"configuration file or directory {path!r} does not exist")
     if not place.is_dir():
         return [place]
     return [
@@ -174,11 +174,12 @@ def _read(file: Path) -> Said:
     try:
         if file.stat().st_size > MAX_FILE_BYTES:
             raise ConfigError(
-                f"{file}: larger than {MAX_FILE_BYTES >> 20} MiB; this is not a configuration file"
+                f"{file}: too large for a configuration file (the limit is {MAX_FILE_BYTES >> 20} "
+                "MiB)"
             )
         text = read_text(file.read_bytes())
     except OSError as cause:
-        raise ConfigError(f"{file}: cannot be read: {cause.strerror}") from cause
+        raise ConfigError(f"cannot read {file}: {cause.strerror}") from cause
     except ValueError as fault:
         raise ConfigError(f"{file}: {fault}") from fault
     return _parse(text, str(file))

@@ -112,7 +112,7 @@ class _Reader:
                 raise self._document.error(
                     entry,
                     f"unknown setting {entry.name!r}{where}",
-                    hint or f"Known{where}: {', '.join(sorted(fields))}.",
+                    hint or f"Valid settings{where}: {', '.join(sorted(fields))}.",
                 )
             wire, hint_type = known
             inner = f"{path}.{wire}" if path else wire
@@ -123,14 +123,14 @@ class _Reader:
         kind = _without_none(hint)
         if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
             if entry.labels:
-                raise self._document.error(entry, f"the block {name!r} takes no label")
+                raise self._document.error(entry, f"block {name!r} does not take a label")
             for part in self._document.blocks(entry):
                 self.block(kind, part, path, out.setdefault(name, {}))
         elif get_origin(kind) is dict:
             self._map(get_args(kind)[1], name, entry, path, out.setdefault(name, {}))
         elif entry.labels or isinstance(entry.value, Part):
             raise self._document.error(
-                entry, f"{path} is a setting, not a block", f"Write {name} = value."
+                entry, f"{path} is a setting, not a block", f"Use {name} = value."
             )
         elif _is_unset(entry.value, kind):
             # Generated files write null or "" for what is not set; the default or an earlier value stays.
@@ -144,7 +144,7 @@ class _Reader:
         if value_kind is str:
             for inner in (inner for part in parts for inner in part.entries):
                 if isinstance(inner.value, Part):
-                    raise self._document.error(inner, f"{path}.{inner.name} must be text")
+                    raise self._document.error(inner, f"{path}.{inner.name} must be a string")
                 out[inner.name] = self._value(str, inner.value, f"{path}.{inner.name}")
         elif value_kind is Any:
             for part in parts:
@@ -220,8 +220,8 @@ class _Reader:
         text = self._document.typed(word)
         return self._document.error(
             word,
-            f"the name {text!r} has no meaning here",
-            f'Text is written in double quotes: "{text}".',
+            f"unknown name {text!r}",
+            f'Strings must be in double quotes: "{text}".',
         )
 
 
@@ -310,13 +310,13 @@ def _span_ns(value: Any) -> int:
         return parse_duration(value)
     if value == 0 and not isinstance(value, bool):
         return 0
-    raise ValueError('a unit is missing, as in "10s"')
+    raise ValueError('missing unit, as in "10s"')
 
 
 _READERS: dict[Any, tuple[Callable[[Any], Any], str]] = {
     str: (_text, "text"),
     bool: (_flag, "true or false"),
-    int: (_whole, "a whole number"),
+    int: (_whole, "an integer"),
     float: (_decimal, "a number"),
     "duration": (_span_ns, 'a duration such as "30s"'),
 }

@@ -34,18 +34,18 @@ def snapshot_agent_errors(config: Config) -> list[str]:
 
 def _schedule_errors(block: SnapshotAgent) -> Iterator[tuple[str, str]]:
     if (path := block.local_storage.path) and not path.startswith("/"):
-        yield "local_storage.path", f"is {path!r}, which is not an absolute path"
+        yield "local_storage.path", f"must be an absolute path, not {path!r}"
     if block.interval < MIN_INTERVAL_NS:
-        yield "interval", "is less than a second"
+        yield "interval", "must be at least 1s"
     if block.retain < 1:
         yield "retain", "must be at least 1"
     if not block.prefix or "/" in block.prefix:
-        yield "prefix", f"is {block.prefix!r}, which cannot begin a file name"
+        yield "prefix", f"must be a valid file name prefix, not {block.prefix!r}"
 
 
 def _s3_errors(storage: AwsStorage) -> Iterator[tuple[str, str]]:
     if not re.fullmatch(r"[\w.-]{1,255}", storage.s3_bucket, re.ASCII):
-        yield "s3_bucket", "must be the name of a bucket, without s3:// or a path"
+        yield "s3_bucket", "must be a bucket name, without s3:// or a path"
     if not storage.encryption_key_file.startswith("/"):
         yield (
             "encryption_key_file",

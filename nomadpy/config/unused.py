@@ -4,25 +4,28 @@ from __future__ import annotations
 
 from nomadpy.config.model import Config
 
-_ENTERPRISE = "it belongs to Nomad Enterprise"
-_GOSSIP = "servers find each other over rpc, without a gossip port"
-_LOGS = "the agent has one log, on standard error and in log_file"
-_CSI = "CSI volumes are not part of this version"
-_RIGHTS = "a changed policy or role counts at once; agents hear of it within seconds"
+_ENTERPRISE = "it is a Nomad Enterprise setting"
+_GOSSIP = "servers discover each other over RPC and do not use gossip"
+_LOGS = "the agent writes a single log, to standard error and log_file"
+_CSI = "CSI volumes are not supported"
+_RIGHTS = "policy and role changes take effect immediately and reach all agents within seconds"
 _OF_FEDERATION = ("acl.replication_token", "server.authoritative_region")
-_CONSUL = "Consul and Vault are not part of this version"
-_SINKS = "metrics are read from /v1/metrics"
-_RAFT_STORE = "the log has one store"
-_GETTERS = "artifacts are fetched over http, https, git and from S3"
-_FETCHED_IN = "artifacts are fetched by the agent, into a folder that only it can enter"
-_VOLUMES = "a volume's data outlives its node's record; delete the volume first"
-_PLUGINS = "a driver is an installed Python package, and a device plugin is named by its path: client { device_plugin }"
-_TUNING = "it has one fixed value in this version"
-_JOIN = "servers are tried again until they answer, without a pause to set"
-_SEARCH = "searches have fixed limits in this version"
-_UI = "the web interface has a policy of its own, which permits no other hosts"
-_SCHED = "it is set through the API: operator scheduler set-config"
-_METRICS = "all metrics are offered, under one set of names and labels"
+_CONSUL = "Consul and Vault are not supported"
+_SINKS = "metrics are not pushed; scrape /v1/metrics instead"
+_RAFT_STORE = "the Raft log store is not configurable"
+_GETTERS = "artifacts can be downloaded only from HTTP, HTTPS, Git and S3 sources"
+_FETCHED_IN = "the agent downloads artifacts itself, into a private directory"
+_VOLUMES = "volume data is kept when its node is garbage collected; delete the volume first"
+_PLUGINS = (
+    "drivers are installed as Python packages, and device plugins are configured by path in "
+    "client { device_plugin }"
+)
+_TUNING = "the value is not configurable"
+_JOIN = "the agent retries servers until they respond, and the interval is not configurable"
+_SEARCH = "search limits are not configurable"
+_UI = "the web UI uses a fixed policy that allows no other hosts"
+_SCHED = "set it with `nomadpy operator scheduler set-config` instead"
+_METRICS = "all metrics are always exposed, with fixed names and labels"
 
 
 REASONS: dict[str, str] = {
@@ -30,47 +33,47 @@ REASONS: dict[str, str] = {
     "acl.role_ttl": _RIGHTS,
     "addresses.serf": _GOSSIP,
     "advertise.serf": _GOSSIP,
-    "autopilot": "autopilot's settings are taken from the API",
+    "autopilot": "autopilot is configured through the API",
     "autopilot.disable_upgrade_migration": _ENTERPRISE,
     "autopilot.enable_custom_upgrades": _ENTERPRISE,
     "autopilot.enable_redundancy_zones": _ENTERPRISE,
-    "client.alloc_mounts_dir": "tasks without root are not part of this version",
+    "client.alloc_mounts_dir": "rootless tasks are not supported",
     "client.artifact.disable_artifact_inspection": _FETCHED_IN,
     "client.artifact.disable_filesystem_isolation": _FETCHED_IN,
     "client.artifact.filesystem_isolation_extra_paths": _FETCHED_IN,
     "client.artifact.gcs_timeout": _GETTERS,
     "client.artifact.hg_timeout": _GETTERS,
-    "client.artifact.s3_timeout": "http_read_timeout holds for S3 as well",
-    "client.artifact.set_environment_variables": "git gets the variables of the agent",
-    "client.cgroup_parent": "control groups are made beside the agent's own",
-    "client.client_max_port": "drivers are part of the daemon's process and need no ports",
-    "client.client_min_port": "drivers are part of the daemon's process and need no ports",
+    "client.artifact.s3_timeout": "http_read_timeout also applies to S3",
+    "client.artifact.set_environment_variables": "Git inherits the agent's environment variables",
+    "client.cgroup_parent": "task cgroups are created next to the agent's cgroup",
+    "client.client_max_port": "drivers run inside the agent process and do not need ports",
+    "client.client_min_port": "drivers run inside the agent process and do not need ports",
     "client.common_plugin_dir": _PLUGINS,
     "client.cpu_disable_dmidecode": "dmidecode is not used",
-    "client.default_ineligible": "a node is eligible when it first registers; use node eligibility",
-    "client.disk_free_mb": "the free space is measured",
-    "client.drain_on_shutdown": "an agent that stops leaves its tasks alone; drain the node first",
-    "client.fingerprint": "fingerprints look at this machine only, and a failed one is logged",
-    "client.gc_inode_usage_threshold": "allocations are collected by number and by use of the disk",
+    "client.default_ineligible": "new nodes always register as eligible; use `nomadpy node eligibility`",
+    "client.disk_free_mb": "free disk space is detected automatically",
+    "client.drain_on_shutdown": "tasks keep running when the client stops; drain the node first",
+    "client.fingerprint": "fingerprinters inspect only the local host, and failures are logged",
+    "client.gc_inode_usage_threshold": "allocations are garbage collected based on count and disk usage",
     "client.gc_parallel_destroys": _TUNING,
     "client.gc_volumes_on_node_gc": _VOLUMES,
     "client.log_file": _LOGS,
-    "client.no_host_uuid": "a node's id is always its own",
-    "client.nomad_service_discovery": "every node registers services",
+    "client.no_host_uuid": "node IDs are never derived from the host UUID",
+    "client.nomad_service_discovery": "service discovery is always enabled",
     "client.preferred_address_family": _TUNING,
     "client.server_join.retry_interval": _JOIN,
     "client.server_join.retry_max": _JOIN,
-    "client.stats": "Nomad has retired it",
+    "client.stats": "it is deprecated in Nomad",
     "client.template.consul_retry": _CONSUL,
-    "client.template.max_stale": "templates read the newest value",
-    "client.template.nomad_retry.attempts": "reads are tried again for as long as a task needs them",
+    "client.template.max_stale": "templates always read the latest value",
+    "client.template.nomad_retry.attempts": "reads are retried for as long as a task needs them",
     "client.template.vault_default_lease_duration": _CONSUL,
     "client.template.vault_retry": _CONSUL,
     "consul": _CONSUL,
-    "disable_anonymous_signature": "nothing is ever reported",
-    "disable_update_check": "nothing is ever looked up",
+    "disable_anonymous_signature": "nomadpy never sends usage data",
+    "disable_update_check": "nomadpy never checks for updates",
     "enable_syslog": _LOGS,
-    "eventlog": "it belongs to Windows",
+    "eventlog": "it applies only to Windows",
     "limits.https_handshake_timeout": _TUNING,
     "limits.rpc_handshake_timeout": _TUNING,
     "limits.rpc_max_conns_per_client": _TUNING,
@@ -83,11 +86,11 @@ REASONS: dict[str, str] = {
     "server.csi_volume_claim_gc_interval": _CSI,
     "server.csi_volume_claim_gc_threshold": _CSI,
     "server.default_scheduler_config.memory_oversubscription_enabled": _SCHED,
-    "server.default_scheduler_config.node_limit_for_feasibility_checks": "every node is considered, always",
+    "server.default_scheduler_config.node_limit_for_feasibility_checks": "the scheduler always considers every node",
     "server.default_scheduler_config.pause_eval_broker": _SCHED,
     "server.default_scheduler_config.reject_job_registration": _SCHED,
     "server.deploy_query_rate_limit": _TUNING,
-    "server.encrypt": "traffic between servers is encrypted by TLS",
+    "server.encrypt": "traffic between servers is encrypted with TLS",
     "server.job_default_priority": _TUNING,
     "server.job_max_source_size": _TUNING,
     "server.job_tracked_versions": _TUNING,
@@ -95,16 +98,16 @@ REASONS: dict[str, str] = {
     "server.log_file": _LOGS,
     "server.non_production": _ENTERPRISE,
     "server.non_voting_server": _ENTERPRISE,
-    "server.num_schedulers": "a server has one worker; plan_on_followers uses those of the other servers",
-    "server.oidc_issuer": "OIDC discovery is not part of this version",
+    "server.num_schedulers": "each server has one worker; set plan_on_followers to use the other servers' workers",
+    "server.oidc_issuer": "OIDC discovery is not supported",
     "server.plan_apply_pipeline": _TUNING,
-    "server.protocol_version": "there is one protocol",
+    "server.protocol_version": "there is only one protocol version",
     "server.raft_boltdb": _RAFT_STORE,
     "server.raft_logstore": _RAFT_STORE,
-    "server.raft_protocol": "there is one protocol",
-    "server.raft_snapshot_interval": "snapshots follow the number of entries: raft_snapshot_threshold",
+    "server.raft_protocol": "there is only one protocol version",
+    "server.raft_snapshot_interval": "snapshots are triggered by entry count; use raft_snapshot_threshold",
     "server.redundancy_zone": _ENTERPRISE,
-    "server.rejoin_after_leave": "a server that comes back is the same member",
+    "server.rejoin_after_leave": "a restarted server always rejoins as the same member",
     "server.retry_interval": _JOIN,
     "server.retry_max": _JOIN,
     "server.search": _SEARCH,
@@ -137,12 +140,12 @@ REASONS: dict[str, str] = {
     "telemetry.prefix_filter": _METRICS,
     "telemetry.statsd_address": _SINKS,
     "telemetry.statsite_address": _SINKS,
-    "tls.tls_cipher_suites": "only suites with forward secrecy and authenticated encryption are offered",
-    "tls.tls_prefer_server_cipher_suites": "TLS 1.2 and later decide it themselves",
-    "tls.verify_server_hostname": "the role and region of a server are always verified",
+    "tls.tls_cipher_suites": "only cipher suites with forward secrecy and authenticated encryption are enabled",
+    "tls.tls_prefer_server_cipher_suites": "the cipher suite is negotiated automatically in TLS 1.2 and later",
+    "tls.verify_server_hostname": "a server's role and region are always verified",
     "ui.consul": _CONSUL,
     "ui.content_security_policy": _UI,
-    "ui.show_cli_hints": "the web interface names few commands, and always",
+    "ui.show_cli_hints": "the web UI always shows its CLI hints",
     "ui.vault": _CONSUL,
     "vault": _CONSUL,
 }
@@ -155,7 +158,7 @@ def unused_settings(config: Config) -> list[str]:
     for path, origin in sorted(config.origins.items()):
         reason = _reason(path)
         if path in _OF_FEDERATION and not config.other_regions:
-            reason = "server.federated_regions names no other region"
+            reason = "server.federated_regions lists no other regions"
         if reason is not None and origin != "-dev" and not _is_outer(path, config):
             lines.append(f"{origin}: {path} has no effect: {reason}")
     return lines
@@ -164,7 +167,7 @@ def unused_settings(config: Config) -> list[str]:
 def _reason(path: str) -> str | None:
     names = path.split(".")
     if names[0] == "plugin" and len(names) > 2 and names[-1] not in ("args", "config"):
-        return "a driver's settings belong in its config block"
+        return "driver settings belong in the config block"
     for count in range(len(names), 0, -1):
         reason = REASONS.get(".".join(names[:count]))
         if reason is not None:

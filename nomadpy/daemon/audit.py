@@ -40,7 +40,7 @@ def audit_log(
         )
     except OSError as cause:
         place = config.origin("audit.enabled")
-        raise ConfigError(f"{place}the audit log {path} cannot be opened: {cause}") from cause
+        raise ConfigError(f"{place}cannot open the audit log {path}: {cause}") from cause
     filters = tuple(
         Filter(tuple(one.endpoints), tuple(one.stages), tuple(one.operations))
         for one in config.audit.filter.values()

@@ -23,7 +23,7 @@ def with_authorities(settings: ServerSettings) -> ServerSettings:
                 text = plain_pem(Path(source.ca_file).read_bytes()).decode("ascii")
             except (OSError, ValueError) as cause:
                 raise ConfigError(
-                    f"server.autoscaler.apm.{name}: config.ca_cert cannot be read: {cause}"
+                    f"server.autoscaler.apm.{name}: cannot read config.ca_cert: {cause}"
                 ) from cause
             apm[name] = msgspec.structs.replace(source, ca_pem=text)
     return msgspec.structs.replace(

@@ -43,7 +43,7 @@ def build_devices(config: Config, clock: Clock, entropy: Entropy) -> Devices:
         plugins.append(NvidiaPlugin(clock, nvidia))
     for name, said in client.device_plugin.items():
         if name in (plugin.name for plugin in plugins):
-            raise ConfigError(f'device_plugin "{name}": the name is taken')
+            raise ConfigError(f'device_plugin "{name}": the name is already in use')
         settings = ExternalSettings(
             name=name,
             command=said.command,
@@ -71,7 +71,7 @@ def nvidia_settings(plugins: Mapping[str, dict[str, Any]]) -> NvidiaSettings:
             except ValueError as error:
                 raise ConfigError(f'plugin "{name}": {error}') from error
             if period_s <= 0:
-                raise ConfigError(f'plugin "{name}": fingerprint_period must be above zero')
+                raise ConfigError(f'plugin "{name}": fingerprint_period must be greater than zero')
             return NvidiaSettings(
                 enabled=said.enabled, ignored_gpu_ids=said.ignored_gpu_ids, period_s=period_s
             )

@@ -41,8 +41,8 @@ def profile(name: str) -> bytes:
         return all_stacks(asyncio.get_running_loop()).encode("utf-8", "replace")
     if name in _OF_GO:
         raise UnsupportedError(
-            f"the agent is a Python program, which has no profile {name!r} for pprof: `goroutine` shows what it does, and "
-            f"py-spy measures it by its process id, {os.getpid()}"
+            f"pprof profile {name!r} is not available because the agent is written in Python; use "
+            f"`goroutine` for stack traces, or profile PID {os.getpid()} with py-spy"
         )
     raise NotFoundError(f"Pprof profile not found profile: {name}")
 
@@ -95,7 +95,7 @@ class Inspection:
                 found = await asyncio.to_thread(host_data)
         except TimeoutError as cause:
             raise DeadlineError(
-                f"the file systems of {agent_id} did not answer within {HOST_TIMEOUT_S:g} seconds"
+                f"the file systems on {agent_id} did not respond within {HOST_TIMEOUT_S:g} seconds"
             ) from cause
         body = msgspec.json.encode(HostDataResponse(agent_id=agent_id, host_data=found))
         return Answer(body=body)
@@ -110,7 +110,8 @@ class Inspection:
         guard = self._dispatcher.guard
         if guard is None or not guard.required:
             raise PermissionDeniedError(
-                "Permission denied: without access control this needs `enable_debug = true` in the agent's configuration"
+                "Permission denied: when ACLs are disabled, this requires `enable_debug = true` "
+                "in the agent's configuration"
             )
         if not context.principal.rights.allows("agent:write"):
             raise PermissionDeniedError

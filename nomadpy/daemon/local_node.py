@@ -190,7 +190,9 @@ class LocalNode:
         if not addresses:
             raise InvalidRequestError("missing server addresses")
         if self._servers is None:
-            raise InvalidRequestError("this node's agent uses the server in its own process")
+            raise InvalidRequestError(
+                "this client always uses the server running in the same agent"
+            )
         port = self._config.ports.rpc
         self._servers.update([ServerAddress(name="", rpc=with_port(a, port)) for a in addresses])
 
@@ -208,7 +210,7 @@ class LocalNode:
     async def join(self, addresses: list[str]) -> int:
         """Say hello to other servers; how many answered."""
         if self._server is None:
-            raise InvalidRequestError("only a server can join others")
+            raise InvalidRequestError("only servers can join other servers")
         failures: list[str] = []
         joined = 0
         for address in addresses:

@@ -25,8 +25,9 @@ def lock_data_dir(home: Path) -> IO[str]:
         holder = file.read(20).strip()
         file.close()
         raise ConfigError(
-            f"data_dir {home} is in use by another agent{f', process {holder}' if holder else ''}: "
-            "stop that one, or give this one a data_dir of its own"
+            f"data_dir {home} is in use by another "
+            f"agent{f', process {holder}' if holder else ''}; stop that agent, or use a different "
+            "data_dir"
         ) from cause
     file.truncate(0)
     file.write(f"{os.getpid()}\n")

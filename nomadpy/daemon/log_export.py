@@ -48,12 +48,13 @@ class LogExporter:
         path = self._path()
         if path is None:
             raise InvalidRequestError(
-                "this agent writes no log file: set log_file in its configuration, or read its standard error"
+                "this agent has no log file; set log_file in its configuration, or read its "
+                "standard error"
             )
         try:
             file = await asyncio.to_thread(path.open, "rb")
         except OSError as cause:
-            raise NotFoundError(f"the log file {path} cannot be read: {cause.strerror}") from cause
+            raise NotFoundError(f"cannot read the log file {path}: {cause.strerror}") from cause
         with file:
             left = path.stat().st_size
             while left and (part := await asyncio.to_thread(file.read, min(left, FRAME_BYTES))):

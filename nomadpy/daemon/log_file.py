@@ -29,7 +29,7 @@ class LogFile(logging.Handler):
             self._file.write((self.format(record) + "\n").encode("utf-8", "replace"))
         except OSError as error:
             if not self._failed:
-                sys.stderr.write(f"the log file cannot be written: {error}\n")
+                sys.stderr.write(f"cannot write to the log file: {error}\n")
             self._failed = True
         else:
             self._failed = False
@@ -60,7 +60,7 @@ def open_log_file(config: Config, clock: Clock) -> None:
         )
     except OSError as cause:
         raise ConfigError(
-            f"{config.origin('log_file')}the log file {path} cannot be opened: {cause.strerror}"
+            f"{config.origin('log_file')}cannot open the log file {path}: {cause.strerror}"
         ) from cause
     handler, root = LogFile(file), logging.getLogger()
     on_screen = root.handlers[0]

@@ -80,7 +80,9 @@ async def _run(
         network = host_network(config)
         node = build(config)
     except OSError as cause:
-        raise DefiniteError(f"a file or directory of the node cannot be used: {cause}") from cause
+        raise DefiniteError(
+            f"cannot access a file or directory that the agent needs: {cause}"
+        ) from cause
     _say("==> nomadpy agent configuration:\n")
     width = max(len(name) for name, _ in describe(node))
     for name, value in describe(node):

@@ -170,7 +170,7 @@ class Node:
         try:
             RealFiles().make_directory(str(home))
         except OSError as cause:
-            raise ConfigError(f"data_dir {home} cannot be made: {cause.strerror}") from cause
+            raise ConfigError(f"cannot create data_dir {home}: {cause.strerror}") from cause
 
     def _build_client(self) -> ClientParts:
         return ClientParts(
@@ -356,7 +356,7 @@ class Node:
                 await self.server.server.leave()
         except (NomadError, TimeoutError) as error:
             log.warning(
-                "left without the agreement of the other servers; this server stays a member",
+                "the other servers did not confirm the leave; this server is still a member",
                 error=str(error),
             )
         else:
@@ -383,7 +383,10 @@ class Node:
     def read_certificates_again(self) -> str:
         """New connections use them; those open stay. Returns what was done. Raises ConfigError."""
         if self._tls.material is None:
-            return "this node has no certificates, and nothing else is reloaded: restart it to change its settings"
+            return (
+                "nothing to reload: this agent has no certificates; restart it to change its "
+                "settings"
+            )
         try:
             material = self._tls.read_again()
             if self.config.tls.rpc:
@@ -392,13 +395,13 @@ class Node:
                 renew_https(self._https, material)
             self._tls.replaced(material)
         except ConfigError as error:
-            log.error("certificates not reloaded, the old ones stay in use", error=error.message)
+            log.error("failed to reload certificates; keeping the old ones", error=error.message)
             raise ConfigError(
-                f"certificates not reloaded, the old ones stay in use: {error.message}"
+                f"failed to reload certificates; keeping the old ones: {error.message}"
             ) from error
         report_expiry(material, self.server, self.agent)
         log.info("certificates reloaded")
-        return "certificates reloaded; restart the node to change other settings"
+        return "certificates reloaded; restart the agent to change other settings"
 
 
 def _metric_labels(config: Config) -> dict[str, str]:

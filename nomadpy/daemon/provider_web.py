@@ -46,14 +46,14 @@ async def provider_web(
                 redirects = 0 if form or headers else MAX_REDIRECTS
                 return await _ask(session, url, context, form, headers, redirects, peer)
     except TimeoutError as cause:
-        raise ProviderError(f"{host} did not answer within {ANSWER_S:g} seconds") from cause
+        raise ProviderError(f"{host} did not respond within {ANSWER_S:g} seconds") from cause
     except aiohttp.ClientHttpProxyError as cause:
         # Not the cause's text: it has the proxy's URL, which may hold a password.
         raise ProviderError(
-            f"{host} cannot be reached: the proxy of HTTPS_PROXY returned status {cause.status}"
+            f"cannot reach {host}: the proxy in HTTPS_PROXY returned status {cause.status}"
         ) from None
     except (aiohttp.ClientError, OSError, ValueError) as cause:
-        raise ProviderError(f"{host} cannot be reached: {cause}") from cause
+        raise ProviderError(f"cannot reach {host}: {cause}") from cause
 
 
 async def _ask(
@@ -79,14 +79,16 @@ async def _ask(
             if response.status in _REDIRECTS and redirects:
                 to = urljoin(url, response.headers.get("Location", ""))
                 if urlsplit(to).scheme != urlsplit(url).scheme:
-                    raise ProviderError(f"{host} redirects to another scheme: {to[:200]}")
+                    raise ProviderError(f"{host} redirected to a different scheme: {to[:200]}")
                 url, redirects = to, redirects - 1
                 continue
             body = bytearray()
             async for piece in response.content.iter_any():
                 body += piece
                 if len(body) > MAX_BYTES:
-                    raise ProviderError(f"the answer of {host} is longer than {MAX_BYTES} bytes")
+                    raise ProviderError(
+                        f"the response from {host} is larger than {MAX_BYTES} bytes"
+                    )
             return WebReply(response.status, bytes(body))
 
 
@@ -129,4 +131,4 @@ def _trusting(ca_pem: str) -> ssl.SSLContext:
     try:
         return verifying_context(cadata=plain_pem(ca_pem.encode()).decode("ascii") or None)
     except (ssl.SSLError, UnicodeError) as cause:
-        raise ValueError("the CA of the auth method is no certificate in PEM") from cause
+        raise ValueError("the auth method's CA is not a valid PEM certificate") from cause

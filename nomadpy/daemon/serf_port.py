@@ -24,7 +24,7 @@ async def open_serf_port(listener: Listener, ports: Ports) -> None:
         await listener.add_address(address)
     except ConfigError as error:
         log.warning(
-            "cannot listen on ports.serf: join this server by its RPC port",
+            "cannot listen on ports.serf; use the RPC port to join this server",
             address=address,
             error=error.message,
         )

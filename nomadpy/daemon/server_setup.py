@@ -101,8 +101,8 @@ def _persistent_id(path: Path, make: Callable[[], str]) -> str:
         if _SERVER_ID.fullmatch(found):
             return found.decode()
         raise ConfigError(
-            f"{path} does not hold a server id. Restore it, or rename the raft directory to keep it and restart to "
-            "join as a new server"
+            f"{path} does not contain a server ID. Restore it, or rename the raft directory to "
+            "keep a copy and restart to join as a new server"
         )
     identity = make()
     aside = path.with_suffix(".new")

@@ -110,7 +110,7 @@ class TrustSync:
         except UnsupportedError:
             await asyncio.sleep(OLD_SERVERS_S)
         except NomadError as error:
-            log.debug("trust bundle not fetched", server=address, error=error.message)
+            log.debug("failed to fetch the trust bundle", server=address, error=error.message)
 
     async def _report_through(self, shared: Pool, servers: ServerList) -> None:
         pool = shared
@@ -137,7 +137,7 @@ class TrustSync:
         except UnsupportedError:
             is_settled, wait_s = True, OLD_SERVERS_S
         except NomadError as error:
-            log.debug("certificate not reported", error=error.message)
+            log.debug("failed to report the certificate", error=error.message)
             is_settled = False
         if is_settled:
             self._backoff.reset()

@@ -29,8 +29,8 @@ LONGER = 3
 """A stall so many times as long as the last one in the log is logged at once."""
 METRIC = "nomad.runtime.event_loop_stall"
 FRAMES_SHOWN = 8
-UNKNOWN = "unknown: one call held the interpreter"
-WAITED = "none: the loop waited for the interpreter or a processor"
+UNKNOWN = "unknown: a single call held the GIL"
+WAITED = "none: the loop was waiting for the GIL or a CPU"
 
 _SELECTING = ("/selectors.py", "/rpc/lanes.py")
 _IDLE = ("/threading.py", "/concurrent/futures/thread.py", "/queue.py", *_SELECTING)
@@ -66,7 +66,7 @@ class Watchdog:
                 self._ask(loop, thread_id)
         except RuntimeError:
             # The loop is closed.
-            log.debug("watchdog ended with the loop")
+            log.debug("watchdog stopped because the event loop closed")
 
     def _ask(self, loop: asyncio.AbstractEventLoop, thread_id: int) -> None:
         """Wait until the loop runs a timer. Raises RuntimeError when the loop is closed."""
@@ -136,7 +136,7 @@ def beside(frames: Mapping[int, FrameType], known: int) -> str:
         for thread_id, frame in frames.items()
         if thread_id != known and not frame.f_code.co_filename.endswith(_IDLE)
     ]
-    return "".join(f"; beside it: {work}" for work in busy)
+    return "".join(f"; also running: {work}" for work in busy)
 
 
 def describe(frame: FrameType | None) -> str:

@@ -65,7 +65,7 @@ def create_ca(
     subject: further parts of its name, by the keys of SUBJECT_PARTS. domains: the only ones that it can sign for.
     """
     if not 0 < days <= MOST_DAYS:
-        raise ConfigError(f"a CA cannot be valid for {days} days: choose 1 to {MOST_DAYS:,}")
+        raise ConfigError(f"CA validity must be between 1 and {MOST_DAYS:,} days, not {days}")
     key = ec.generate_private_key(ec.SECP256R1())
     try:
         parts = [(SUBJECT_PARTS[part], value) for part, value in (subject or {}).items()]
@@ -74,7 +74,7 @@ def create_ca(
         )
         permitted = [x509.DNSName(domain) for domain in domains]
     except ValueError as cause:
-        raise ConfigError(f"the CA cannot have this name: {cause}") from cause
+        raise ConfigError(f"invalid CA name: {cause}") from cause
     builder = (
         certificate_builder(whole, whole, key.public_key(), now_ns, timedelta(days=days))
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
@@ -102,15 +102,15 @@ def load_ca(ca_cert: bytes, ca_key: bytes) -> tuple[x509.Certificate, CASigner]:
     if not isinstance(key, ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey):
         raise ConfigError("the CA key must be an EC or Ed25519 key")
     if _public_der(key.public_key()) != _public_der(certificate.public_key()):
-        raise ConfigError("the CA key does not belong to the CA certificate")
+        raise ConfigError("the CA key does not match the CA certificate")
     try:
         constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
     except x509.ExtensionNotFound as cause:
         raise ConfigError("the CA certificate is not a CA: it has no basic constraints") from cause
     except UNREADABLE as cause:
-        raise ConfigError(f"the CA certificate cannot be read: {cause}") from cause
+        raise ConfigError(f"cannot read the CA certificate: {cause}") from cause
     if not constraints.ca:
-        raise ConfigError("the CA certificate is not a CA: its basic constraints say so")
+        raise ConfigError("the CA certificate is not a CA: its basic constraints have CA:FALSE")
     return certificate, key
 
 

@@ -172,7 +172,7 @@ def read_pem(path: Path) -> bytes:
     try:
         return plain_pem(path.read_bytes())
     except OSError as cause:
-        raise ConfigError(f"{path}: cannot be read: {cause.strerror}") from cause
+        raise ConfigError(f"cannot read {path}: {cause.strerror}") from cause
 
 
 def _alternative_names(
@@ -210,7 +210,7 @@ def _write_new(path: Path, content: bytes, mode: int) -> None:
     except FileExistsError as cause:
         raise ConflictError(f"{path} already exists and will not be overwritten") from cause
     except OSError as cause:
-        raise ConfigError(f"{path}: cannot be written: {cause.strerror}") from cause
+        raise ConfigError(f"cannot write {path}: {cause.strerror}") from cause
     with os.fdopen(descriptor, "wb") as file:
         os.fchmod(descriptor, mode)
         file.write(content)

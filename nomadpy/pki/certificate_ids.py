@@ -68,8 +68,8 @@ def parse_serial(text: str) -> str:
     digits = text.strip().lower().removeprefix("serial=").removeprefix("0x").replace(":", "")
     if _SERIAL.fullmatch(digits) is None:
         raise InvalidRequestError(
-            f"serial number {text[:80]!r} is not 1 to 64 hexadecimal digits; "
-            "`nomadpy tls cert info FILE` shows it"
+            f"serial number {text[:80]!r} must be 1 to 64 hexadecimal digits; find it with "
+            "`nomadpy tls cert info FILE`"
         )
     return format(int(digits, 16), "x")
 

@@ -49,8 +49,8 @@ def decode(text: str) -> JoinText:
     text = text.strip()
     if not text.startswith(PREFIX):
         raise InvalidRequestError(
-            f"this is not a join token: one begins with {PREFIX}. `nomadpy cluster token create`, on a machine of the "
-            "cluster, prints the whole line to paste"
+            f"invalid join token: it must start with {PREFIX}. Run `nomadpy cluster token create` "
+            "on a cluster member to get the full join command"
         )
     try:
         if len(text) > MAX_TEXT:
@@ -62,7 +62,7 @@ def decode(text: str) -> JoinText:
         return msgspec.msgpack.decode(data[_SUM_BYTES:], type=JoinText)
     except (ValueError, msgspec.DecodeError) as cause:
         raise InvalidRequestError(
-            "the join token is damaged: copy the whole of it, in one piece"
+            "the join token is corrupt; copy the entire token, without line breaks"
         ) from cause
 
 

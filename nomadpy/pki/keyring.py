@@ -54,7 +54,9 @@ class Keyring:
         wrap_with_file: new keys are wrapped with it; False only opens what it wrapped (on the way back to `aead`).
         """
         if file_key is not None and len(file_key) != KEY_BYTES:
-            raise ConfigError(f"a key-encryption key has {KEY_BYTES} bytes, not {len(file_key)}")
+            raise ConfigError(
+                f"a key-encryption key must be {KEY_BYTES} bytes, not {len(file_key)}"
+            )
         self._file_key = file_key
         self.provider = FILE if file_key is not None and wrap_with_file else AEAD
         self._opened: dict[tuple[str, bytes], RootKey] = {}
@@ -123,7 +125,7 @@ class Keyring:
             secrets = msgspec.msgpack.decode(data, type=_Secrets)
         except (InvalidTag, ValueError, msgspec.DecodeError) as cause:
             raise CorruptionError(
-                f"root key {key.key_id} cannot be decrypted: it was changed"
+                f"cannot decrypt root key {key.key_id}: it has been modified"
             ) from cause
         return msgspec.structs.replace(
             key,
@@ -136,18 +138,18 @@ class Keyring:
     def _kek(self, key: RootKey, wrapped: WrappedSecrets) -> bytes:
         if wrapped.provider != FILE:
             raise ConfigError(
-                f"root key {key.key_id} is wrapped by the key provider {wrapped.provider!r}, which this server "
-                "does not have"
+                f"root key {key.key_id} is wrapped by key provider {wrapped.provider!r}, which is "
+                "not available on this server"
             )
         if self._file_key is None:
             raise ConfigError(
-                f'root key {key.key_id} is wrapped by a key in a file, and this server has no keyring "file" block: '
-                "every server needs the same file"
+                f"root key {key.key_id} is wrapped by a key file, but this server has no keyring "
+                '"file" block; every server needs the same file'
             )
         if kek_id(self._file_key) != wrapped.kek_id:
             raise ConfigError(
-                f"root key {key.key_id} is wrapped by the key {wrapped.kek_id}, and this server's file has the key "
-                f"{kek_id(self._file_key)}: every server needs the same file"
+                f"root key {key.key_id} is wrapped by key {wrapped.kek_id}, but this server's "
+                f"file contains key {kek_id(self._file_key)}; every server needs the same file"
             )
         return self._file_key
 
@@ -166,7 +168,7 @@ class Keyring:
     def decrypt(self, key: RootKey, namespace: str, path: str, sealed: Sealed) -> Items:
         """The items of a variable. Raises CorruptionError when anything about it was changed."""
         if key.key_id != sealed.key_id:
-            raise CorruptionError(f"the variable at {path} was not encrypted by {key.key_id}")
+            raise CorruptionError(f"the variable at {path} was not encrypted with key {key.key_id}")
         try:
             data = self._cipher(key).decrypt(
                 sealed.nonce, sealed.data, _bound(_VARIABLE, key.key_id, namespace, path)
@@ -174,7 +176,7 @@ class Keyring:
             items: Items = msgspec.msgpack.decode(data, type=Items)
         except (InvalidTag, ValueError, msgspec.DecodeError) as cause:
             raise CorruptionError(
-                f"the variable at {path} does not decrypt: it was changed, or moved from another path"
+                f"cannot decrypt the variable at {path}: it was modified or moved from another path"
             ) from cause
         return items
 
@@ -200,7 +202,7 @@ def load_key_file(path: Path) -> bytes:
     Raises ConfigError that says what is wrong and how such a file is made.
     """
     how = (
-        f"make one with: (umask 077; openssl rand -base64 32 > {path}), and copy it to every server"
+        f"create one with (umask 077; openssl rand -base64 32 > {path}) and copy it to every server"
     )
     try:
         with path.open("rb") as file:
@@ -208,22 +210,22 @@ def load_key_file(path: Path) -> bytes:
             text = file.read(4096)
     except FileNotFoundError as cause:
         raise ConfigError(
-            f"the key-encryption key {path} does not exist; if the cluster has one, copy it here, else {how}"
+            f"the key-encryption key {path} does not exist; if the cluster already has one, copy "
+            f"it here; otherwise {how}"
         ) from cause
     except OSError as cause:
-        raise ConfigError(
-            f"the key-encryption key {path} cannot be read: {cause.strerror}"
-        ) from cause
+        raise ConfigError(f"cannot read the key-encryption key {path}: {cause.strerror}") from cause
     if mode & 0o077:
         raise ConfigError(
-            f"the key-encryption key {path} is open to others (mode {mode:04o}): chmod 0600 {path}"
+            f"the key-encryption key {path} is accessible to other users (mode {mode:04o}); run "
+            f"chmod 0600 {path}"
         )
     try:
         key = base64.b64decode(read_text(text).strip(), validate=True)
     except ValueError:
         key = b""
     if len(key) != KEY_BYTES:
-        raise ConfigError(f"{path} does not hold {KEY_BYTES} bytes in base64; {how}")
+        raise ConfigError(f"{path} must contain {KEY_BYTES} base64-encoded bytes; {how}")
     return key
 
 

@@ -50,7 +50,7 @@ def signing_request(key_pem: bytes, names: Names) -> bytes:
             general: list[x509.GeneralName] = [x509.DNSName(name) for name in names.dns]
             general += [x509.IPAddress(ipaddress.ip_address(one)) for one in names.ips]
         except ValueError as cause:
-            raise ConfigError(f"a certificate cannot hold one of its names: {cause}") from cause
+            raise ConfigError(f"invalid name for a certificate: {cause}") from cause
         builder = builder.add_extension(x509.SubjectAlternativeName(general), critical=False)
     request = builder.sign(key, signature_hash(key))
     return request.public_bytes(serialization.Encoding.PEM)
@@ -64,7 +64,7 @@ def names_of_request(csr_pem: bytes) -> Names:
     except x509.ExtensionNotFound:
         return Names()
     except UNREADABLE as cause:
-        raise InvalidRequestError(f"the signing request cannot be read: {cause}") from cause
+        raise InvalidRequestError(f"cannot read the signing request: {cause}") from cause
     if len(list(stated)) > MAX_NAMES:
         raise InvalidRequestError(f"the signing request has more than {MAX_NAMES} names")
     return Names(
@@ -81,7 +81,7 @@ def names_of_certificate(certificate_pem: bytes) -> Names:
     except x509.ExtensionNotFound:
         return Names()
     except UNREADABLE as cause:
-        raise ConfigError(f"the certificate cannot be read: {cause}") from cause
+        raise ConfigError(f"cannot read the certificate: {cause}") from cause
     dns = stated.get_values_for_type(x509.DNSName)
     ips = [str(address) for address in stated.get_values_for_type(x509.IPAddress)]
     return Names(
@@ -134,7 +134,7 @@ def key_of_request(csr_pem: bytes) -> PublicKey:
         holds = request.is_signature_valid
         public = request.public_key()
     except (ValueError, TypeError, UnsupportedAlgorithm, InvalidSignature) as cause:
-        raise InvalidRequestError(f"not a usable PEM signing request: {cause}") from cause
+        raise InvalidRequestError(f"not a valid PEM signing request: {cause}") from cause
     if not holds:
         raise InvalidRequestError("the signing request is not signed by its own key")
     if isinstance(public, rsa.RSAPublicKey) and 2048 <= public.key_size <= 4096:
@@ -158,4 +158,4 @@ def _request(csr_pem: bytes) -> x509.CertificateSigningRequest:
     try:
         return x509.load_pem_x509_csr(csr_pem)
     except (*UNREADABLE, TypeError, UnsupportedAlgorithm) as cause:
-        raise InvalidRequestError(f"not a usable PEM signing request: {cause}") from cause
+        raise InvalidRequestError(f"not a valid PEM signing request: {cause}") from cause

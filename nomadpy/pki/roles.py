@@ -42,10 +42,11 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
 def common_name(role: str, region: str) -> str:
     """Return `<role>.<region>.nomad`. Raises ConfigError for an unknown role or an unusable region."""
     if role not in ROLES:
-        raise ConfigError(f"certificate role {role!r} is unknown; use one of {', '.join(ROLES)}")
+        raise ConfigError(f"unknown certificate role {role!r}; use one of {', '.join(ROLES)}")
     if _REGION.fullmatch(region) is None:
         raise ConfigError(
-            f"region {region!r} cannot stand in a certificate: use at most 51 letters, digits, '-' and '_'"
+            f"region {region!r} cannot be used in a certificate; use at most 51 letters, digits, "
+            "'-' and '_'"
         )
     return f"{role}.{region}.{DOMAIN}"
 
@@ -55,7 +56,8 @@ def parse_common_name(name: str, *, fingerprint: str = "") -> Identity:
     match = _COMMON_NAME.fullmatch(name)
     if match is None:
         raise PermissionDeniedError(
-            f"certificate name {name[:80]!r} is not <role>.<region>.{DOMAIN} with a role of {', '.join(ROLES)}"
+            f"certificate name {name[:80]!r} must be <role>.<region>.{DOMAIN}, where the role is "
+            f"one of {', '.join(ROLES)}"
         )
     return Identity(role=match[1], region=match[2], name=name, fingerprint=fingerprint)
 
@@ -69,4 +71,4 @@ def admitted(peer: Identity, region: str, federated: Collection[str]) -> Identit
         return peer
     if peer.role == "server" and peer.region in federated:
         return msgspec.structs.replace(peer, role=FEDERATED)
-    raise PermissionDeniedError(f"the peer is {peer.name}, of another region than {region}")
+    raise PermissionDeniedError(f"the peer {peer.name} is not in region {region}")

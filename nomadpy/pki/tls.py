@@ -184,7 +184,7 @@ def peer_identity(connection: ssl.SSLObject | ssl.SSLSocket) -> Identity:
     """Who is at the other end of an established mutual TLS connection. Raises PermissionDeniedError."""
     encoded = connection.getpeercert(binary_form=True)
     if not encoded or not connection.getpeercert():
-        raise PermissionDeniedError("the peer showed no certificate")
+        raise PermissionDeniedError("the peer did not present a certificate")
     return identity_of(encoded)
 
 
@@ -201,7 +201,7 @@ def minimum_version(name: str) -> ssl.TLSVersion:
     """tls12 or tls13 as OpenSSL has it. Raises ConfigError: older versions are not offered."""
     version = _VERSIONS.get(name)
     if version is None:
-        raise ConfigError(f"tls_min_version {name!r} is not offered; use tls12 or tls13")
+        raise ConfigError(f"tls_min_version {name!r} is not supported; use tls12 or tls13")
     return version
 
 
@@ -242,8 +242,8 @@ def _what_it_is(data: bytes) -> str:
         return "the file is empty"
     if data[:1] == b"\x30":
         return (
-            "the file is DER; convert it with `openssl x509 -inform der`, a key with `openssl pkey -inform der`, "
-            "a PKCS#12 file with `openssl pkcs12 -nodes`"
+            "the file is DER-encoded; convert it with `openssl x509 -inform der` (certificate), "
+            "`openssl pkey -inform der` (key) or `openssl pkcs12 -nodes` (PKCS#12)"
         )
     return ""
 
@@ -257,7 +257,7 @@ def _check_key(leaf: x509.Certificate, certificate_file: Path, key_file: Path) -
         raise ConfigError(f"{key_file}: not an unencrypted PEM private key: {why}") from cause
     form = serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     if key.public_key().public_bytes(*form) != leaf.public_key().public_bytes(*form):
-        raise ConfigError(f"{key_file}: not the key of {certificate_file}")
+        raise ConfigError(f"{key_file}: the key does not match {certificate_file}")
 
 
 def _check_chain(
@@ -272,9 +272,10 @@ def _check_chain(
         issuer = next((one for one in between if issued_by(current, one)), None)
         if issuer is None:
             raise ConfigError(
-                f"{certificate_file}: not issued by the CA in {ca_file}; the issuer of {_name(current)} is "
-                f"{current.issuer.rfc4514_string()!r}: put its certificate into {ca_file}, or, when it is an intermediate "
-                f"authority, behind the node's own in {certificate_file}"
+                f"{certificate_file}: not issued by the CA in {ca_file}; the issuer of "
+                f"{_name(current)} is {current.issuer.rfc4514_string()!r}. Add the issuer's "
+                f"certificate to {ca_file} or, if it is an intermediate CA, append it to "
+                f"{certificate_file}"
             )
         between.remove(issuer)
         current = issuer
@@ -305,7 +306,9 @@ def _only_common_name(certificate: x509.Certificate) -> str:
 
 def _the_only(names: list[str]) -> str:
     if len(names) != 1:
-        raise PermissionDeniedError(f"the certificate has {len(names)} common names, not one")
+        raise PermissionDeniedError(
+            f"the certificate must have exactly one common name, but has {len(names)}"
+        )
     return names[0]
 
 

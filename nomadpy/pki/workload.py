@@ -99,14 +99,12 @@ def sign_task_certificate(
     now = moment(now_ns)
     ends = min(now + timedelta(seconds=ttl_s), authority.not_valid_after_utc)
     if ends <= now:
-        raise ConfigError(
-            "the authority of task certificates has expired, or the ttl is not above zero"
-        )
+        raise ConfigError("the workload CA has expired, or the TTL is not greater than zero")
     try:
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(spiffe_id)]
         names += [x509.DNSName(n) for n in dict.fromkeys(dns_names) if _HOST.fullmatch(n)]
     except ValueError as cause:
-        raise ConfigError(f"a task certificate cannot hold one of its names: {cause}") from cause
+        raise ConfigError(f"invalid name for a task certificate: {cause}") from cause
     uses = [ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]
     usage = key_usage(authority=False, encipher=isinstance(public, rsa.RSAPublicKey))
     certificate = (

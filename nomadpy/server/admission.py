@@ -119,9 +119,15 @@ def region_faults(block: Multiregion, job_type: str, settings: ServerSettings) -
     """What is wrong with a multiregion block in this federation."""
     known = (settings.region, *settings.federated_regions)
     if block.rollout is not None and settings.region not in block.names:
-        return ["this is another region's copy of a multi-region job: submit the job file instead"]
+        return [
+            (
+                "this is another region's copy of a multi-region job; submit the original job file "
+                "instead"
+            )
+        ]
     return multiregion_faults(block, job_type) or [
-        f"multiregion names region {go_quote(name)}, and the federated regions are {', '.join(known)}"
+        f"the multiregion block lists region {go_quote(name)}, which is not federated; the "
+        f"federated regions are {', '.join(known)}"
         for name in block.names
         if name not in known
     ]
@@ -134,10 +140,10 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
     wanted = {
         "depends_on or max_running": DEPENDENCIES_FORMAT if uses_queue_or_dependencies(job) else 0,
         "the multiregion block": REGIONS_FORMAT if job.multiregion and federated else 0,
-        'change_mode "deploy" of templates': SINCE_FORMAT if deploys_inputs(job) else 0,
-        "the availability block of groups": AVAILABILITY_FORMAT if uses_availability(job) else 0,
-        "an ISO 8601 repeat as a schedule": REPEATS_FORMAT if uses_repeats(job) else 0,
-        "the proxy block of services": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,
+        'template change_mode "deploy"': SINCE_FORMAT if deploys_inputs(job) else 0,
+        "the group availability block": AVAILABILITY_FORMAT if uses_availability(job) else 0,
+        "an ISO 8601 repeating schedule": REPEATS_FORMAT if uses_repeats(job) else 0,
+        "the service proxy block": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,
     }
     return [
         needs_finalization(what, since, snapshot.log_format())

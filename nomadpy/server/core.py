@@ -166,5 +166,5 @@ class Core:
         if not self.raft.is_leader:
             leader = self.raft.leader
             raise NotLeaderError(
-                "this server does not lead", leader_address=leader.address if leader else ""
+                "this server is not the leader", leader_address=leader.address if leader else ""
             )

@@ -23,7 +23,7 @@ from nomadpy.scheduler.availability import Budget, budget_of, is_moving, is_up, 
 from nomadpy.server import new_evaluations
 from nomadpy.state.snapshot import Snapshot
 
-_FORCED = "moves now: the drain's deadline has come"
+_FORCED = "migrating now because the drain deadline has passed"
 
 
 class Remaining(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,7 +94,11 @@ def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]
     for alloc in system:
         # System jobs serve the others, so they go when the others are gone.
         leaves = forced or not others
-        text = "is told to stop" if leaves else "serves the others, and stops when they are gone"
+        text = (
+            "stopping now"
+            if leaves
+            else "system allocation; stops after the other allocations are gone"
+        )
         found.append(
             _moving(node, alloc)
             or Remaining(alloc=alloc, leaves=leaves, reason="system", text=text)
@@ -150,13 +154,15 @@ def _moving(node: Node, alloc: Allocation) -> Remaining | None:
     """What is leaving already."""
     if alloc.desired_status != "run":
         if node.status == "disconnected" or alloc.client_status == "unknown":
-            text = "is to stop, and its node does not answer"
+            text = "marked to stop, but its node is not responding"
             return Remaining(alloc=alloc, reason="unreachable", text=text)
         group = find_group(alloc.job, alloc.task_group)
-        limit = f", for up to {format_duration(stops_within_ns(group))}" if group else ""
-        return Remaining(alloc=alloc, reason="stopping", text=f"its tasks are stopping{limit}")
+        limit = f" (up to {format_duration(stops_within_ns(group))})" if group else ""
+        return Remaining(
+            alloc=alloc, reason="stopping", text=f"waiting for its tasks to stop{limit}"
+        )
     if is_moving(alloc):
-        text = "is to move, and the scheduler has not replaced it yet"
+        text = "marked for migration; waiting for the scheduler to replace it"
         return Remaining(alloc=alloc, reason="replacing", text=text)
     return None
 
@@ -190,7 +196,7 @@ def _waiting(
     if job.type == "batch" and forced:
         return Remaining(alloc=alloc, leaves=True, reason="batch", text=_FORCED)
     if job.type == "batch":
-        text = "is batch work: it runs to its end, or to the drain's deadline if there is one"
+        text = "batch allocation; runs until it completes or the drain deadline (if any) passes"
         return Remaining(alloc=alloc, reason="batch", text=text)
     key = (alloc.namespace, alloc.job_id, alloc.task_group)
     if key not in rooms:
@@ -199,17 +205,20 @@ def _waiting(
     room = rooms[key]
     budget = room.budget
     kept = budget is not None and not budget.allows(alloc)
-    must = f"its group must keep {budget.least} up, and has {budget.up}" if budget else ""
+    must = f"its group must keep {budget.least} available and has {budget.up}" if budget else ""
     if forced:
-        text = f"{_FORCED}, though {must}" if kept else _FORCED
+        text = f"{_FORCED}, even though {must}" if kept else _FORCED
     elif room.left <= 0:
         return Remaining(alloc=alloc, reason="migrate", text=room.why, look_again_ns=room.opens_ns)
     elif kept and budget is not None:
         return Remaining(
-            alloc=alloc, reason="availability", text=f"stays: {must}", look_again_ns=budget.opens_ns
+            alloc=alloc,
+            reason="availability",
+            text=f"blocked: {must}",
+            look_again_ns=budget.opens_ns,
         )
     else:
-        text = "moves now"
+        text = "migrating now"
     room.left -= 1
     if budget is not None:
         budget.take(alloc)
@@ -219,7 +228,7 @@ def _waiting(
 def _room(snapshot: Snapshot, job: Job, group_name: str, *, now_ns: int) -> _Room:
     group = find_group(job, group_name)
     if group is None:
-        return _Room(1, "another of its group moves first")
+        return _Room(1, "waiting for another allocation in its group to migrate")
     parallel = max(1, group.migrate.max_parallel if group.migrate is not None else 1)
     allocs = snapshot.allocs_by_job(job.namespace, job.id)
     healthy, opens = 0, []
@@ -232,8 +241,8 @@ def _room(snapshot: Snapshot, job: Job, group_name: str, *, now_ns: int) -> _Roo
         else:
             opens.append(healthy_ns)
     why = (
-        f"waits for its group: {healthy} of {group.count} are healthy, and migrate.max_parallel lets "
-        f"{parallel} be missing"
+        f"waiting for its group: {healthy} of {group.count} are healthy, and migrate.max_parallel "
+        f"is {parallel}"
     )
     # As many may be missing as max_parallel says; those in motion are missing already.
     budget = budget_of(group, allocs, now_ns=now_ns)

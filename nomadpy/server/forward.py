@@ -141,7 +141,7 @@ class Router:
         except TimeoutError as cause:
             if not limit.expired():
                 raise
-            raise DeadlineError(f"no answer to {method} within {timeout_s:g} seconds") from cause
+            raise DeadlineError(f"{method} timed out after {timeout_s:g} seconds") from cause
 
     def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
         """Open a stream as this server itself."""
@@ -181,7 +181,7 @@ class Router:
                 return await self._pool.call(leader.address, method, request, timeout_s=timeout_s)
         except TimeoutError as cause:
             raise ConnectionLostError(
-                f"{leader.address}: another server leads now; what became of the call is not known"
+                f"{leader.address}: the leader changed, so the outcome of the request is unknown"
             ) from cause
         finally:
             looks[0].cancel()
@@ -253,7 +253,9 @@ class Router:
         node_id: str = getattr(request, "node_id", "")
         alloc_id: str = getattr(request, "alloc_id", "")
         if not alloc_id and not node_id:
-            raise NotFoundError("Node lookup failed: this node runs no client; name one by node_id")
+            raise NotFoundError(
+                "Node lookup failed: this agent is not a client; specify one with node_id"
+            )
         found = self._find_node(node_id, alloc_id)
         if not found and len(alloc_id or node_id) == 36:
             # It may have been placed a moment ago, and this server not know it yet.
@@ -347,7 +349,10 @@ class _NotConnectedError(NotFoundError):
 
 
 def _no_path(node_id: str) -> str:
-    return f"No path to node {node_id}: it holds no connection to any server; is its agent running?"
+    return (
+        f"No path to node {node_id}: it is not connected to any server; check that its agent is "
+        "running"
+    )
 
 
 class Splice:
@@ -391,7 +396,7 @@ class Splice:
             await far.finish()
         except NomadError as error:
             # The far side's own end says why; this direction just stops.
-            log.debug("stream upstream ended", error=error.message)
+            log.debug("upstream stream closed", error=error.message)
 
     def _keep(self, chunk: bytes) -> None:
         if self.answered:

@@ -28,28 +28,29 @@ def check(volume: HostVolume, *, registering: bool) -> None:
     """Raise InvalidRequestError with all that is wrong with the words of a volume, the cluster aside."""
     faults: list[str] = []
     if not volume.name:
-        faults.append("missing name: give the volume the name that jobs ask for as their source")
+        faults.append("missing name: set it to the name that jobs use as the volume source")
     if len(volume.name) > MAX_NAME or not volume.name.isprintable():
-        faults.append(f"a name has at most {MAX_NAME} characters, all of them printable")
+        faults.append(f"name must be at most {MAX_NAME} printable characters")
     if volume.id and len(volume.id) != 36:
         faults.append(
-            f'invalid ID "{volume.id}": leave it out for a new volume; to change one, give its whole UUID'
+            f'invalid ID "{volume.id}": omit it to create a volume, or use the full UUID to '
+            "update one"
         )
     faults += _capability_faults(volume)
     least, most = volume.requested_capacity_min_bytes, volume.requested_capacity_max_bytes
     if least < 0 or most < 0 or volume.capacity_bytes < 0:
-        faults.append("capacities are not negative: they are numbers of bytes, 0 for no bound")
+        faults.append("capacity must not be negative: use a number of bytes, or 0 for no limit")
     elif most and least > most:
         faults.append(f"capacity_max ({most}) must not be less than capacity_min ({least})")
     for one in volume.constraints or ():
         if one.operand in (DISTINCT_HOSTS, DISTINCT_PROPERTY):
             faults.append(
-                f"constraint {one.operand} is not allowed in a host volume: a volume is on one node; constrain by "
-                "attributes of nodes"
+                f"constraint {one.operand} is not allowed because a host volume is on a single "
+                "node; use node attribute constraints"
             )
     if registering:
         if not volume.node_id:
-            faults.append("missing node_id: a volume that exists is on a node, say which")
+            faults.append("missing node_id: specify the node that has the existing volume")
         if not volume.host_path.startswith("/"):
             faults.append(
                 f'host_path must be the absolute path of the directory on the node, not "{volume.host_path}"'
@@ -63,11 +64,11 @@ def check(volume: HostVolume, *, registering: bool) -> None:
             )
     elif not volume.plugin_id:
         faults.append(
-            'missing plugin_id: "mkdir" makes a directory; nodes name the plugins they have as attributes '
-            f"{PLUGIN_ATTRIBUTE.format('<id>')}"
+            'missing plugin_id: use "mkdir" to create a directory; nodes list their plugins in '
+            f"the attributes {PLUGIN_ATTRIBUTE.format('<id>')}"
         )
     if not registering and volume.host_path:
-        faults.append("host_path is the plugin's to choose: leave it out, or register the volume")
+        faults.append("host_path is chosen by the plugin; omit it, or register the volume instead")
     if faults:
         raise InvalidRequestError(f'invalid host volume "{volume.name}": {format_errors(faults)}')
 
@@ -76,16 +77,18 @@ def _capability_faults(volume: HostVolume) -> list[str]:
     faults = []
     if not volume.requested_capabilities:
         faults.append(
-            "must include at least one capability block: what jobs may do with the volume"
+            "must include at least one capability block, which defines how jobs can use the volume"
         )
     for one in volume.requested_capabilities or ():
         if one.attachment_mode not in ATTACHMENT_MODES:
             faults.append(
-                f'invalid attachment mode: "{one.attachment_mode}"; there are {", ".join(ATTACHMENT_MODES)}'
+                f'invalid attachment mode: "{one.attachment_mode}"; must be one of '
+                f"{', '.join(ATTACHMENT_MODES)}"
             )
         if one.access_mode not in ACCESS_MODES:
             faults.append(
-                f'invalid access mode: "{one.access_mode}"; there are {", ".join(ACCESS_MODES)}'
+                f'invalid access mode: "{one.access_mode}"; must be one of '
+                f"{', '.join(ACCESS_MODES)}"
             )
     return faults
 
@@ -93,7 +96,7 @@ def _capability_faults(volume: HostVolume) -> list[str]:
 def check_change(before: HostVolume, after: HostVolume) -> None:
     """Raise InvalidRequestError for what cannot change of a volume that exists."""
     faults = [
-        f'{word} cannot change once the volume exists: it is "{was}", not "{now}"; make a new volume for that'
+        f'{word} cannot be changed from "{was}" to "{now}"; create a new volume instead'
         for word, was, now in (
             ("name", before.name, after.name),
             ("plugin_id", before.plugin_id, after.plugin_id),
@@ -105,10 +108,11 @@ def check_change(before: HostVolume, after: HostVolume) -> None:
     most = after.requested_capacity_max_bytes
     if most and most < before.capacity_bytes:
         faults.append(
-            f"capacity_max ({most}) must not be less than what the volume has ({before.capacity_bytes}): volumes do not shrink"
+            f"capacity_max ({most}) must not be less than the current capacity "
+            f"({before.capacity_bytes}): volumes cannot shrink"
         )
     if faults:
-        raise InvalidRequestError(f"cannot change volume {before.id}: {format_errors(faults)}")
+        raise InvalidRequestError(f"cannot update volume {before.id}: {format_errors(faults)}")
 
 
 def place(snapshot: Snapshot, volume: HostVolume, *, needs_plugin: bool = True) -> Node:
@@ -118,18 +122,20 @@ def place(snapshot: Snapshot, volume: HostVolume, *, needs_plugin: bool = True) 
     """
     if volume.node_pool and snapshot.node_pool(volume.node_pool) is None:
         raise InvalidRequestError(
-            f'node pool "{volume.node_pool}" does not exist: `nomadpy node pool list` shows those that do'
+            f'node pool "{volume.node_pool}" does not exist; list the pools with `nomadpy node '
+            "pool list`"
         )
     if volume.node_id:
         node = snapshot.node(volume.node_id)
         if node is None:
             raise InvalidRequestError(
-                f'node "{volume.node_id}" does not exist: give the whole ID of a node, or none to have one chosen'
+                f'node "{volume.node_id}" does not exist; use a full node ID, or omit it to '
+                "select a node automatically"
             )
         reason = why_not(snapshot, volume, node, needs_plugin=needs_plugin)
         if reason:
             raise InvalidRequestError(
-                f'volume "{volume.name}" cannot be on node {node.name} ({node.id}): {reason}'
+                f'cannot place volume "{volume.name}" on node {node.name} ({node.id}): {reason}'
             )
         return node
     reasons: dict[str, list[str]] = {}
@@ -142,7 +148,8 @@ def place(snapshot: Snapshot, volume: HostVolume, *, needs_plugin: bool = True) 
             chosen.append((len(snapshot.host_volumes_by_node(node.id)), node.id, node))
     if not chosen:
         raise InvalidRequestError(
-            f'no node for volume "{volume.name}": {_told(reasons, snapshot.nodes(), volume)}'
+            f'no node is available for volume "{volume.name}": '
+            f"{_told(reasons, snapshot.nodes(), volume)}"
         )
     return min(chosen, key=lambda one: one[:2])[2]
 
@@ -162,10 +169,10 @@ def why_not(
         return f'it has no host volume plugin "{volume.plugin_id}"'
     problem = failed_constraint(tuple(volume.constraints or ()), node)
     if problem:
-        return f"constraint {problem} does not hold"
+        return f"constraint {problem} is not satisfied"
     there = (node.host_volumes or {}).get(volume.name)
     if there is not None and there.id != volume.id:
-        return f'it has a host volume "{volume.name}" already' + (
+        return f'it already has a host volume "{volume.name}"' + (
             "" if there.id else " in its configuration"
         )
     others = snapshot.host_volumes_by_node(node.id)
@@ -175,10 +182,10 @@ def why_not(
             and other.namespace == volume.namespace
             and other.id != volume.id
         ):
-            return f'it has a volume "{volume.name}" in namespace "{volume.namespace}" already'
+            return f'it already has a volume "{volume.name}" in namespace "{volume.namespace}"'
     wanted = volume.requested_capacity_min_bytes
     if wanted and wanted > _free_bytes(node, others):
-        return f"it has less than {wanted} bytes left on its disk"
+        return f"it has less than {wanted} bytes of free disk space"
     return ""
 
 
@@ -193,7 +200,7 @@ def _free_bytes(node: Node, volumes: Iterable[HostVolume]) -> int:
 
 def _told(reasons: dict[str, list[str]], nodes: Iterable[Node], volume: HostVolume) -> str:
     if not reasons:
-        return "the cluster has no nodes; start an agent first"
+        return "the cluster has no nodes; start a client first"
     ordered = sorted(reasons.items(), key=lambda pair: (-len(pair[1]), pair[0]))
     parts = [
         f"{len(names)} {'node' if len(names) == 1 else 'nodes'} ({', '.join(sorted(names)[:3])}"
@@ -204,7 +211,7 @@ def _told(reasons: dict[str, list[str]], nodes: Iterable[Node], volume: HostVolu
         parts.append(f"{len(ordered) - _REASONS_SHOWN} more reasons")
     plugins = sorted({plugin for node in nodes for plugin in plugins_of(node)})
     if volume.plugin_id and volume.plugin_id not in plugins:
-        parts.append(f"plugins that nodes have: {', '.join(plugins) or 'none'}")
+        parts.append(f"available plugins: {', '.join(plugins) or 'none'}")
     return "; ".join(parts)
 
 

@@ -20,7 +20,7 @@ from nomadpy.server.identity.workloads import bound_policies
 from nomadpy.state.snapshot import Snapshot
 
 NODES_NOT_CHECKED = (
-    "drivers, volumes and attributes of nodes were not checked, because the token lacks node:read"
+    "drivers, volumes and node attributes were not checked because the token lacks node:read"
 )
 MAX_NODE_SEARCHES = 200
 """Distinct names that are looked up for one job, since each may visit every node."""

@@ -49,7 +49,8 @@ class LongWork:
             self._queue.put_nowait((work, answer))
         except asyncio.QueueFull:
             raise DefiniteError(
-                f"{MOST_WAITING} plans, explanations, simulations and slow filters already wait on this server: try again later",
+                f"this server already has {MOST_WAITING} plans, explanations, simulations and "
+                "slow filters queued; try again later",
                 status=429,
             ) from None
         return await answer

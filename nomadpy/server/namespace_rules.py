@@ -121,7 +121,8 @@ def _not_allowed(what: str, refused: list[str], namespace: str) -> list[str]:
 def _open(pools: Places) -> str:
     """What may be used instead."""
     if pools.allowed is None:
-        return f"all are but {', '.join(pools.denied or ())}"
+        return f"allowed pools: all except {', '.join(pools.denied or ())}"
     return (
-        f"allowed are {', '.join(dict.fromkeys((pools.default or DEFAULT_POOL, *pools.allowed)))}"
+        "allowed pools: "
+        f"{', '.join(dict.fromkeys((pools.default or DEFAULT_POOL, *pools.allowed)))}"
     )

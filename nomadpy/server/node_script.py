@@ -36,9 +36,12 @@ async def run_script(command: Sequence[str], variables: Mapping[str, str], timeo
                 log.warning("node script failed", script=command[0], error=failure, stderr=said)
             return failure
     except FileNotFoundError:
-        return f"{command[0]} or the interpreter in its first line does not exist (Windows line ends cause this too)"
+        return (
+            f"{command[0]} or the interpreter in its shebang line does not exist (Windows line "
+            "endings also cause this)"
+        )
     except (OSError, ValueError) as error:
-        return f"the script cannot be run: {error}"
+        return f"cannot run the script: {error}"
 
 
 async def _outcome(process: asyncio.subprocess.Process, timeout_s: float) -> str:
@@ -46,7 +49,7 @@ async def _outcome(process: asyncio.subprocess.Process, timeout_s: float) -> str
         async with asyncio.timeout(timeout_s):
             code = await process.wait()
     except TimeoutError:
-        return f"the script did not end within {timeout_s:g} s"
+        return f"the script timed out after {timeout_s:g}s"
     finally:
         if process.returncode is None:
             # A process of another user cannot be killed, and one that hangs in the kernel does not end.
@@ -54,4 +57,8 @@ async def _outcome(process: asyncio.subprocess.Process, timeout_s: float) -> str
                 os.killpg(process.pid, signal.SIGKILL)
                 async with asyncio.timeout(1):
                     await process.wait()
-    return f"the script ended with code {code}; the leader's log has its errors" if code else ""
+    return (
+        f"the script exited with code {code}; see the leader's log for its error output"
+        if code
+        else ""
+    )

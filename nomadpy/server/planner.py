@@ -96,7 +96,7 @@ def decode(encoded: list[bytes]) -> Decisions:
     try:
         return [_received(msgspec.msgpack.decode(one, type=_Sent)) for one in encoded]
     except (msgspec.MsgspecError, UnicodeDecodeError) as cause:
-        raise NomadError(f"a decision cannot be read: {cause}") from cause
+        raise NomadError(f"cannot decode the scheduling decision: {cause}") from cause
 
 
 def _sent(decision: Decided | Exception) -> _Sent:

@@ -290,7 +290,7 @@ class Server:
     def _leadership(self, leading: bool, term: int) -> None:
         self.core.metrics.count(f"nomad.raft.state.{'leader' if leading else 'follower'}")
         if leading:
-            log.info("leadership won", term=term, name=self.settings.name)
+            log.info("leadership acquired", term=term, name=self.settings.name)
             self._following.clear()
             self._leading.set()
         else:

@@ -86,7 +86,8 @@ class SnapshotFolder:
             read.state.close()
             if read.meta != meta:
                 raise CorruptionError(
-                    f"{aside}: the file read back differs from the snapshot that was written"
+                    f"{aside}: verification failed: the file does not match the snapshot that was "
+                    "written"
                 )
             aside.rename(path)
             _sync_folder(self._path)

@@ -14,14 +14,17 @@ from nomadpy.models.service import ConsulUpstream, Service
 from nomadpy.models.task import Task
 
 NO_CONSUL = (
-    'provider = "consul" is not available, because the servers keep the list of services themselves: write '
-    'provider = "nomad", or leave the line out'
+    'provider = "consul" is not supported because service discovery is built in; use provider = '
+    '"nomad", or remove the line'
 )
 NO_VAULT = (
     "vault is not supported: the task will fail to start; store the secrets in variables, read them with nomadVar, "
     "and remove the block"
 )
-NO_CONNECT = "which this version does not have: take it out. The nodes' proxies serve connect { sidecar_service { proxy { upstreams } } }"
+NO_CONNECT = (
+    "which is not supported; remove it. The built-in proxy supports connect { sidecar_service "
+    "{ proxy { upstreams } } }"
+)
 
 
 def refused(job: Job) -> list[str]:
@@ -47,18 +50,19 @@ def _refused_of(service: Service) -> list[str]:
         "transparent_proxy": proxy is not None and proxy.transparent_proxy is not None,
         "expose": proxy is not None and proxy.expose is not None,
     }
-    found = [f"connect has {name}, {NO_CONNECT}" for name, there in parts.items() if there]
+    found = [f"connect uses {name}, {NO_CONNECT}" for name, there in parts.items() if there]
     places = Counter(map(_place, service.upstreams))
     for one in service.upstreams:
         elsewhere = one.datacenter or one.destination_peer or one.destination_partition
         if not one.destination_name or not 0 < one.local_bind_port < 65536:
-            found.append("an upstream needs destination_name and local_bind_port")
+            found.append("an upstream requires destination_name and local_bind_port")
         elif places[_place(one)] > 1:
-            found.append(f"two upstreams have the local_bind_port {one.local_bind_port}")
+            found.append(f"two upstreams use local_bind_port {one.local_bind_port}")
         elif elsewhere or one.local_bind_socket_path or one.destination_type == "prepared_query":
             found.append(
-                f'upstream "{one.destination_name}": only services of this cluster are reached, at a port: leave out '
-                "datacenter, destination_peer, destination_partition, destination_type and local_bind_socket_path"
+                f'upstream "{one.destination_name}": only services in this cluster can be '
+                "reached, and only through a port; remove datacenter, destination_peer, "
+                "destination_partition, destination_type and local_bind_socket_path"
             )
     return list(dict.fromkeys(found))
 
@@ -91,5 +95,5 @@ def _group(group: TaskGroup) -> list[str]:
 def _task(task: Task) -> list[str]:
     notes = [NO_VAULT] if task.vault else []
     if task.resources and task.resources.secrets_mb > 1:
-        notes.append("resources.secrets has no effect: the folder secrets/ holds 1 MiB")
+        notes.append("resources.secrets has no effect: the secrets/ directory is fixed at 1 MiB")
     return notes

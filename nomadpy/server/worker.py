@@ -46,7 +46,7 @@ ATTEMPTS = {"service": 5, "system": 5, "batch": 2, "sysbatch": 2}
 SNAPSHOT_WAIT_S = 10.0
 SHARED_ROUNDS = 2
 CANCELED_AT_ONCE = 200
-REDUNDANT = "canceled because a more recent eval covers the same changes of nodes"
+REDUNDANT = "canceled because a more recent eval covers the same node updates"
 
 CORE_TYPE = "_core"
 """Nomad's name for garbage collection. Here it is a duty of the leader, whatever the workers do."""
@@ -225,7 +225,7 @@ class Worker(abc.ABC):
             if not self._broker.extend(
                 one.evaluation.id, one.token, now=self._core.clock.monotonic()
             ):
-                raise DeadlineError("the evaluation was given to another worker")
+                raise DeadlineError("the evaluation was reassigned to another worker")
             plan = msgspec.structs.replace(plan, eval_token=one.token)
             # In one process these are the same; dashboards know either name.
             with (
@@ -280,7 +280,7 @@ class Worker(abc.ABC):
         try:
             raise error
         except NomadError as known:
-            log.warning("evaluation not finished", eval_id=evaluation.id, error=known.message)
+            log.warning("failed to finish evaluation", eval_id=evaluation.id, error=known.message)
         except UNDECIDABLE:
             log.exception("scheduling failed", eval_id=evaluation.id, job_id=evaluation.job_id)
         self._broker.nack(evaluation.id, one.token, now=self._core.clock.monotonic())

@@ -33,8 +33,8 @@ DATA, STATE = "data", "state"
 WANTED = ((f"{DATA}[0]", 0), (f"{DATA}[1]", 1), (f"{DATA}[2]", 2), (STATE, 3), (STATE, 4))
 """Volumes that jobs use, and the numbers of the nodes that have them."""
 CALL_TIMEOUT_S = 20.0
-TAKEN_BACK = "earlier try of this request was taken back"
-STILL_LISTED = re.compile(r"It is still listed .*; delete volume (\S+)$")
+TAKEN_BACK = "earlier attempt of this request was rolled back"
+STILL_LISTED = re.compile(r"It is still registered .*; delete volume (\S+)$")
 """The end of an error that asks the user to remove what a failed request left."""
 
 

@@ -193,10 +193,10 @@ def test_the_configuration_opens_the_log(tmp_path: pathlib.Path) -> None:
     [
         ('sink "a" { type = "syslog" }', "a.hcl:4: audit.sink.a.type 'syslog' is not one of file"),
         ('sink "a" { delivery_guarantee = "maybe" }', "enforced, best-effort"),
-        ('sink "a" { mode = "0999" }', "must be the rights of a file"),
+        ('sink "a" { mode = "0999" }', "must be an octal file mode"),
         ('sink "a" { path = "x.log" }', "must be an absolute path"),
-        ('sink "a" {}\nsink "b" {}', "keep one"),
-        ('filter "a" { stages = ["*"] }', "needs endpoints, stages and operations"),
+        ('sink "a" {}\nsink "b" {}', "only one is supported"),
+        ('filter "a" { stages = ["*"] }', "requires endpoints, stages and operations"),
         ('filter "a" { stages = ["Never"] }', "'Never' is not one of"),
     ],
 )

@@ -210,7 +210,7 @@ def test_the_metadata_service_is_queried_only_on_request(monkeypatch, use_instan
 @pytest.mark.parametrize(
     ("setting", "error"),
     [
-        ('s3_bucket = "s3://b/x"', "s3_bucket must be the name of a bucket"),
+        ('s3_bucket = "s3://b/x"', "s3_bucket must be a bucket name"),
         ('s3_bucket = "b"', "snapshot keygen"),
         ('s3_endpoint = "minio:9000"', "s3_endpoint must be"),
         (f's3_endpoint = "https://user:{SECRET_KEY}@host"', "s3_endpoint must be"),

@@ -101,7 +101,7 @@ def started(
     try:
         operator.run(f". {FUNCTIONS}; start_cluster")
         refused = operator.run(f"{CHAOS} -schedule kill-leader@1s 2>&1", 2)
-        assert "lacks chaos { enabled = true }" in refused
+        assert "set chaos { enabled = true }" in refused
         settings = first_block("docs/how-to/resilience.md", "Inject faults into nodes")
         (operator.folder / "chaos.hcl").write_text(settings)
         operator.run(f". {FUNCTIONS}; configure_cluster chaos.hcl")

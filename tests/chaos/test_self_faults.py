@@ -29,8 +29,8 @@ ALLOWED = 'chaos { enabled = true targets = ["n1", "job/web", "job/db@prod"] }'
 @pytest.mark.parametrize(
     ("text", "request_", "why"),
     [
-        ("", FaultStart(fault="pause-agent"), "lacks chaos { enabled = true }"),
-        ('chaos { targets = ["n1"] }', FaultStart(fault="pause-agent"), "lacks chaos"),
+        ("", FaultStart(fault="pause-agent"), "set chaos { enabled = true }"),
+        ('chaos { targets = ["n1"] }', FaultStart(fault="pause-agent"), "set chaos"),
         ("chaos { enabled = true }", FaultStart(fault="kill-agent"), '"n1" is not among'),
         (ALLOWED, FaultStart(fault="kill-agent"), ""),
         (ALLOWED, FaultStart(fault="kill-task", job="web", namespace="default"), ""),

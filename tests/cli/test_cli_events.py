@@ -36,7 +36,7 @@ def frame(index: int, *keys: str) -> bytes:
     return json.dumps({"Index": index, "Events": found}).encode() + b"\n"
 
 
-ENDED = b"this reader fell behind\n"
+ENDED = b"this subscriber fell behind\n"
 
 
 def test_an_event_is_a_line_and_the_servers_reason_ends_the_command(
@@ -52,7 +52,7 @@ def test_an_event_is_a_line_and_the_servers_reason_ends_the_command(
     )
     assert err.splitlines() == [
         "Events up to index 5 are no longer available.",
-        "Event stream closed: this reader fell behind",
+        "Event stream closed: this subscriber fell behind",
     ]
     assert status == 1
 

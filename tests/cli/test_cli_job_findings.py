@@ -111,7 +111,7 @@ def test_without_an_agent_an_invalid_job_fails_and_still_gets_its_warnings(capsy
     text = JOB.replace('name = "quiet"', 'provider = "consul"')
     status, out, err = validate(capsys, tmp_path, text)
     assert (status, out) == (1, "")
-    assert 'provider = "consul" is not available' in by_line(err)[10]
+    assert 'provider = "consul" is not supported' in by_line(err)[10]
     assert "Fabio" in by_line(err)[11]
 
 

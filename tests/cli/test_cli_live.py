@@ -27,7 +27,7 @@ def alloc(status: str, *events: dict[str, str], desired: str = "run") -> dict[st
 def deployment(healthy: int, status: str = "running", **group: Any) -> dict[str, Any]:
     counts = {"DesiredTotal": 3, "DesiredCanaries": 0, "Promoted": False, "UnhealthyAllocs": 0}
     groups = {"web": {**counts, "HealthyAllocs": healthy, **group}}
-    waits = {"web": f"{healthy} of 3 healthy; allocation ab waits for health"}
+    waits = {"web": f"{healthy} of 3 healthy; allocation ab not healthy yet"}
     return {"Status": status, "TaskGroups": groups, "WaitsFor": waits}
 
 
@@ -47,7 +47,7 @@ def test_phases_have_clocks_of_their_own() -> None:
     assert "✓ placed    3 of 3" in text
     assert "• fetched   redis:7: 1 MiB of 4 MiB" in text
     assert "• started   2 of 3" in text
-    assert 'group "web": allocation ab waits for health' in text
+    assert 'group "web": allocation ab not healthy yet' in text
     assert text.count(" 2.0s") == 3
     rollout.allocations([alloc("running")] * 3, 4.0, 3)
     rollout.checks(1, 2, 4.0)
@@ -55,7 +55,7 @@ def test_phases_have_clocks_of_their_own() -> None:
     rollout.end(9.0)
     rows = shown(rollout, 99.0).splitlines()
     assert [row.split()[-1] for row in rows[1:]] == ["1.0s", "3.0s", "3.0s", "5.0s", "8.0s"]
-    assert "waits for health" not in shown(rollout, 99.0)
+    assert "not healthy yet" not in shown(rollout, 99.0)
 
 
 def test_a_canary_deployment_wants_its_canaries_first() -> None:

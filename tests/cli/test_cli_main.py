@@ -325,7 +325,7 @@ def test_an_authority_has_the_name_and_the_domains_it_is_given(
     assert (
         "requires -name-constraint" in run(capsys, "tls", "ca", "create", "-additional-domain=a")[2]
     )
-    assert "cannot have this name" in run(capsys, "tls", "ca", "create", "-country=Germany")[2]
+    assert "invalid CA name" in run(capsys, "tls", "ca", "create", "-country=Germany")[2]
     flags = ("-country=DE", "-organization=Example", "-name-constraint", "-additional-domain=a.org")
     assert run(capsys, "tls", "ca", "create", *flags)[0] == 0
     shown = json.loads(run(capsys, "tls", "ca", "info", "-json", "nomad-agent-ca.pem")[1])

@@ -273,14 +273,14 @@ def test_a_node_shows_what_its_drain_waits_for(
         "JobID": "web",
         "TaskGroup": "front",
         "Reason": "migrate",
-        "Description": "waits for its group",
+        "Description": "waiting for its group",
         "StopsWithin": 5_000_000_000,
         "ToldBy": "2026-12-18T18:00:00Z",
     }
     more = {f"GET /v1/node/{NID}": node, f"GET /v1/node/{NID}/drain": {"Allocations": [alloc]}}
     with answering(routes() | more, monkeypatch) as agent:
         out = run(capsys, "node", "status", NID)[1]
-        assert "waits for its group; deadline 2026-12-18T18:00:00Z, plus up to 5s to stop" in out
+        assert "waiting for its group; deadline 2026-12-18T18:00:00Z, plus up to 5s to stop" in out
         # Nomad's own servers have no such route.
         del agent.routes[f"GET /v1/node/{NID}/drain"]
         status, out, _ = run(capsys, "node", "status", NID)

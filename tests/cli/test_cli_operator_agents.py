@@ -74,6 +74,6 @@ def test_monitor_export_prints_the_file_of_the_named_server_or_why_there_is_none
         out = run(capsys, "monitor", "export", "-on-disk=true", "-server-id", "leader")[1]
         assert out == "one\ntwo\n"
         assert agent.asked[-1][1] == {"on_disk": "true", "server_id": "leader"}
-        agent.routes[path] = (400, "this agent writes no log file")
+        agent.routes[path] = (400, "this agent has no log file")
         status, _, error = run(capsys, "monitor", "export", "-on-disk")
-        assert (status, "writes no log file" in error) == (1, True)
+        assert (status, "has no log file" in error) == (1, True)

@@ -178,9 +178,9 @@ def test_create_says_what_the_servers_say_and_what_is_wrong_with_the_file(
 ) -> None:
     spec = tmp_path / "volume.hcl"
     spec.write_text(SPEC)
-    with answering({CREATE: (400, 'no node for volume "data"')}, monkeypatch):
+    with answering({CREATE: (400, 'no node is available for volume "data"')}, monkeypatch):
         status, _, err = run(capsys, "volume", "create", str(spec))
-        assert (status, 'no node for volume "data"' in err) == (1, True)
+        assert (status, 'no node is available for volume "data"' in err) == (1, True)
     status, _, err = run(capsys, "volume", "create", str(tmp_path / "none.hcl"))
     assert (status, "no such file" in err) == (1, True)
     (tmp_path / "binary.hcl").write_bytes(b"\xff\xfe?")

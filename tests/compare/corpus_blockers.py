@@ -83,4 +83,4 @@ def _in_service(service: dict) -> Iterator[Blocker]:
         or proxy.get("TransparentProxy")
         or proxy.get("Expose")
     ):
-        yield "Connect", "connect has"
+        yield "Connect", "connect uses"

@@ -41,16 +41,16 @@ def test_templates_name_addresses_of_the_machine() -> None:
     )
     assert listen_addresses(made, "http", INTERFACES) == ["10.1.2.3:4646"]
     assert listen_addresses(made, "rpc", INTERFACES) == ["8.8.4.4:4647"]
-    with pytest.raises(ConfigError, match="found no address"):
+    with pytest.raises(ConfigError, match="matched no address"):
         listen_addresses(made, "http", {})
-    with pytest.raises(ConfigError, match="is not known"):
+    with pytest.raises(ConfigError, match="is not supported"):
         listen_addresses(config('bind_addr = "{{ GetMoon }}"'), "http", INTERFACES)
 
 
 @pytest.mark.parametrize("bad", ["300.1.1.1", "a b!", "-x", "1.2.3"])
 def test_what_is_no_address_is_refused_with_its_place(bad: str) -> None:
     with pytest.raises(
-        ConfigError, match=r"config\.hcl:3: bind_addr: .* is not an address or host name"
+        ConfigError, match=r"config\.hcl:3: bind_addr: .* is not an IP address or hostname"
     ):
         listen_addresses(config(f'bind_addr = "{bad}"'), "http")
 
@@ -86,7 +86,7 @@ def test_host_and_port_come_apart_and_together(text: str, parts: tuple[str, int]
 
 @pytest.mark.parametrize("text", ["a:0", "a:x", "a:70000", "a:"])
 def test_a_bad_port_is_refused(text: str) -> None:
-    with pytest.raises(ConfigError, match="has no port between 1 and 65535"):
+    with pytest.raises(ConfigError, match="invalid port; it must be between 1 and 65535"):
         split_host_port(text)
 
 

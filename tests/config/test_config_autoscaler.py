@@ -56,7 +56,7 @@ def test_the_sources_are_those_of_the_configuration(tmp_path: pathlib.Path) -> N
     assert "10.0.0.6" in shown
     assert "hidden" not in shown + repr(settings)
     whole = server_settings(config, "id", "r", "h")
-    with pytest.raises(ConfigError, match=r"apm.prometheus: config.ca_cert cannot be read"):
+    with pytest.raises(ConfigError, match=r"apm.prometheus: cannot read config.ca_cert"):
         with_authorities(whole)
     file = tmp_path / "ca.pem"
     file.write_text("PEM")
@@ -75,13 +75,16 @@ def test_the_autoscaler_can_be_switched_off() -> None:
 @pytest.mark.parametrize(
     ("inner", "fault"),
     [
-        ('apm "prom" {}', "needs a driver of prometheus, url, not 'prom'"),
-        ('apm "prometheus" {}', "needs config.address"),
-        ('apm "prometheus" { config { address = "file:///etc/passwd" } }', "needs config.address"),
-        ('apm "url" { config { address = "http://a:b@c/" } }', "without a user"),
-        ('apm "url" { config { address = "http://c:99999/" } }', "needs config.address"),
+        ('apm "prom" {}', "driver must be one of prometheus, url, not 'prom'"),
+        ('apm "prometheus" {}', "requires config.address"),
+        (
+            'apm "prometheus" { config { address = "file:///etc/passwd" } }',
+            "requires config.address",
+        ),
+        ('apm "url" { config { address = "http://a:b@c/" } }', "not in the URL"),
+        ('apm "url" { config { address = "http://c:99999/" } }', "requires config.address"),
         ('apm "url" { config { adress = "http://c/" } }', "Did you mean"),
-        ('apm "proxy" { driver = "url" }', "has the name of a source that is always there"),
+        ('apm "proxy" { driver = "url" }', "has the name of a built-in source"),
         ('default_evaluation_interval = "10ms"', "must be at least 1s"),
     ],
 )
@@ -96,7 +99,7 @@ def test_what_cannot_work_is_refused_with_its_place(inner: str, fault: str) -> N
     [
         ("a", 'command = "scale.sh"\nmax = 1', "absolute path"),
         ("a", 'command = "/s"', "max must be set"),
-        ("a", 'command = "/s"\nmin = 3\nmax = 2', "at least min"),
+        ("a", 'command = "/s"\nmin = 3\nmax = 2', "no less than min"),
         ("a", 'command = "/s"\nmax = 1\ntimeout = "0s"', "timeout must be 1s"),
         ("all", 'command = "/s"\nmax = 1', "nodes can join"),
     ],

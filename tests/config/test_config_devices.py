@@ -121,16 +121,19 @@ def test_a_wrong_setting_of_nvidias_plugin_is_named(setting: str) -> None:
         ('device "a/b/c" { }', "has no devices"),
         ('device "a/b/c" { ids = ["x", "x"] }', "names the device 'x' twice"),
         ('device "a/b/c" {\n ids = ["x"]\n instance "x" {}\n }', "names the device 'x' twice"),
-        ('device "a/b/c" { ids = [""] }', "device without a name"),
-        ('device "a/b/c" { ids = ["x,y"] }', "with a comma in it"),
-        ('device "a/b/c" {\n ids = ["x"]\n permissions = "x"\n }', "letters of rwm"),
+        ('device "a/b/c" { ids = [""] }', "device ID that is empty"),
+        ('device "a/b/c" { ids = ["x,y"] }', "contains a comma"),
+        ('device "a/b/c" {\n ids = ["x"]\n permissions = "x"\n }', "combination of r, w and m"),
         ('device "a/b/c" {\n ids = ["x"]\n device_nodes = ["dev"]\n }', "absolute path"),
         ('device "a/b/c" {\n ids = ["x"]\n mount "rel" {}\n }', "absolute paths"),
-        ('device "a/b/c" {\n instance "x" {\n numa_node = 1\n }\n }', "needs a pci_bus_id"),
+        ('device "a/b/c" {\n instance "x" {\n numa_node = 1\n }\n }', "requires pci_bus_id"),
         ('device "a/b/c" {\n ids = ["x"]\n memory = "1"\n }', "unknown setting 'memory'"),
         ('device "a/b/c" {\n instance "x" {\n bus = "1"\n }\n }', "unknown setting 'bus'"),
         ('device_plugin "x" { command = "x" }', "absolute path"),
-        ('device_plugin "x" {\n command = "/x"\n timeout = "0s"\n }', "timeout must be above zero"),
+        (
+            'device_plugin "x" {\n command = "/x"\n timeout = "0s"\n }',
+            "timeout must be greater than zero",
+        ),
         ('device_plugin "x" { comand = "/x" }', "unknown setting 'comand'"),
     ],
 )
@@ -145,5 +148,5 @@ def test_a_program_may_not_take_the_name_of_a_plugin_that_is_built_in(name: str)
     config = load(
         f'device "a/b/c" {{ ids = ["x"] }}\ndevice_plugin "{name}" {{ command = "/x" }}\n'
     )
-    with pytest.raises(ConfigError, match="the name is taken"):
+    with pytest.raises(ConfigError, match="the name is already in use"):
         build_devices(config, LoopClock(), SeededEntropy(1))

@@ -34,10 +34,10 @@ def test_a_block_names_the_provider(text: str, settings: KeyringSettings) -> Non
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ('keyring "file" { active = true }', 'needs path = "..."'),
+        ('keyring "file" { active = true }', 'requires path = "..."'),
         ('keyring "file" { path = "relative" }', "the absolute path"),
         ('keyring "file" { path = 7 }', "the absolute path"),
-        ('keyring "awskms" { active = true }', "not part of this version"),
+        ('keyring "awskms" { active = true }', "provider is not supported"),
         ('keyring "files" { path = "/k" }', "providers are aead, file"),
         ('keyring "file" {\n path = "/k"\n pth = "/k"\n}', "no setting 'pth'"),
         ('keyring "aead" { active = "yes" }', "active must be true or false"),

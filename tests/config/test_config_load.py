@@ -127,9 +127,9 @@ def test_what_is_left_out_has_nomads_defaults() -> None:
         (SERVER + 'ports { http = "many" }', ["a.hcl:4,16", "ports.http must be a whole number"]),
         (SERVER + "ports { http = 1.5 }", ["ports.http must be a whole number"]),
         (SERVER + "leave_on_interrupt = yes", ["leave_on_interrupt must be true or false"]),
-        (SERVER + "datacenter = dc2", ["the name 'dc2' has no meaning here", '"dc2"']),
+        (SERVER + "datacenter = dc2", ["unknown name 'dc2'", '"dc2"']),
         (SERVER + 'server { heartbeat_grace = "10" }', ['time: missing unit in duration "10"']),
-        (SERVER + "server { heartbeat_grace = 10 }", ["a unit is missing"]),
+        (SERVER + "server { heartbeat_grace = 10 }", ["missing unit"]),
         (SERVER + 'server { task_certificate_ttl = "1s" }', ["must be at least 10s"]),
         (SERVER + "acl = true", ["'acl' is a block, not a setting"]),
         (SERVER + "region { }", ["region is a setting, not a block"]),
@@ -146,7 +146,7 @@ def test_what_is_left_out_has_nomads_defaults() -> None:
         (SERVER + "ports { http = 5 rpc = 5 }", ["ports.http and ports.rpc are both 5"]),
         (SERVER + "ports { http = 70000 }", ["between 0 and 65535, not 70000"]),
         (SERVER + 'client { reserved { reserved_ports = "22,90-80,x" } }', ["'90-80' is not within", "'x' is not a port"]),
-        (SERVER + 'client { host_volume "v" { path = "x" } }', ["client.host_volume.v needs an absolute path"]),
+        (SERVER + 'client { host_volume "v" { path = "x" } }', ["client.host_volume.v requires an absolute path"]),
         (SERVER + "server { raft_multiplier = 11 }", ["server.raft_multiplier must be between 1 and 10"]),
         (SERVER + 'server { enabled_schedulers = ["cron"] }', ["names 'cron'"]),
         (SERVER + "server { job_default_priority = 101 }", ["must be between 1 and job_max_priority (100)"]),
@@ -180,11 +180,11 @@ def test_flags_are_checked_like_files() -> None:
     assert config.client.meta == {"a": "1", "b": "c=d"}
     assert config.client.servers == ["x", "y"]
     assert config.server.event_buffer_size == 7
-    assert "there is no such setting" in refused(SERVER, **{"server.nope": 1})
+    assert "-server.nope: unknown setting" in refused(SERVER, **{"server.nope": 1})
 
 
 def test_files_that_cannot_be_read_are_named(tmp_path: pathlib.Path) -> None:
-    with pytest.raises(ConfigError, match="there is no file or folder"):
+    with pytest.raises(ConfigError, match=r"file or directory .* does not exist"):
         load([str(tmp_path / "none.hcl")], {})
     (tmp_path / "a.hcl").write_bytes(b"\xff\xfe?")
     with pytest.raises(ConfigError, match="is neither valid UTF-8"):
@@ -223,11 +223,11 @@ def test_settings_without_effect_are_listed_with_place_and_reason() -> None:
 @pytest.mark.parametrize(
     ("setting", "fault"),
     [
-        ('bridge_network_subnet = "172.26.64.1/20"', "must be a range of addresses"),
-        ('bridge_network_subnet = "fd00::/64"', "must be a range of IPv4 addresses"),
-        ('bridge_network_subnet_ipv6 = "10.0.0.0/8"', "must be a range of IPv6 addresses"),
+        ('bridge_network_subnet = "172.26.64.1/20"', "must be a CIDR block"),
+        ('bridge_network_subnet = "fd00::/64"', "must be an IPv4 CIDR block"),
+        ('bridge_network_subnet_ipv6 = "10.0.0.0/8"', "must be an IPv6 CIDR block"),
         ('bridge_network_name = "much-too-long-a-name"', "at most 15 characters"),
-        ('host_network "a" { cidr = "here" }', "host_network.a.cidr must be a range"),
+        ('host_network "a" { cidr = "here" }', "host_network.a.cidr must be a CIDR block"),
         ('host_network "a" { reserved_ports = "x" }', "'x' is not a port or a range"),
     ],
 )
@@ -313,10 +313,10 @@ def test_any_text_is_a_configuration_or_a_config_error(text: str) -> None:
     ("lines", "fault"),
     [
         ([], "has no destination"),
-        (['local_storage { path = "here" }'], "not an absolute path"),
-        (['interval = "1ms"', 'local_storage { path = "/a" }'], "less than a second"),
+        (['local_storage { path = "here" }'], "must be an absolute path"),
+        (['interval = "1ms"', 'local_storage { path = "/a" }'], "at least 1s"),
         (["retain = 0", 'local_storage { path = "/a" }'], "at least 1"),
-        (['prefix = "a/b"', 'local_storage { path = "/a" }'], "cannot begin"),
+        (['prefix = "a/b"', 'local_storage { path = "/a" }'], "valid file name prefix"),
     ],
 )
 def test_a_snapshot_agent_that_could_not_work_is_refused_at_the_start(

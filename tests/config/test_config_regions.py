@@ -20,7 +20,7 @@ def test_an_authoritative_region_alone_opens_nothing() -> None:
 
 
 @pytest.mark.parametrize(
-    ("names", "text"), [('"west"', "add it there"), ('"east", "*"', "names of")]
+    ("names", "text"), [('"west"', "must also be listed"), ('"east", "*"', "invalid region name")]
 )
 def test_the_list_must_be_of_names_and_have_the_authoritative_region(names: str, text: str) -> None:
     with pytest.raises(ConfigError, match=text):

@@ -247,9 +247,9 @@ def test_sighup_reloads_certificates_and_a_damaged_one_changes_nothing(tmp_path:
         good = authority.files[0].read_bytes()
         authority.files[0].write_bytes(b"no certificate")
         agent.signal(signal.SIGHUP)
-        agent.until(lambda: "certificates not reloaded" in agent.output, "the refusal")
+        agent.until(lambda: "failed to reload certificates" in agent.output, "the refusal")
         status, text = reload_by_api(agent.http)
-        assert (status, "the old ones stay in use" in text) == (500, True)
+        assert (status, "keeping the old ones" in text) == (500, True)
         authority.files[0].write_bytes(good)
         assert authority.served(agent.http) == second
         assert authority.served(agent.rpc) == second

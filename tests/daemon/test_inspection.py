@@ -85,7 +85,7 @@ def test_an_agent_is_inspected_and_changed_over_http(tmp_path: Path) -> None:
             assert "asyncio tasks" in ask(agent, "GET", f"{path}/goroutine?debug=2")[1]
             assert "agent\0-dev" in ask(agent, "GET", f"{path}/cmdline")[1]
             assert ask(agent, "GET", f"{path}/trace")[0] == 501
-        assert "nothing else is reloaded" in ask(agent, "PUT", "/v1/agent/reload")[1]
+        assert "nothing to reload" in ask(agent, "PUT", "/v1/agent/reload")[1]
         status, text = ask(agent, "PUT", "/v1/agent/keyring/install", {"Key": "x"})
         assert (status, text.startswith("1/1 nodes reported failure")) == (500, True)
 

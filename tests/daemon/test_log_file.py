@@ -24,7 +24,7 @@ def test_an_agent_writes_its_log_into_the_file_and_gives_it_out(tmp_path: Path) 
         node_id = agent.get("/v1/agent/self")["stats"]["client"]["node_id"]
         for where in ("", "&server_id=leader", f"&node_id={node_id}"):
             sent = agent.get(f"/v1/agent/monitor/export?on_disk=true&plain=true{where}")
-            assert b"leadership won" in sent
+            assert b"leadership acquired" in sent
             assert path.read_bytes().startswith(sent)
         for line in path.read_text().splitlines():
             assert line in agent.output

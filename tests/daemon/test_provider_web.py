@@ -66,7 +66,7 @@ async def test_a_get_follows_redirects_and_a_request_with_a_secret_does_not() ->
         assert (await provider_web(f"{url}/moved", headers={"Authorization": "a"})).status == 302
         assert (await provider_web(f"{url}/moved", form={"code": "c"})).status == 302
         assert (await provider_web(f"{url}/for-ever")).status == 302
-        with pytest.raises(ProviderError, match="redirects to another scheme"):
+        with pytest.raises(ProviderError, match="redirected to a different scheme"):
             await provider_web(f"{url}/elsewhere")
 
 
@@ -75,9 +75,9 @@ async def test_an_answer_has_limits_of_size_and_time(monkeypatch: pytest.MonkeyP
         with pytest.raises(ProviderError, match="is longer than 1048576 bytes"):
             await provider_web(f"{url}/much")
         monkeypatch.setattr(module, "ANSWER_S", 0.2)
-        with pytest.raises(ProviderError, match=r"did not answer within 0\.2 seconds"):
+        with pytest.raises(ProviderError, match=r"did not respond within 0\.2 seconds"):
             await provider_web(f"{url}/silent")
-    with pytest.raises(ProviderError, match="cannot be reached"):
+    with pytest.raises(ProviderError, match="cannot reach"):
         await provider_web(f"{url}/echo")
 
 
@@ -97,7 +97,7 @@ async def test_only_the_configured_authority_is_trusted(tmp_path: Path) -> None:
         for pem in ("", pems["other"]):
             with pytest.raises(ProviderError, match="certificate verify failed"):
                 await provider_web(f"{url}/echo", ca_pem=pem)
-        with pytest.raises(ProviderError, match="no certificate in PEM"):
+        with pytest.raises(ProviderError, match="not a valid PEM certificate"):
             await provider_web(f"{url}/echo", ca_pem="nonsense")
 
 

@@ -189,8 +189,8 @@ def test_a_machine_that_has_joined_is_left_alone(machines: Machines) -> None:
 def test_a_token_that_is_no_good_is_refused_with_the_reason(machines: Machines) -> None:
     good = decode(machines.new_token())
     wrong = type(good)(good.id, b"x" * 16, good.role, good.region, good.authority, good.servers)
-    assert "join token is not known" in refused(machines, encode(wrong))
-    assert "copy the whole of it" in refused(machines, encode(good)[:-3])
+    assert "unknown join token" in refused(machines, encode(wrong))
+    assert "copy the entire token" in refused(machines, encode(good)[:-3])
     assert "for clients, not for servers" in refused(machines, encode(good), "-server")
     short = machines.new_token(TTL="1s")
     once = machines.new_token(Uses=1)

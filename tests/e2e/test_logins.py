@@ -184,7 +184,7 @@ def test_a_login_outlives_the_leader_that_it_began_with(site: Site) -> None:
         site.cluster.wait_leader()
         assert site.complete(answer, other)["Policies"] == ["deploy"]
         # The new leader has not seen the login begin, and knows from the log that it was completed.
-        with pytest.raises(ApiError, match="completed already"):
+        with pytest.raises(ApiError, match="already been completed"):
             site.complete(answer, other)
     finally:
         leader.start()
@@ -197,19 +197,21 @@ def test_each_thing_that_can_be_wrong_has_its_message(site: Site) -> None:
     )
     answer = site.answer(browse(site.begin(), "alice"))
     assert site.refused({**answer, "State": "invented"}).startswith(
-        "400 the state is not one that this cluster gave out"
+        "400 the login state was not issued by this cluster"
     )
-    assert "client nonce is not the one" in site.refused({**answer, "ClientNonce": "other"})
-    assert "redirect URI is not the one" in site.refused(
+    assert "client nonce does not match" in site.refused({**answer, "ClientNonce": "other"})
+    assert "redirect URI does not match" in site.refused(
         {**answer, "RedirectURI": "http://localhost:1/oidc/callback"}
     )
     assert "missing code" in site.refused({**answer, "Code": ""})
-    assert "another identity provider" in site.refused({**answer, "Iss": "https://evil.example"})
-    assert "completed already" in site.refused(answer)
+    assert "a different identity provider" in site.refused(
+        {**answer, "Iss": "https://evil.example"}
+    )
+    assert "already been completed" in site.refused(answer)
 
     answer = site.answer(browse(site.begin(), "alice"))
     site.complete(answer)
-    assert "completed already" in site.refused(answer)
+    assert "already been completed" in site.refused(answer)
     again = site.answer(browse(site.begin(), "alice"))
     assert site.refused({**again, "Code": answer["Code"]}).startswith(
         "401 failed to exchange token with provider"
@@ -271,7 +273,7 @@ def test_a_provider_that_is_down_is_named(running: Site) -> None:
         with pytest.raises(ApiError) as caught:
             site.begin()
         assert caught.value.code == 502
-        assert f"the identity provider localhost:{gone.port} cannot be reached" in caught.value.body
+        assert f"cannot reach the identity provider localhost:{gone.port}" in caught.value.body
     finally:
         site.configure()
 

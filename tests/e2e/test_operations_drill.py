@@ -357,7 +357,7 @@ def test_servers_are_upgraded_one_by_one_and_do_not_go_back(tmp_path: Path) -> N
             back.stop()
             back.start(env=old)
             until(
-                lambda: "this server takes no part in the cluster" in back.log_text(),
+                lambda: "this server is not participating in the cluster" in back.log_text(),
                 seconds=60,
                 what="the refusal",
             )

@@ -51,4 +51,4 @@ def test_every_allocation_is_placed_once_when_a_planning_follower_is_killed(tmp_
             )
             names = [alloc["Name"] for alloc in api.get("/v1/allocations")]
             assert len(names) == len(set(names)) == JOBS * COUNT
-            assert "a follower does not plan" in leader.log_text()
+            assert "follower is not available for scheduling" in leader.log_text()

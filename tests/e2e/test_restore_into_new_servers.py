@@ -73,7 +73,7 @@ def test_tokens_variables_and_keys_come_back_and_tasks_keep_their_processes(
     cluster.token = bootstrap(cluster)
     node = cluster.clients[0]
     until(
-        lambda: "runs tasks of another cluster" in node.log_text(),
+        lambda: "is running tasks from another cluster" in node.log_text(),
         seconds=60,
         what="the agent's second registration",
     )

@@ -88,7 +88,7 @@ def test_a_service_for_consul_is_refused_with_what_to_write(cluster: RealCluster
     wanted = served("consul", Services=[service("consul", Provider="consul")])
     reply = cluster.any_api.send("PUT", "/v1/jobs", {"Job": wanted})
     assert reply.status == 500
-    assert 'write provider = "nomad"' in reply.body
+    assert 'use provider = "nomad"' in reply.body
 
 
 def test_a_deployment_waits_for_checks_and_a_sick_service_stays_in_the_list(

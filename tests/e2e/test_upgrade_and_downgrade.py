@@ -192,4 +192,4 @@ def test_tasks_keep_their_pids_through_upgrade_downgrade_and_finalization(docker
         cluster.stop_jobs("")
         for host in (*cluster.servers, cluster.client):
             assert "Traceback" not in host.log()
-            assert "differs from the others" not in host.log()
+            assert "from the others" not in host.log()

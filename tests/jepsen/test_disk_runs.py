@@ -95,7 +95,7 @@ def test_a_server_whose_disk_fails_stops_says_so_and_comes_back_with_all_it_ackn
         until(lambda: not host.alive, seconds=LIMIT_S, what="the server to refuse")
         assert host.process.returncode not in (0, None)
         said = host.log_text()[len(text) :]
-        assert "a file or directory of the node cannot be used" in said
+        assert "cannot access a file or directory that the agent needs" in said
         assert "Traceback" not in said
         assert "Internal error" not in said
 

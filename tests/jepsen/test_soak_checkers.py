@@ -146,7 +146,7 @@ def test_stalls_are_listed_by_cause_and_judged_by_processor_time(
 
 
 def test_servers_whose_states_differ_make_a_run_invalid() -> None:
-    assert check_logs({"server-1": "the state of a server differs from the others'"}).valid is False
+    assert check_logs({"server-1": "a server's state has diverged from the others"}).valid is False
 
 
 def test_a_spared_node_is_not_killed(tmp_path: Path) -> None:

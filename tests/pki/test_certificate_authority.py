@@ -198,7 +198,7 @@ def test_only_a_matching_pair_of_a_ca_can_issue(ca: tuple[bytes, bytes]) -> None
     other = create_ca(now_ns=NOW)
     leaf = issue_certificate(*ca, "server", "global", now_ns=NOW)
     for certificate, key, reason in (
-        (ca[0], other[1], "does not belong"),
+        (ca[0], other[1], "does not match"),
         (leaf[0], leaf[1], "not a CA"),
         (b"junk", ca[1], "not a PEM certificate"),
         (ca[0], b"junk", "private key"),
@@ -243,7 +243,7 @@ def test_nothing_is_overwritten(tmp_path: Path) -> None:
 def test_missing_files_are_named(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"no-ca\.pem: cannot be read"):
         write_certificate(tmp_path, tmp_path / "no-ca.pem", tmp_path / "key", "server", now_ns=NOW)
-    with pytest.raises(ConfigError, match="cannot be written"):
+    with pytest.raises(ConfigError, match="cannot write"):
         write_ca(tmp_path / "no" / "folder", now_ns=NOW)
 
 
@@ -282,7 +282,7 @@ def test_a_key_of_another_certificate_is_found_out(
 ) -> None:
     ca_key = tmp_path / "nomad-agent-ca-key.pem"
     _, other = write_certificate(tmp_path, files[0], ca_key, "client", now_ns=NOW)
-    with pytest.raises(ConfigError, match="not the key of"):
+    with pytest.raises(ConfigError, match="the key does not match"):
         load_material(files[0], files[1], other, now_ns=NOW)
 
 

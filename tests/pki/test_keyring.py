@@ -53,7 +53,7 @@ def test_ciphertext_moved_to_another_place_is_refused(
     if one == other:
         assert ring.decrypt(ROOT, *other, sealed) == items
     else:
-        with pytest.raises(CorruptionError, match="changed, or moved"):
+        with pytest.raises(CorruptionError, match="modified or moved"):
             ring.decrypt(ROOT, *other, sealed)
 
 
@@ -209,8 +209,8 @@ def test_a_file_that_others_can_read_is_refused(tmp_path: Path, mode: int) -> No
 
 
 def test_a_missing_file_says_what_to_do(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="if the cluster has one, copy it here"):
+    with pytest.raises(ConfigError, match="if the cluster already has one, copy it here"):
         load_key_file(tmp_path / "none")
     os.mkdir(tmp_path / "folder")
-    with pytest.raises(ConfigError, match="cannot be read"):
+    with pytest.raises(ConfigError, match="cannot read"):
         load_key_file(tmp_path / "folder")

@@ -134,7 +134,7 @@ def test_an_intermediate_authority_is_enough_on_either_side(
     for one, other in ((alone, alone), (sent_along, sent_along), (both, both), (alone, sent_along)):
         shake_hands(rpc_client_context(one), rpc_server_context(other))
     # Peers that trust the root alone would refuse this one: better said here.
-    with pytest.raises(ConfigError, match=r"CN=nomad intermediate.*behind the node's own in"):
+    with pytest.raises(ConfigError, match=r"CN=nomad intermediate.*intermediate CA, append it to"):
         files(tmp_path, ca[0], certificate, key)
 
 

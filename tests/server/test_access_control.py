@@ -232,4 +232,4 @@ async def test_the_leader_names_servers_whose_setting_differs(
         assert "differs" not in caplog.text
         for _ in range(2):
             members.heard(msgspec.structs.replace(hello, access_control=False))
-        assert caplog.text.count("acl.enabled of this server differs from the leader's") == 1
+        assert caplog.text.count("acl.enabled on this server differs from the leader's") == 1

@@ -129,7 +129,7 @@ async def test_a_policy_is_shown_with_its_rules_as_they_were_understood() -> Non
         ),
         (
             Policy(name="a", rules=READ, job_acl=JobACL(namespace="a", job_id="j" * 1025)),
-            "a job ACL has names of at most 1024 characters",
+            "names in a job ACL must be at most 1024 characters",
         ),
     ],
 )
@@ -240,7 +240,7 @@ async def test_a_token_may_end_at_a_moment_and_only_at_one() -> None:
         end = from_ns(now_ns + 30 * MINUTE)
         assert (await operator.token("a", expiration_time=end))["ExpirationTime"] == end
         for text in ("soon", "2026-01-01T00:00:00"):
-            with pytest.raises(InvalidRequestError, match="is no time"):
+            with pytest.raises(InvalidRequestError, match="not a valid timestamp"):
                 await operator.token("a", expiration_time=text)
 
 

@@ -288,7 +288,7 @@ async def test_a_job_that_is_deployed_or_cannot_be_registered_waits() -> None:
         for _ in range(12):
             await traffic.report()
             await passed(1)
-        assert (await shown(world))["Held"] == "a deployment of the job is under way"
+        assert (await shown(world))["Held"] == "a deployment is in progress"
         await world.obeyed(
             [traffic.node],
             lambda: world.state.latest_deployment("default", "web").status == "successful",

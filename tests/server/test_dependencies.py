@@ -186,7 +186,9 @@ async def test_a_queue_has_an_end(monkeypatch: pytest.MonkeyPatch) -> None:
         await world.register(queued(MaxRunning=1))
         for _ in range(3):
             await dispatch(world)
-        with pytest.raises(DefiniteError, match='job "etl" has 3 dispatches that wait or run'):
+        with pytest.raises(
+            DefiniteError, match='job "etl" has reached the limit of 3 queued or running dispatches'
+        ):
             await dispatch(world)
 
 
@@ -243,7 +245,7 @@ async def test_the_groups_of_a_service_start_and_are_updated_in_order() -> None:
 async def test_a_repeat_is_refused_while_an_older_server_could_lead() -> None:
     periodic = {"Specs": ["R/2026-01-01T00:00:00Z/P1D"], "SpecType": "cron", "Enabled": True}
     async with running(log_formats=(1, 8)) as world:
-        with pytest.raises(ValidationError, match="repeat as a schedule requires log format 9"):
+        with pytest.raises(ValidationError, match="repeating schedule requires log format 9"):
             await world.register(batch("tick", Periodic=periodic))
     async with running() as world:
         await world.register(batch("tick", Periodic=periodic))

@@ -34,18 +34,22 @@ async def test_each_step_of_a_rollout_has_its_sentence() -> None:
         one, two, three = sorted(node.wanted(), key=lambda a: (a.create_index, a.id))
         text = await said(world)
         assert text.startswith(
-            f"0 of 3 healthy; allocation {one.id[:8]} and 2 more are being started, and have to be"
+            f"0 of 3 healthy; allocation {one.id[:8]} and 2 more are starting and must be"
         )
         await node.report(one, two, healthy=True)
         await node.report(three, status="pending", tasks=pulling("Downloading image web:2"))
-        assert await said(world) == f"2 of 3 healthy; allocation {three.id[:8]} pulls its image"
+        assert (
+            await said(world) == f"2 of 3 healthy; allocation {three.id[:8]} is pulling its image"
+        )
         await node.report(three, status="running")
         text = await said(world)
-        assert text.startswith(f"2 of 3 healthy; allocation {three.id[:8]} waits for health until ")
-        assert text.endswith(" UTC, then the deployment fails")
+        assert text.startswith(
+            f"2 of 3 healthy; allocation {three.id[:8]} is not healthy yet (deadline "
+        )
+        assert text.endswith(" UTC)")
         await node.report(three, status="failed", healthy=False)
         await world.settled()
-        assert "failed, and is " in await said(world)
+        assert "failed and will be " in await said(world)
         await world.write(
             deployments.PAUSE,
             world.state.deployments_by_job("default", "web")[0].id,
@@ -73,14 +77,14 @@ async def test_canaries_say_who_is_to_promote_them() -> None:
             await node.report(*fresh, status="running")
             kind = "canaries " if style == "b" else ""
             assert await said(world) == (
-                f"0 of 1 {kind}healthy; allocation {fresh[0].id[:8]} waits until somebody says that it is healthy"
+                f"0 of 1 {kind}healthy; allocation {fresh[0].id[:8]} is waiting to be marked healthy"
             )
             latest = world.state.latest_deployment("default", "web")
             assert latest is not None
             call = DeploymentHealthWrite(deployment_id=latest.id, healthy=[fresh[0].id])
             await world.call(deployments.SET_ALLOC_HEALTH, call)
             await asyncio.sleep(1)
-        assert await said(world) == "1 of 1 canaries healthy; waits for promotion"
+        assert await said(world) == "1 of 1 canaries healthy; waiting for promotion"
         await world.call(deployments.PROMOTE, DeploymentPromoteWrite(deployment_id=latest.id))
         await world.until(
             lambda: world.state.latest_deployment("default", "web").status == "successful"  # type: ignore[union-attr]
@@ -91,11 +95,12 @@ async def test_canaries_say_who_is_to_promote_them() -> None:
 
 def test_every_kind_of_refusal_has_words() -> None:
     assert (
-        no_room_text(AllocationMetric()) == "none is ready in the job's datacenters and node pool"
+        no_room_text(AllocationMetric())
+        == "no nodes are ready in the job's datacenters and node pool"
     )
     excluded = AllocationMetric(nodes_evaluated=3, constraint_filtered={"${attr.arch} = arm64": 3})
     assert no_room_text(excluded) == "3 excluded by ${attr.arch} = arm64"
     assert no_room_text(AllocationMetric(quota_exhausted=["q: cpu"])) == "quota limit hit: q: cpu"
     assert no_room_text(AllocationMetric(nodes_evaluated=2, nodes_exhausted=2)) == (
-        "2 of 2 were refused"
+        "2 of 2 nodes were rejected"
     )

@@ -252,7 +252,7 @@ def test_each_allocation_that_remains_has_its_reason() -> None:
         "alloc-6": "unreachable",
     }
     waits = remaining(state.snapshot(), draining(), now_ns=NOW)[2]
-    assert waits.text.startswith("waits for its group: 1 of 3 are healthy")
+    assert waits.text.startswith("waiting for its group: 1 of 3 are healthy")
     assert reasons(state, Node(id="n")) == {}
 
 

@@ -164,13 +164,13 @@ async def test_a_reader_that_falls_behind_is_told_so_and_holds_up_nobody() -> No
                 await core.propose(c.EvalUpsert(evals=[done]))
                 assert await keys(quick, 1) == [f"e{number}"]
         seen: list[str] = []
-        with pytest.raises(EventsGoneError, match="this reader fell behind") as told:
+        with pytest.raises(EventsGoneError, match="this subscriber fell behind") as told:
             while True:
                 seen += await keys(slow, 1)
         # What had been sent before is whole, and the error names where to go on.
         assert seen == [f"e{number}" for number in range(len(seen))]
         assert 0 < len(seen) < 150
-        assert "go on with index=" in told.value.message
+        assert "resume with index=" in told.value.message
 
 
 async def test_a_thousand_readers_get_everything_while_a_hundred_of_them_do_not_read() -> None:
@@ -219,11 +219,11 @@ async def test_a_restored_snapshot_ends_readers_and_is_an_event_for_those_who_co
             await world.caught_up()
             for reader in (one, other):
                 with pytest.raises(
-                    EventsGoneError, match="state was replaced by a snapshot"
+                    EventsGoneError, match="state was restored from a snapshot"
                 ) as told:
                     await reader.line()
         at = world.leader.server.events.replaced
-        assert told.value.message.endswith(f"go on with index={at + 1}")
+        assert told.value.message.endswith(f"resume with index={at + 1}")
         async with reading(world.leader, "Operator", index=before) as reader:
             assert (await reader.frame())["MissedUntil"] == at
             (event,) = (await reader.frame())["Events"]
@@ -258,7 +258,7 @@ async def test_an_entry_whose_events_cannot_be_made_is_no_silent_gap(
         with monkeypatch.context() as broken:
             broken.setattr(event_stream, "events_of", lambda *_: 1 / 0)
             await change(world, "e2")
-        with pytest.raises(EventsGoneError, match="has skipped events"):
+        with pytest.raises(EventsGoneError, match="server skipped events"):
             await reader.line()
 
 

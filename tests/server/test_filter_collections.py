@@ -64,7 +64,7 @@ def test_expression_matches(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("Datacenters == dc1", 'Datacenters is a list, which `==` does not fit: use `"dc1" in Dat'),
+        ("Datacenters == dc1", 'Datacenters is a list, which does not support `==`; use `"dc1" in Dat'),
         ("Datacenters != dc1", "Datacenters is a list"),
         ("Constraints == dc1", "Constraints is a list"),
         ("TaskGroups == g", "use `any TaskGroups as x { x.NAME =="),
@@ -79,7 +79,7 @@ def test_expression_matches(text: str) -> None:
         ("Priority is empty", "Priority is a number"),
         ("any ID as x { x == w }", "ID is text, which `any` does not fit"),
         ("any Priority as x { x == w }", "Priority is a number"),
-        ("TaskGroups.Name == g", "look at each with `any LIST as x { x.Name"),
+        ("TaskGroups.Name == g", "test each item with `any LIST as x { x.Name"),
         ("ID.Name == g", 'there is no "Name" in text'),
         ("any Datacenters as d { d.Name == g }", 'd.Name: there is no "Name" in text'),
         ("any TaskGroups as g { g.None == g }", 'at part 1: couldn\'t find key: struct field with name "None"'),

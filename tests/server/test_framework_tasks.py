@@ -132,8 +132,8 @@ _LARGE = {"Task": {**MOCK, "Resources": {"CPU": 1901}}}
 @pytest.mark.parametrize(
     ("task", "status", "text"),
     [
-        ({}, 400, "either Task or Group"),
-        ({"ID": "t0", **PLAIN}, 400, "two tasks have the ID"),
+        ({}, 400, "exactly one of Task and Group"),
+        ({"ID": "t0", **PLAIN}, 400, "duplicate task ID"),
         ({"ID": "a/b", **PLAIN}, 400, "invalid task ID"),
         ({"Task": {}}, 400, "(?i)missing task driver"),
         (group(Count=2), 400, "Count must be 1"),

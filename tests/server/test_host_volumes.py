@@ -159,7 +159,9 @@ async def test_a_volume_is_pending_while_its_node_makes_it() -> None:
 async def test_what_the_node_could_not_make_is_not_left_behind() -> None:
     async with running() as world, volume_node(world) as node:
         node.failure = DefiniteError("disk on fire")
-        with pytest.raises(NomadError, match=r'volume "data" was not made: node .* disk on fire'):
+        with pytest.raises(
+            NomadError, match=r'failed to create volume "data" on node .* disk on fire'
+        ):
             await create(world, asked())
         assert stored(world) == []
         node.failure = IndefiniteError("no answer")
@@ -237,7 +239,7 @@ async def test_the_node_with_the_fewest_volumes_is_chosen_of_those_that_will_do(
         assert {volume.node_id for volume in same} == {one.node.id, other.node.id}
         message = await refused(world, asked("same"))
         assert "2 nodes" in message
-        assert 'it has a volume "same" in namespace "default" already' in message
+        assert 'it already has a volume "same" in namespace "default"' in message
         assert 'it has no host volume plugin "mkdir"' in message
 
 
@@ -251,18 +253,20 @@ async def test_constraints_pool_capacity_and_plugin_decide_about_a_node() -> Non
                 (asked(node_pool="gpu"), 'its node pool is "default", not "gpu"'),
                 (
                     asked(plugin_id="zfs"),
-                    'it has no host volume plugin "zfs"; plugins that nodes have: mkdir',
+                    'it has no host volume plugin "zfs"; available plugins: mkdir',
                 ),
-                (asked(requested_capacity_min_bytes=1 << 60), "bytes left on its disk"),
+                (asked(requested_capacity_min_bytes=1 << 60), "bytes of free disk space"),
             ):
                 message = await refused(world, volume)
                 assert message.startswith(
-                    f'no node for volume "data": 1 node ({node.node.node.name}): '
+                    f'no node is available for volume "data": 1 node ({node.node.node.name}): '
                 )
                 assert reason in message
                 named = msgspec.structs.replace(volume, node_id=node.node.id)
                 message = await refused(world, named)
-                assert message.startswith(f'volume "data" cannot be on node {node.node.node.name}')
+                assert message.startswith(
+                    f'cannot place volume "data" on node {node.node.node.name}'
+                )
             assert 'node pool "zz" does not exist' in await refused(world, asked(node_pool="zz"))
             message = await refused(world, asked(node_id="f" * 36))
             assert f'node "{"f" * 36}" does not exist' in message
@@ -276,8 +280,8 @@ async def test_constraints_pool_capacity_and_plugin_decide_about_a_node() -> Non
     [
         ({"name": ""}, "missing name"),
         ({"id": "nothing"}, 'invalid ID "nothing"'),
-        ({"name": "x" * 129}, "a name has at most 128 characters"),
-        ({"name": "a\x00b"}, "all of them printable"),
+        ({"name": "x" * 129}, "name must be at most 128"),
+        ({"name": "a\x00b"}, "printable characters"),
         ({"plugin_id": ""}, "missing plugin_id"),
         ({"requested_capabilities": None}, "at least one capability block"),
         (
@@ -292,13 +296,13 @@ async def test_constraints_pool_capacity_and_plugin_decide_about_a_node() -> Non
             {"requested_capacity_min_bytes": 9, "requested_capacity_max_bytes": 8},
             "capacity_max (8) must not be less than capacity_min (9)",
         ),
-        ({"requested_capacity_min_bytes": -1}, "capacities are not negative"),
+        ({"requested_capacity_min_bytes": -1}, "capacity must not be negative"),
         (
             {"constraints": [Constraint(operand="distinct_hosts", r_target="true")]},
             "constraint distinct_hosts is not allowed",
         ),
-        ({"host_path": "/srv"}, "host_path is the plugin's to choose"),
-        ({"id": "f" * 36}, f"no volume {'f' * 36} in namespace"),
+        ({"host_path": "/srv"}, "host_path is chosen by the plugin"),
+        ({"id": "f" * 36}, f"volume {'f' * 36} not found in namespace"),
     ],
 )
 async def test_a_volume_that_makes_no_sense_is_refused_with_the_reason(
@@ -328,13 +332,13 @@ async def test_a_volume_that_exists_is_changed_by_its_plugin_and_not_made_anew()
         )
         assert [request.id for _, request in node.calls] == [made.id] * 2
         message = await refused(world, msgspec.structs.replace(more, name="other"))
-        assert 'name cannot change once the volume exists: it is "data", not "other"' in message
+        assert 'name cannot be changed from "data" to "other"' in message
         message = await refused(
             world, msgspec.structs.replace(more, requested_capacity_max_bytes=9)
         )
-        assert "capacity_max (9) must not be less than what the volume has (4096)" in message
+        assert "capacity_max (9) must not be less than the current capacity (4096)" in message
         node.failure = DefiniteError("cannot grow")
-        with pytest.raises(NomadError, match="The volume is as it was"):
+        with pytest.raises(NomadError, match="The volume is unchanged"):
             await create(world, msgspec.structs.replace(more, requested_capacity_max_bytes=1 << 20))
         assert stored(world) == [grown]
 
@@ -400,7 +404,7 @@ async def test_a_volume_whose_node_does_not_remove_it_stays_unless_forced() -> N
         made = await create(world, asked())
         node.failure = DefiniteError("device is busy")
         with pytest.raises(
-            NomadError, match=r"was not deleted: .* device is busy.* delete with force"
+            NomadError, match=r"failed to delete .* device is busy.* force the deletion"
         ):
             await delete(world, made)
         (left,) = stored(world)

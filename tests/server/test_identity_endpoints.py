@@ -125,9 +125,9 @@ async def test_an_allocation_gets_credentials_until_its_client_reports_the_end()
         assert await world.call(allocs.SIGN_CERTIFICATE, asking(node, alloc_id, csr))
         assert await world.call(allocs.SIGN_IDENTITIES, identities(node, alloc_id))
         await node.report(*node.allocs(), status="complete")
-        with pytest.raises(PermissionDeniedError, match="has ended"):
+        with pytest.raises(PermissionDeniedError, match="is terminal"):
             await world.call(allocs.SIGN_CERTIFICATE, asking(node, alloc_id, csr))
-        with pytest.raises(PermissionDeniedError, match="has ended"):
+        with pytest.raises(PermissionDeniedError, match="is terminal"):
             await world.call(allocs.SIGN_IDENTITIES, identities(node, alloc_id))
 
 
@@ -208,7 +208,7 @@ async def test_only_the_holder_gets_identities() -> None:
     async with running() as world:
         node, alloc_id = await holder(world)
         other = await world.node("n1")
-        with pytest.raises(PermissionDeniedError, match="is not this node's"):
+        with pytest.raises(PermissionDeniedError, match="does not belong to this node"):
             await world.call(allocs.SIGN_IDENTITIES, identities(other, alloc_id))
         with pytest.raises(NotFoundError, match="has no task"):
             await world.call(allocs.SIGN_IDENTITIES, identities(node, alloc_id, "zz"))

@@ -154,7 +154,7 @@ async def test_a_write_to_all_namespaces_is_refused() -> None:
             (jobs.EVALUATE, calls.JobEvaluate(job_id="web", options=options)),
             (jobs.SCALE, calls.JobScale(job_id="web", group="group", options=options)),
         ):
-            with pytest.raises(InvalidRequestError, match="one namespace"):
+            with pytest.raises(InvalidRequestError, match="a specific namespace"):
                 await world.call(method, request)
 
 

@@ -55,14 +55,14 @@ def test_these_policies_are_accepted_and_pass(source):
     ("source", "reason"),
     [
         ("['one', '', 'two\\n']", "one; two\\n"),
-        ("0", "neither true or false"),
-        ("null", "neither true or false"),
+        ("0", "must be a boolean"),
+        ("null", "must be a boolean"),
         ("job.Priorty < 70", 'at "Priorty": a field or key is missing'),
         ("job.Meta[job.Meta.word]", "a field or key is missing"),
         ("job.ID.matches(job.Meta.key)", 'at "matches"'),
         ("job.ID.startsWith(1)", 'at "startsWith": a function cannot'),
-        ("job.Meta.key + 1", "another type"),
-        ("1 / 0", "divided by zero"),
+        ("job.Meta.key + 1", "wrong type"),
+        ("1 / 0", "division by zero"),
     ],
 )
 def test_a_failure_has_its_reason_and_no_value_of_the_job(source, reason):

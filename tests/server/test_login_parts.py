@@ -99,7 +99,9 @@ def test_an_assertion_names_its_key_by_the_certificate(tmp_path: Path) -> None:
     assert (claims["iss"], claims["sub"], claims["jti"]) == ("nomad", "nomad", "t1")
 
     key.unlink()
-    with pytest.raises(InvalidRequestError, match="cannot be read on the leading server"):
+    with pytest.raises(
+        InvalidRequestError, match=r"cannot read OIDCClientAssertion .* on the leader"
+    ):
         proof(config)
 
 
@@ -118,11 +120,13 @@ def test_an_assertion_that_cannot_be_signed_is_refused_at_once() -> None:
 
     assert faults(key_source="nomad") == ""
     assert "KeySource must be one of" in faults(key_source="vault")
-    assert "needs an OIDCClientSecret" in faults(key_source="client_secret")
+    assert "requires OIDCClientSecret" in faults(key_source="client_secret")
     assert "missing PemKey or PemKeyFile" in faults(key_source="private_key")
     assert "KeyAlgorithm must be one of RS256" in faults(key_source="nomad", key_algorithm="HS256")
     bad = AssertionKey(pem_key="nonsense", key_id="k")
-    assert "PemKey is no private key" in faults(key_source="private_key", private_key=bad)
+    assert "PemKey is not an unencrypted PEM private key" in faults(
+        key_source="private_key", private_key=bad
+    )
     twice = AssertionKey(pem_key_file="key", key_id="k", pem_cert="c")
     said = faults(key_source="private_key", private_key=twice)
     assert "only one of PemCert, PemCertFile, or KeyID" in said

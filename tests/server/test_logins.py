@@ -170,7 +170,7 @@ async def test_who_matches_no_rule_gets_nothing() -> None:
         ({"nbf": 1 << 34, "exp": 1 << 35}, "token not yet valid"),
         ({"iat": 1 << 34, "nbf": 1, "exp": 1 << 35}, "token issued in the future"),
         ({"exp": None, "iat": None}, "no issued at"),
-        ({"iat": None}, "good for NotBeforeLeeway before its end only"),
+        ({"iat": None}, "valid only within NotBeforeLeeway of its expiration"),
         ({"exp": "soon"}, "the claim exp is no time"),
         ({"sub": {"name": "alice"}}, "error converting claim 'sub'"),
     ],
@@ -206,8 +206,8 @@ async def test_only_a_private_key_of_the_method_signs() -> None:
         for token, said in (
             (forged, "signed by 'HS256'"),
             (jwt.encode(claims, None, algorithm="none"), "signed by 'none'"),
-            (c.signed(Signer()), "no key of the auth method has signed"),
-            ("a.b.c", "no signed JWT"),
+            (c.signed(Signer()), "not signed by any of the auth method's keys"),
+            ("a.b.c", "not a signed JWT"),
             ("x" * 70_000, "longer than 65536"),
         ):
             with pytest.raises(LoginDeniedError, match=said) as caught:
@@ -235,7 +235,7 @@ async def test_keys_come_from_the_provider_and_may_be_rotated() -> None:
         with pytest.raises(LoginDeniedError, match=r"no key that idp\.example publishes"):
             await c.log_in(token=c.signed(old))
         for number in range(20):
-            with pytest.raises(LoginDeniedError, match="it names the key 'invented"):
+            with pytest.raises(LoginDeniedError, match="key ID 'invented"):
                 await c.log_in(token=c.signed(Signer(f"invented-{number}")))
         assert len(web.asked) == 2
 
@@ -390,7 +390,9 @@ async def test_what_cannot_work_is_refused_with_all_its_faults() -> None:
             "JWKSURL",
         ):
             assert said in caught.value.message
-        with pytest.raises(InvalidRequestError, match="needs one of JWTValidationPubKeys, JWKSURL"):
+        with pytest.raises(
+            InvalidRequestError, match="requires one of JWTValidationPubKeys, JWKSURL"
+        ):
             await c.method(_with(CI, config=AuthMethodConfig()))
         with pytest.raises(InvalidRequestError, match="ACL auth method ci not found"):
             await c.rule(bind_name="deploy")
@@ -400,7 +402,7 @@ async def test_what_cannot_work_is_refused_with_all_its_faults() -> None:
             ({"bind_type": "management", "bind_name": "x"}, "bind name should be empty"),
             ({"bind_type": "team", "bind_name": "x"}, "unsupported bind type"),
             ({"bind_name": "x", "selector": "value.user ="}, "selector is invalid: 1:12"),
-            ({"bind_name": "x", "selector": "user == x"}, "it may use value.NAME and list.NAME"),
+            ({"bind_name": "x", "selector": "user == x"}, "use value.NAME or list.NAME"),
             ({"bind_name": "x", "id": "gone"}, "cannot find binding rule gone"),
         ):
             with pytest.raises(InvalidRequestError, match=said):

@@ -101,7 +101,9 @@ def test_the_answers_of_prometheus_are_points() -> None:
     series = {"values": [[1, "1"], [2, "NaN"], [3, "+Inf"], [4, "7"]]}
     assert points_of(prometheus("matrix", [series]), "p") == (1, 7)
     assert points_of(prometheus("matrix", []), "p") == ()
-    with pytest.raises(DefiniteError, match=r"has 2 series as its answer, not one: put sum\(\)"):
+    with pytest.raises(
+        DefiniteError, match=r"returned 2 series instead of one; wrap it in sum\(\)"
+    ):
         points_of(prometheus("matrix", [series, series]), "p")
     with pytest.raises(DefiniteError, match="p refused the query: parse error at char 3"):
         points_of({"status": "error", "error": "parse error\n at char 3"}, "p")

@@ -331,7 +331,7 @@ async def test_a_server_whose_join_address_is_mistyped_waits_and_says_so_once(
     lone = Lone(expect=1, join="node-b..example:4647", error=AddressError("not a valid host name"))
     await lone.live(10)
     assert lone.started == []
-    assert len([r for r in caplog.records if "does not answer" in r.getMessage()]) == 1
+    assert len([r for r in caplog.records if "is not responding" in r.getMessage()]) == 1
     # One that is only not there yet, or cannot be used from here, does not keep the first server from beginning.
     for error in (NoLeaderError("nobody there"), ConfigError("not a loopback address")):
         first = Lone(expect=1, join="node-b:4647", error=error)

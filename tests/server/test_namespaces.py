@@ -102,7 +102,7 @@ async def test_jobs_go_to_the_namespaces_own_node_pool_and_to_no_forbidden_one()
         assert stored is not None
         assert stored.node_pool == "gpu-1"
         assert await refusal(world, job(NodePool="cpu")) == (
-            'node pool "cpu" is not allowed in namespace "team"; allowed are gpu-1'
+            'node pool "cpu" is not allowed in namespace "team"; allowed pools: gpu-1'
         )
 
 
@@ -132,7 +132,10 @@ def test_a_pool_is_allowed_by_its_name_or_a_pattern(
     [
         ({"name": "bad name"}, 'invalid name "bad name". Must match regex'),
         ({"description": "x" * 257}, "description longer than 256"),
-        ({"node_pool_configuration": Places(allowed=[], denied=[])}, "only one of the two lists"),
+        (
+            {"node_pool_configuration": Places(allowed=[], denied=[])},
+            "allowed or denied node pools, not both",
+        ),
     ],
 )
 async def test_a_faulty_namespace_is_refused_with_its_fault(

@@ -53,7 +53,9 @@ async def test_a_full_node_takes_no_new_work_and_keeps_what_it_has() -> None:
         found = world.state.node(node.id)
         assert found is not None
         assert (found.status, found.scheduling_eligibility) == ("ready", "eligible")
-        assert (found.events or [])[-1].message.endswith("no new work: disk at least 95% full")
+        assert (found.events or [])[-1].message.endswith(
+            "not accepting new allocations: disk at least 95% full"
+        )
         # An operator's word is one of its own, and is still there when the pressure has passed.
         eligible = calls.NodeEligibilityWrite(node_id=node.id, eligibility="eligible")
         await world.call(nodes.ELIGIBILITY, eligible)
@@ -64,7 +66,7 @@ async def test_a_full_node_takes_no_new_work_and_keeps_what_it_has() -> None:
         assert sorted(a.job_id for a in node.wanted()) == ["first", "second"]
         found = world.state.node(node.id)
         assert found is not None
-        assert (found.events or [])[-1].message == "Node takes new work again"
+        assert (found.events or [])[-1].message == "Node is accepting new allocations again"
 
 
 async def test_the_first_registration_binds_the_secret() -> None:
@@ -84,14 +86,14 @@ async def test_a_node_that_does_not_say_who_it_is_is_refused(missing: str) -> No
     async with running() as world:
         node = await world.node()
         bad = msgspec.structs.replace(node.node, **{missing: ""})
-        with pytest.raises(InvalidRequestError, match="needs ID, SecretID, Name and Datacenter"):
+        with pytest.raises(InvalidRequestError, match="requires ID, SecretID, Name and Datacenter"):
             await world.call(nodes.REGISTER, calls.NodeRegister(node=bad))
 
 
 async def test_a_node_of_another_region_or_an_unknown_pool_is_told_what_to_do() -> None:
     async with running() as world:
         node = await world.node()
-        with pytest.raises(InvalidRequestError, match='node is of region "mars"'):
+        with pytest.raises(InvalidRequestError, match='node is in region "mars"'):
             await world.call(nodes.REGISTER, calls.NodeRegister(node=node.node, region="mars"))
         bad = msgspec.structs.replace(node.node, id="f" * 36, node_pool="zz")
         with pytest.raises(NomadError, match='node pool "zz" does not exist'):

@@ -56,12 +56,12 @@ async def test_a_node_gets_an_identity_that_says_who_it_is_and_is_a_credential()
 async def test_where_it_is_demanded_a_new_node_needs_a_token_that_fits_it() -> None:
     async with running(3, introduction_enforcement="strict") as world:
         node = stranger(world)
-        with pytest.raises(PermissionDeniedError, match="shows no introduction token"):
+        with pytest.raises(PermissionDeniedError, match="has no introduction token"):
             await join(world, node)
         other = await introduction(world, node_name="other")
         with pytest.raises(PermissionDeniedError, match='for the name "other"'):
             await join(world, node, other)
-        with pytest.raises(PermissionDeniedError, match="is not valid"):
+        with pytest.raises(PermissionDeniedError, match="is invalid"):
             await join(world, node, other[:-4] + "AAAA")
         short = await introduction(world, ttl=SECOND)
         await join(world, node, await introduction(world, node_name="new"))

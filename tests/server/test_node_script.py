@@ -15,7 +15,7 @@ pytestmark = pytest.mark.real_time
     ("text", "mode", "failure"),
     [
         (b"#!/bin/sh\nhead -c 300000 /dev/urandom >&2; exit $CODE\n", 0o700, "code 3"),
-        (b"#!/bin/sh\r\ntrue\r\n", 0o700, "Windows line ends"),
+        (b"#!/bin/sh\r\ntrue\r\n", 0o700, "Windows line endings"),
         (b"#!/bin/sh\n", 0o600, "Permission denied"),
     ],
 )

@@ -84,10 +84,10 @@ async def test_signed_user_info_is_verified_and_its_claims_are_used():
         web.user_info = c.signed(team="deploy", iat=None, exp=None) + "\n"
         assert (await log_in())["Policies"] == ["deploy"]
         for wrong, reason in (
-            ({"signer": Signer()}, "has signed the token"),
+            ({"signer": Signer()}, "not signed by any key"),
             ({"aud": "other"}, "for another client"),
             ({"iss": "https://other.example"}, "from another provider"),
-            ({"sub": "bob"}, "of another user"),
+            ({"sub": "bob"}, "for different users"),
         ):
             web.user_info = c.signed(team="deploy", **wrong)
             with pytest.raises(LoginDeniedError, match=reason):
@@ -103,7 +103,7 @@ async def test_a_rule_that_uses_a_claim_the_user_lacks_grants_nothing():
         token = await log_in()
         assert (token["Policies"], token["Name"]) == (["deploy"], "of ")
         await c.rule(bind_name="${value.unmapped}")
-        with pytest.raises(InvalidRequestError, match="has no value for"):
+        with pytest.raises(InvalidRequestError, match="is not set for this login"):
             await log_in()
 
 

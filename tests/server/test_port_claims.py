@@ -242,10 +242,10 @@ async def test_restricted_privileged_ports_are_for_the_default_namespace_and_tho
 async def test_malformed_rules_are_rejected():
     async with running() as world:
         for entry in ("", "0", "65536", "90-80", "80-", "http", "1-2-3"):
-            with pytest.raises(ValidationError, match="port_config has"):
+            with pytest.raises(ValidationError, match="invalid port_config entry"):
                 await apply(world, port_configuration=ClaimRules(denied=[entry]))
         for entry in ("", "a b", "https://a.org", "a.org."):
-            with pytest.raises(ValidationError, match="host_name_config has"):
+            with pytest.raises(ValidationError, match="invalid host_name_config entry"):
                 await apply(world, host_name_configuration=ClaimRules(denied=[entry]))
 
 

@@ -77,7 +77,7 @@ async def test_the_port_of_a_stopped_job_is_free() -> None:
 
 async def test_servers_of_an_older_release_keep_proxies_away() -> None:
     async with running(log_formats=(1, 6)) as world:
-        with pytest.raises(ValidationError, match="proxy block of services requires log format 7"):
+        with pytest.raises(ValidationError, match="service proxy block requires log format 7"):
             await world.register(proxied("web", 8080))
 
 

@@ -132,7 +132,7 @@ async def test_a_newcomer_that_claims_another_servers_address_removes_nobody(
                 assert found == {"s0": "alive", "s1": "alive", "s2": "alive"}
         said = [str(getattr(r, "fields", {})) for r in caplog.records]
         # Each of the others once, and the claimant itself.
-        assert any(f"{copied.name} answers at {copied.address}" in line for line in said)
+        assert any(f"{copied.name} is already using {copied.address}" in line for line in said)
         assert len(said) < 10
 
 
@@ -190,7 +190,7 @@ async def test_a_removal_that_would_leave_no_live_majority_is_refused() -> None:
         dead, alive = (s for s in world.servers if s is not world.leading)
         await dead.crash(power=False)
         await asyncio.sleep(8.0)
-        with pytest.raises(ConflictError, match="no majority"):
+        with pytest.raises(ConflictError, match="without a quorum"):
             await world.call(operator.REMOVE_PEER, Write(id=alive.id))
         await world.call(operator.REMOVE_PEER, Write(id=dead.id))
         assert dead.name not in voters(world)

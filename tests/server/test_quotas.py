@@ -166,14 +166,14 @@ async def test_a_volume_that_is_too_large_for_the_quota_is_made_nowhere() -> Non
         ({"name": "a b"}, 'invalid name "a b"'),
         (
             {"limits": None},
-            'one limit, for region "global", as the cluster has no other; found: none',
+            'only region, "global"; found: none',
         ),
         ({"limits": spec(region="eu").limits}, 'found: "eu"'),
         ({"limits": spec(secrets_mb=1).limits}, "limits of secrets are not supported"),
-        ({"limits": spec(node_pools=[{"NodePool": "a"}]).limits}, "single node pools"),
+        ({"limits": spec(node_pools=[{"NodePool": "a"}]).limits}, "individual node pools"),
         ({"limits": spec(devices=[RequestedDevice(name="a//")]).limits}, 'invalid device "a//"'),
-        ({"limits": spec(devices=[RequestedDevice(name="a")] * 2).limits}, "limited twice"),
-        ({"limits": spec(devices=[RequestedDevice(name="a", share=5)]).limits}, "nothing else"),
+        ({"limits": spec(devices=[RequestedDevice(name="a")] * 2).limits}, "more than one limit"),
+        ({"limits": spec(devices=[RequestedDevice(name="a", share=5)]).limits}, "only a count"),
     ],
 )
 def test_a_faulty_quota_is_refused_with_its_fault(changes: dict[str, Any], fault: str) -> None:

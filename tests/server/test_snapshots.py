@@ -185,7 +185,7 @@ async def test_a_redacted_snapshot_is_not_restored() -> None:
         bare = archive.without_secrets(archive.state_of(contents))
         archive.write(redacted, contents.meta, persist.write(bare))
         await world.register(job("later"))
-        with pytest.raises(InvalidRequestError, match="was redacted"):
+        with pytest.raises(InvalidRequestError, match="a redacted snapshot"):
             await restore(world, redacted.getvalue())
         assert [j.id for j in world.state.jobs(None)] == ["later"]
 

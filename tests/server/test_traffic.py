@@ -42,10 +42,10 @@ def test_the_newest_report_of_each_node_counts_until_it_is_too_old() -> None:
     ("services", "message"),
     [
         ([of(f"s{n}") for n in range(traffic.MAX_SERVICES + 1)], "at most 1000 services"),
-        ([of("")], "names each service"),
-        ([of("x" * 257)], "names each service"),
-        ([of("web", float("nan"))], "numbers from 0 up"),
-        ([of("web", 1.0, -1)], "numbers from 0 up"),
+        ([of("")], "service names in a traffic report"),
+        ([of("x" * 257)], "service names in a traffic report"),
+        ([of("web", float("nan"))], "non-negative numbers"),
+        ([of("web", 1.0, -1)], "non-negative numbers"),
     ],
 )
 def test_senseless_and_too_large_reports_are_refused(

@@ -44,14 +44,14 @@ def test_services_for_consul_are_refused_with_what_to_do() -> None:
 
     assert reasons() == reasons(Provider="nomad") == []
     (reason,) = reasons(Provider="consul")
-    assert reason.startswith('group "g": service "web": provider = "consul" is not available')
-    assert 'write provider = "nomad"' in reason
+    assert reason.startswith('group "g": service "web": provider = "consul" is not supported')
+    assert 'use provider = "nomad"' in reason
     (reason,) = reasons(Connect={"Native": True})
-    assert "connect has native, which this version does not have" in reason
+    assert "connect uses native, which is not supported" in reason
     sidecar = {"Proxy": {"Upstreams": [{"DestinationName": "api", "LocalBindPort": 9000}]}}
     assert reasons(Connect={"SidecarService": sidecar}) == []
     assert reasons(Connect={"SidecarService": {}}) == []
     (reason,) = reasons(
         Connect={"SidecarService": {"Proxy": {"Upstreams": [{"DestinationName": "a"}]}}}
     )
-    assert "needs destination_name and local_bind_port" in reason
+    assert "requires destination_name and local_bind_port" in reason

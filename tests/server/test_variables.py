@@ -696,9 +696,9 @@ async def test_a_key_is_rotated_by_age_and_removed_when_nothing_needs_it() -> No
 @pytest.mark.parametrize(
     ("flags", "words"),
     [
-        ({"algo": "rot13"}, 'root keys have the algorithm "aes256-gcm"'),
+        ({"algo": "rot13"}, 'root key algorithm is "aes256-gcm"'),
         ({"full": "true", "publish_time": "5"}, "at the same time"),
-        ({"publish_time": "tomorrow"}, "nanoseconds since 1970"),
+        ({"publish_time": "tomorrow"}, "Unix timestamp in nanoseconds"),
     ],
 )
 async def test_a_rotation_that_makes_no_sense_is_refused(flags: dict[str, str], words: str) -> None:
@@ -714,7 +714,7 @@ async def test_a_variable_whose_key_was_removed_by_force_says_so() -> None:
         (first,) = world.state.root_keys()
         await world.write(keyring.ROTATE)
         await world.write(keyring.DELETE, first.key_id, flags={"force": "true"})
-        with pytest.raises(NotFoundError, match="removed by force"):
+        with pytest.raises(NotFoundError, match="forcibly removed"):
             await Client(world).get()
         # It can be written anew, or removed.
         await Client(world).do("set", items={"a": "b"})
@@ -749,7 +749,7 @@ async def test_a_file_given_later_takes_every_key_out_of_the_state() -> None:
         with pytest.raises(ConfigError, match="every server needs the same file"):
             await Client(world).do("set", items={"a": "c"})
         _with_file(world, b"x" * 32)
-        with pytest.raises(ConfigError, match="this server's file has the key"):
+        with pytest.raises(ConfigError, match="this server's file contains key"):
             await Client(world).get()
         # Nothing was made worse by trying.
         _with_file(world, kek)

@@ -152,7 +152,7 @@ async def test_a_region_that_is_taken_off_the_list_is_named() -> None:
         await east.call(jobs.REGISTER, job=web(1, 1))
         answer = await east.call(jobs.REGISTER, job=web(Regions=[{"Name": "west"}]))
         assert answer["Region"] == "west"
-        assert '"east" is not listed any more' in answer["Warnings"]
+        assert '"east" is no longer listed' in answer["Warnings"]
 
 
 async def test_a_cut_moves_nothing_without_failover_and_a_global_stop_names_what_it_missed() -> (

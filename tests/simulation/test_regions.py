@@ -103,7 +103,7 @@ async def test_a_forwarded_query_blocks_until_a_change_or_until_the_link_is_cut(
         east.cut_from(west)
         with pytest.raises(NomadError, match='region "west"'):
             await asyncio.wait_for(waiting, 15)
-        with pytest.raises(DefiniteError, match="none of its servers answers"):
+        with pytest.raises(DefiniteError, match="none of its servers are responding"):
             await put(east, "lost", to="west")
         east.network.heal()
         await asyncio.sleep(10)

@@ -87,7 +87,7 @@ def test_one_changed_row_is_found_and_named_by_every_server(
 
     with caplog.at_level(logging.ERROR):
         virtual.run(main)
-    shouts = [r for r in caplog.records if "differs from the others'" in r.getMessage()]
+    shouts = [r for r in caplog.records if "diverged from the others" in r.getMessage()]
     assert len(shouts) >= 3
     for shout in shouts:
         fields = shout.fields  # type: ignore[attr-defined]
@@ -120,4 +120,4 @@ def test_a_server_that_joins_anew_is_equal_again(caplog: pytest.LogCaptureFixtur
 
     with caplog.at_level(logging.INFO):
         virtual.run(main)
-    assert "states are equal again" in caplog.text
+    assert "states are consistent again" in caplog.text

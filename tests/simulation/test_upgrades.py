@@ -260,8 +260,8 @@ def test_a_new_server_that_is_too_old_is_not_let_in_and_both_sides_say_so(
 
     with caplog.at_level(logging.INFO):
         play(story)
-    assert said(caplog, "this server takes no part in the cluster")
-    assert said(caplog, "server not changed")
+    assert said(caplog, "this server is not participating in the cluster")
+    assert said(caplog, "failed to change server membership")
 
 
 def test_control_a_leader_that_writes_what_others_cannot_read_is_caught(

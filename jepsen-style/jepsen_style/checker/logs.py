@@ -17,7 +17,7 @@ SIGNS = (
     "raft cannot go on",  # The same message in older releases.
     "Task exception was never retrieved",
     "This is a bug in nomadpy",
-    "the state of a server differs",
+    "a server's state has diverged",
 )
 
 # What the kernel refuses when a node starves. Whether the node gets over it is for other checkers to see.

@@ -85,7 +85,10 @@ def enter(machine: Machine, said: JoinText, *, now: float, as_service: bool) -> 
         f"{how_it_runs(machine, as_service=as_service)}"
     )
     if machine.server:
-        say("It becomes a voter after 10 seconds in sync:  nomadpy operator raft list-peers")
+        say(
+            "It becomes a voter once it has been in sync for 10 seconds:  nomadpy operator raft "
+            "list-peers"
+        )
 
 
 def _resume(node: Member, *, requested: Machine, as_service: bool) -> bool:

@@ -37,7 +37,11 @@ _SHARED = (
         "Data directory. Defaults to /var/lib/nomadpy for root and ~/.nomadpy for other users.",
         "path",
     ),
-    text("dc", "Datacenter. Defaults to dc1, or when joining to the server's.", "datacenter"),
+    text(
+        "dc",
+        "Datacenter. Defaults to dc1, or to the server's datacenter when joining.",
+        "datacenter",
+    ),
     Flag("dry-run", "Print the configuration without changing anything."),
     text("node", "Node name. Defaults to the hostname.", "name"),
     Flag("no-service", "Run the agent in the background instead of as a systemd service."),
@@ -92,7 +96,9 @@ def init(call: Call) -> int:
         if backup is not None:
             region = region or backup.region
             if not backup.is_of_region(region):
-                raise UsageError(f'-region is "{region}", but the snapshot is of "{backup.region}"')
+                raise UsageError(
+                    f'-region is "{region}", but the snapshot is from region "{backup.region}"'
+                )
         machine = _machine(call, server=server, client=client, region=region, founding=True)
         if not (machine.server or machine.client):
             machine = machine._replace(server=True, client=True)
@@ -169,7 +175,9 @@ def _machine(call: Call, *, server: bool, client: bool, region: str, founding: b
     root = os.geteuid() == 0
     data, adopted = options.text("data-dir"), options.text("adopt")
     if adopted and options.text("config-dir"):
-        raise UsageError("-adopt names the configuration directory, so omit -config-dir")
+        raise UsageError(
+            "-adopt sets the configuration directory, so it cannot be combined with -config-dir"
+        )
     usual = Path("/var/lib/nomadpy") if root else Path.home() / ".nomadpy"
     data_dir = Path(os.path.abspath(data)) if data else usual
     if config := adopted or options.text("config-dir"):

@@ -177,17 +177,22 @@ def _check_token(source: Client) -> list[Outcome]:
     return [Outcome("*", "*", "*", NOT_TAKEN, [note])]
 
 
+def _shown(result: str) -> str:
+    """Return the label for a result. JSON output keeps the original value."""
+    return "not copied" if result == NOT_TAKEN else result
+
+
 def _report(call: Call, outcomes: list[Outcome]) -> None:
     dry_run = call.options.on("dry-run")
     objects = [{name.title(): value for name, value in one._asdict().items()} for one in outcomes]
     if call.formatted({"DryRun": dry_run, "Objects": objects}):
         return
-    rows = [(one.kind, one.namespace or "-", one.name, one.result) for one in outcomes]
+    rows = [(one.kind, one.namespace or "-", one.name, _shown(one.result)) for one in outcomes]
     say(table("Kind|Namespace|Name|Result", rows))
     for title, results in (
         ("Notes", ("created", "updated")),
         ("Skipped", ("skipped",)),
-        ("Not taken", (NOT_TAKEN,)),
+        ("Not copied", (NOT_TAKEN,)),
     ):
         lines = [
             f'{one.kind} "{one.name}"{one.namespace and f" in {one.namespace}"}: {note}'
@@ -197,7 +202,7 @@ def _report(call: Call, outcomes: list[Outcome]) -> None:
         ]
         if lines:
             section(title, each_line(lines))
-    counts = Counter(one.result for one in outcomes)
+    counts = Counter(_shown(one.result) for one in outcomes)
     summary = (
         ", ".join(f"{count} {result}" for result, count in sorted(counts.items())) or "0 objects"
     )

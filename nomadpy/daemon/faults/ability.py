@@ -36,22 +36,22 @@ def obstacle(config: Config, order: Order) -> str:
     if why := _why_left_stopped(config, order):
         return f"{kind} would leave {node} stopped: {why}"
     if family in ("network", "disk", "memory") and not psutil.LINUX:
-        return f"{kind} needs Linux on {node}"
+        return f"{kind} requires Linux on {node}"
     if family == "network" and not _may_change_network():
-        return (
-            f"{kind} needs an agent that is root or has CAP_NET_ADMIN, and that of {node} lacks it"
-        )
+        return f"{kind} requires the agent on {node} to run as root or have CAP_NET_ADMIN"
     if family == "network" and not program_for(order.link):
-        return f"{kind} needs iptables: install it on {node}"
+        return f"{kind} requires iptables; install it on {node}"
     if family == "memory" and order.amount > (available := psutil.virtual_memory().available):
-        return f"{node} has {available >> 20} MiB of memory available: ask for less than that"
+        return (
+            f"{node} has only {available >> 20} MiB of memory available; request a smaller amount"
+        )
     return ""
 
 
 def _why_left_stopped(config: Config, order: Order) -> str:
     kind = order.fault.fault
     if kind == "restart-agent" and order.agent.supervised:
-        return "systemd does not start a unit again that ended well; use `systemctl restart`"
+        return "systemd does not restart a unit that exited cleanly; use `systemctl restart`"
     if kind in ("kill-agent", "restart-agent") or (kind == "disk-full" and config.server.enabled):
         return _why_not_started_again(config)
     return ""
@@ -59,9 +59,9 @@ def _why_left_stopped(config: Config, order: Order) -> str:
 
 def _why_not_started_again(config: Config) -> str:
     if config.dev_mode:
-        return "a development agent keeps nothing"
+        return "a dev agent does not persist its state"
     if os.getpid() == 1 or "agent" not in sys.argv:
-        return "it was not started by `nomadpy agent` on a host of its own"
+        return "it is not a standalone process started by `nomadpy agent`"
     return ""
 
 

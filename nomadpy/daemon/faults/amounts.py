@@ -27,16 +27,16 @@ def _seconds(text: str) -> float:
 
 def _share(text: str) -> float:
     if not text.endswith("%"):
-        raise ValueError("0.3 could mean 30 % or 0.3 %")
+        raise ValueError("a percent sign is required: 0.3 could mean 30% or 0.3%")
     return float(text[:-1]) / 100
 
 
 _SCALES = {
     "packet-slow": _Scale(_seconds, 0.001, 10, "a delay from 1ms to 10s"),
-    "packet-loss": _Scale(_share, 0.0001, 1, "a share from 0.01% to 100%"),
-    "clock-skew": _Scale(_seconds, -3600, 3600, "an offset from -1h to 1h, and not 0"),
+    "packet-loss": _Scale(_share, 0.0001, 1, "a percentage from 0.01% to 100%"),
+    "clock-skew": _Scale(_seconds, -3600, 3600, "a nonzero offset from -1h to 1h"),
     "memory-pressure": _Scale(parse_size, 1 << 20, 1 << 40, "a size from 1MiB to 1TiB"),
-    "cpu-pressure": _Scale(int, 1, 256, "a number of threads from 1 to 256"),
+    "cpu-pressure": _Scale(int, 1, 256, "a thread count from 1 to 256"),
 }
 
 
@@ -45,7 +45,7 @@ def parse_amount(fault: str, text: str) -> float:
     scale, shown = _SCALES.get(fault), text[:MOST_CHARACTERS]
     if scale is None:
         if text:
-            raise InvalidRequestError(f"{fault} takes no amount: leave out {shown!r}")
+            raise InvalidRequestError(f"{fault} does not take an amount; remove {shown!r}")
         return 0.0
     if text == shown and text.isprintable():
         with contextlib.suppress(ValueError, OverflowError):
@@ -53,5 +53,5 @@ def parse_amount(fault: str, text: str) -> float:
             if amount and scale.least <= amount <= scale.most:
                 return amount
     raise InvalidRequestError(
-        f"{fault} needs {scale.words}, such as {KINDS[fault].example}; it got {shown!r}"
+        f"{fault} requires {scale.words}, such as {KINDS[fault].example}; got {shown!r}"
     )

@@ -46,11 +46,11 @@ class FaultBoard:
     def hear(self, report: FaultReport) -> bool:
         """Take a report; return whether the fault is to stop. Raises InvalidRequestError beyond the limits."""
         if len(msgspec.json.encode(report)) > MOST_REPORT_BYTES:
-            raise InvalidRequestError(f"a fault's report has at most {MOST_REPORT_BYTES} bytes")
+            raise InvalidRequestError(f"a fault report is limited to {MOST_REPORT_BYTES} bytes")
         if report.fault.id not in self._entries:
             self._drop_silent()
             if len(self._entries) >= MOST_FAULTS:
-                raise InvalidRequestError(f"a server lists at most {MOST_FAULTS} faults")
+                raise InvalidRequestError(f"a server can track at most {MOST_FAULTS} faults")
         entry = self._entries.setdefault(report.fault.id, _Entry(report.fault))
         entry.fault, entry.heard_at = report.fault, asyncio.get_running_loop().time()
         if report.ended:
@@ -68,16 +68,19 @@ class FaultBoard:
         self._drop_silent()
         entry = self._entries.get(fault_id)
         if entry is None:
-            raise NotFoundError(f"no fault {fault_id[:40]!r} runs: it may have ended already")
+            raise NotFoundError(
+                f"fault {fault_id[:40]!r} is not running; it may have already ended"
+            )
         entry.stop = True
         try:
             await asyncio.wait_for(entry.ended.wait(), STOP_S)
         except TimeoutError as cause:
             raise DeadlineError(
-                f"{entry.fault.node} did not confirm the end of {entry.fault.fault} within {STOP_S:g} seconds; "
-                "it ends by the node's own timer at the latest"
+                f"{entry.fault.node} did not confirm within {STOP_S:g} seconds that "
+                f"{entry.fault.fault} stopped; the node will still stop it when its duration "
+                "expires"
             ) from cause
-        log.info("a fault was stopped", fault=entry.fault.fault, node=entry.fault.node)
+        log.info("fault stopped", fault=entry.fault.fault, node=entry.fault.node)
         return entry.fault
 
     def _drop_silent(self) -> None:

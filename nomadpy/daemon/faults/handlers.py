@@ -58,10 +58,13 @@ def job_target(job: str, namespace: str) -> str:
 def refusal(config: Config, node: str, request: FaultStart) -> str:
     """Why a fault is not allowed here, or "". Pure."""
     if not config.chaos.enabled:
-        return f"{node} carries out no faults: its configuration lacks chaos {{ enabled = true }}"
+        return (
+            f"fault injection is disabled on {node}; set chaos {{ enabled = true }} in its "
+            "configuration"
+        )
     target = node if request.fault != KILL_TASK else job_target(request.job, request.namespace)
     if target not in config.chaos.targets:
-        return f'{node} refuses: "{target}" is not among the targets of the block chaos in its configuration'
+        return f'{node} rejected the fault: "{target}" is not among the targets in its chaos block'
     return ""
 
 
@@ -118,7 +121,7 @@ class SelfFaults:
             )
             await asyncio.to_thread(launch, self._order(fault), self._clock)
         log.warning(
-            "a fault was asked for",
+            "fault requested",
             fault=fault.fault,
             id=fault.id,
             amount=fault.amount,
@@ -129,7 +132,7 @@ class SelfFaults:
     def _allowed(self, request: FaultStart) -> NodeFault:
         if request.fault not in KINDS:
             raise InvalidRequestError(
-                f'there is no fault "{request.fault[:80]}": use {", ".join(KINDS)}'
+                f'unknown fault "{request.fault[:80]}": use one of {", ".join(KINDS)}'
             )
         if why := refusal(self._config, self._node, request):
             raise PermissionDeniedError(f"Permission denied: {why}")
@@ -144,12 +147,14 @@ class SelfFaults:
             if (runner.alloc.job_id, runner.alloc.namespace) == wanted and not runner.is_terminal:
                 await runner.signal("SIGKILL")
                 return
-        raise NotFoundError(f"no allocation of {request.job} runs on {self._node}")
+        raise NotFoundError(f"no allocation of {request.job} is running on {self._node}")
 
     def _order(self, fault: NodeFault) -> Order:
         """Raises InvalidRequestError when this node cannot carry the fault out."""
         if not 1 <= fault.duration / 1e9 <= LONGEST_S:
-            raise InvalidRequestError(f"a fault lasts from 1 to {LONGEST_S:g} seconds")
+            raise InvalidRequestError(
+                f"the fault duration must be between 1 and {LONGEST_S:g} seconds"
+            )
         config, tls = self._config, self._config.tls
         files = [tls.ca_file, tls.cert_file, tls.key_file] if tls.rpc else []
         order = Order(

@@ -24,7 +24,7 @@ log = logs.get(__name__)
 
 def launch(order: Order, clock: SkewedClock) -> None:
     """Block until the fault has begun. Raises InvalidRequestError with the reason why it has not."""
-    refused = f"{order.fault.node} did not begin {order.fault.fault}"
+    refused = f"{order.fault.node} failed to start {order.fault.fault}"
     try:
         process, answers = _start(order)
     except OSError as cause:
@@ -32,7 +32,7 @@ def launch(order: Order, clock: SkewedClock) -> None:
     if (line := answers.readline()) != BEGUN:
         answers.close()
         code = _await_exit(order, process)
-        why = line.decode().strip() or f"its process ended with code {code}; see the agent's log"
+        why = line.decode().strip() or f"its process exited with code {code}; see the agent's log"
         raise InvalidRequestError(f"{refused}: {why}")
     if order.fault.fault == "clock-skew":
         clock.offset_ns = int(order.amount * 1e9)
@@ -47,7 +47,7 @@ def remove_abandoned_rules(data_dir: str, link: Link) -> None:
     try:
         Rules(data_dir, link).remove_abandoned()
     except OSError as error:
-        log.warning("the rules of an ended fault were not removed", error=str(error))
+        log.warning("failed to remove the rules of a finished fault", error=str(error))
 
 
 def _start(order: Order) -> tuple[subprocess.Popen[bytes], IO[bytes]]:
@@ -79,7 +79,7 @@ def _follow(
     if order.fault.fault == "clock-skew":
         clock.offset_ns = 0
     code = _await_exit(order, process)
-    log.info("a fault has ended", fault=order.fault.fault, id=order.fault.id, exit_code=code)
+    log.info("fault ended", fault=order.fault.fault, id=order.fault.id, exit_code=code)
     if code < 0:
         # A process that was killed, as for lack of memory, could not report its end.
         with contextlib.suppress(ConfigError):

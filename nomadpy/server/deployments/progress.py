@@ -162,8 +162,10 @@ def hopeless(deployment: Deployment, failed: list[Allocation]) -> Review | None:
             continue
         if not next_reschedule(alloc, policy_of(alloc.job, group)).eligible:
             return Review(
-                fail=f'Failed because allocation {alloc.id} of group "{group.name}" failed, and no '
-                "reschedule attempt is left",
+                fail=(
+                    f'Failed because allocation {alloc.id} of group "{group.name}" failed and has '
+                    "no reschedule attempts left"
+                ),
                 revert=state.auto_revert,
             )
     return None

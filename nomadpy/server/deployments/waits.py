@@ -67,7 +67,7 @@ def _sentence(
     if deployment.status in DEPLOYMENT_WAITING:
         return f"{count}; {deployment.status_description.removeprefix('Deployment ')}"
     if deployment.status == "paused":
-        return f"{count}; the deployment is paused, and goes on when somebody resumes it"
+        return f"{count}; the deployment is paused until it is resumed"
     if done and not waits_for_canaries(state):
         return count
     if done:
@@ -75,7 +75,7 @@ def _sentence(
     reason = (
         _no_room(snapshot, deployment, name)
         or _of_allocs(snapshot, state, allocs, job, name)
-        or "waits for the next step of the scheduler"
+        or "waiting for the scheduler"
     )
     return f"{count}; {reason}"
 
@@ -88,7 +88,7 @@ def _promotion(deployment: Deployment, name: str, by_group: dict[str, list[Alloc
         if state.desired_canaries > 0
     }
     if not all(state.auto_promote for state in states.values()):
-        return "waits for promotion"
+        return "waiting for promotion"
     late = [
         group
         for group, state in sorted(states.items())
@@ -97,8 +97,8 @@ def _promotion(deployment: Deployment, name: str, by_group: dict[str, list[Alloc
         and healthy_canaries(state, by_group.get(group, [])) < state.desired_canaries
     ]
     if late:
-        return f'is promoted when the canaries of group "{late[0]}" are healthy, too'
-    return "is being promoted"
+        return f'will be promoted once the canaries of group "{late[0]}" are also healthy'
+    return "promoting canaries"
 
 
 def _no_room(snapshot: Snapshot, deployment: Deployment, group: str) -> str:
@@ -128,8 +128,11 @@ def no_room_text(metrics: AllocationMetric) -> str:
     if reasons:
         return ", ".join(reasons)
     if not metrics.nodes_evaluated:
-        return "none is ready in the job's datacenters and node pool"
-    return f"{metrics.nodes_exhausted or metrics.nodes_filtered} of {metrics.nodes_evaluated} were refused"
+        return "no nodes are ready in the job's datacenters and node pool"
+    return (
+        f"{metrics.nodes_exhausted or metrics.nodes_filtered} of {metrics.nodes_evaluated} nodes "
+        "were rejected"
+    )
 
 
 def _of_allocs(
@@ -147,11 +150,13 @@ def _of_allocs(
     fetching = [alloc for alloc in open_ if fetch_of(alloc)[0]]
     if fetching:
         what = fetch_of(fetching[0])[1]
-        verb = ("pulls", "pull") if what == IMAGE else ("fetches", "fetch")
-        return _named(fetching, f"{verb[0]} {what}", f"{verb[1]} {what.replace('its', 'their', 1)}")
+        verb = "pulling" if what == IMAGE else "downloading"
+        return _named(
+            fetching, f"is {verb} {what}", f"are {verb} {what.replace('its', 'their', 1)}"
+        )
     away = [alloc for alloc in open_ if alloc.client_status == "unknown"]
     if away:
-        return _named(away, "is on a node that cannot be reached", "are on unreachable nodes")
+        return _named(away, "is on an unreachable node", "are on unreachable nodes")
     failed = [a for a in open_ if a.client_status == "failed" and not a.next_allocation]
     if failed:
         follow_up = snapshot.eval(failed[0].followup_eval_id)
@@ -160,11 +165,11 @@ def _of_allocs(
         deadline = open_deadline(state, list(allocs), 0)
         if deadline and when > deadline:
             return (
-                f"{_named(failed, 'failed', 'failed')}; the deployment fails at {clock_text(deadline)}, before the next "
-                f"attempt at {clock_text(when)}"
+                f"{_named(failed, 'failed', 'failed')}; the deployment will fail at "
+                f"{clock_text(deadline)}, before the next attempt at {clock_text(when)}"
             )
-        then = f"replaced at {clock_text(when)}" if when else "to be replaced"
-        return _named(failed, f"failed, and is {then}", f"failed, and are {then}")
+        then = f"replaced at {clock_text(when)}" if when else "replaced"
+        return _named(failed, f"failed and will be {then}", f"failed and will be {then}")
     live = [alloc for alloc in open_ if not terminal(alloc)]
     if not live:
         return ""
@@ -174,18 +179,18 @@ def _of_allocs(
     if running and update is not None and update.health_check == "manual":
         return _named(
             running,
-            "waits until somebody says that it is healthy",
-            "wait until somebody says that they are healthy",
+            "is waiting to be marked healthy",
+            "are waiting to be marked healthy",
         )
     deadline = open_deadline(state, list(allocs), 0)
-    limit = f" until {clock_text(deadline)}, then the deployment fails" if deadline else ""
+    limit = f" (deadline {clock_text(deadline)})" if deadline else ""
     if running:
-        return _named(running, f"waits for health{limit}", f"wait for health{limit}")
+        return _named(running, f"is not healthy yet{limit}", f"are not healthy yet{limit}")
     before = snapshot.alloc(live[0].previous_allocation)
     if before is not None and stopping(before):
-        return f"allocation {live[0].id[:SHORT]} starts when {before.id[:SHORT]} has stopped"
-    by = f", and has to be healthy by {clock_text(deadline)}" if deadline else ""
-    return _named(live, f"is being started{by}", f"are being started{by.replace('has', 'have')}")
+        return f"allocation {live[0].id[:SHORT]} will start after {before.id[:SHORT]} stops"
+    by = f" and must be healthy by {clock_text(deadline)}" if deadline else ""
+    return _named(live, f"is starting{by}", f"are starting{by}")
 
 
 def _named(allocs: Sequence[Allocation], one: str, several: str) -> str:

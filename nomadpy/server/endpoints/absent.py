@@ -53,7 +53,8 @@ class Absent:
     async def refuse_volume(self, _: CallContext, _request: calls.Write) -> Answer:
         """There is no plugin that could make, attach or delete one."""
         raise DefiniteError(
-            "CSI volumes are not part of this version: use dynamic host volumes, which a plugin on the node can make "
-            'from any storage (/v1/volume/host/create, `volume create` with type = "host")',
+            "CSI volumes are not supported; use dynamic host volumes, which a node plugin can "
+            "create on any storage (/v1/volume/host/create, or `volume create` with type = "
+            '"host")',
             status=501,
         )

@@ -129,7 +129,7 @@ def check_policy(policy: Policy, stored: Policy | None = None) -> list[str]:
         if bound.task and not bound.group:
             faults.append("group must be set to set task")
         if max(map(len, (bound.namespace, bound.job_id, bound.group, bound.task))) > MAX_PLACE:
-            faults.append(f"a job ACL has names of at most {MAX_PLACE} characters")
+            faults.append(f"names in a job ACL must be at most {MAX_PLACE} characters")
     return faults
 
 

@@ -174,5 +174,6 @@ def _moment(text: str | None) -> int:
         return to_ns(text or "")
     except (ValueError, TypeError, OverflowError) as cause:
         raise InvalidRequestError(
-            f'ExpirationTime "{str(text)[:MAX_TEXT]}" is no time; write it as 2026-12-31T18:00:00Z'
+            f'ExpirationTime "{str(text)[:MAX_TEXT]}" is not a valid timestamp; use a format like '
+            "2026-12-31T18:00:00Z"
         ) from cause

@@ -158,7 +158,7 @@ class Tokens:
         applied = await self._core.propose(
             commands.ACLBootstrap(token=token, reset=reset), request_id=request.options.request_id
         )
-        log.info("access control bootstrapped", accessor_id=token.accessor_id, again=bool(reset))
+        log.info("ACL system bootstrapped", accessor_id=token.accessor_id, again=bool(reset))
         return self._written(token.accessor_id, applied.index)
 
     async def upsert(self, _: CallContext, request: TokenWrite) -> Answer:
@@ -262,5 +262,5 @@ def _reset_index(data_dir: str) -> int:
     except FileNotFoundError:
         return 0
     except (OSError, ValueError) as error:
-        log.error("bootstrap reset file cannot be used", path=str(path), error=str(error))
+        log.error("cannot use the bootstrap reset file", path=str(path), error=str(error))
         return 0

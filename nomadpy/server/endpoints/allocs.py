@@ -189,11 +189,11 @@ class Allocs:
         known_node(snapshot, node_id, secret_id)
         alloc = snapshot.alloc(alloc_id)
         if alloc is None or alloc.node_id != node_id:
-            raise PermissionDeniedError(f"allocation {alloc_id} is not this node's")
+            raise PermissionDeniedError(f"allocation {alloc_id} does not belong to this node")
         # One that is to stop still runs tasks, and its poststop tasks have yet to start. One that counts as lost may
         # run on a node that has returned. Only the client knows the end.
         if alloc.client_status in CLIENT_ENDED or alloc.job is None:
-            raise PermissionDeniedError(f"allocation {alloc_id} has ended")
+            raise PermissionDeniedError(f"allocation {alloc_id} is terminal")
         for group in alloc.job.task_groups or []:
             if group.name == alloc.task_group:
                 for task in group.tasks or []:

@@ -60,13 +60,15 @@ class Events:
         kept = self._stream
         if not kept.enabled:
             raise UnsupportedError(
-                "this server keeps no events: it was started with enable_event_broker = false"
+                "the event stream is disabled on this server (enable_event_broker = false)"
             )
         rights = kept.rights_changed
         principal, view = await self._admit(context.principal, request)
         if not kept.has_all_from(request.index):
             if request.whole:
-                raise EventsGoneError(f"events up to index {kept.gone} are gone here")
+                raise EventsGoneError(
+                    f"events up to index {kept.gone} are no longer available on this server"
+                )
             if request.index > kept.replaced and await self._passed_on(request, stream):
                 return
         # What is kept changes with each wait, so the reader has its position before the first line is sent.
@@ -145,20 +147,19 @@ class Events:
             return view
         of_topics((), rights, request, NoObjects())
         if is_partial(request) and not rights.management:
-            raise PermissionDeniedError(
-                "the rights of this token have changed, and with them what it may see: ask again"
-            )
+            raise PermissionDeniedError("this token's permissions have changed; subscribe again")
         return self._view(rights, request)
 
     def _anew(self, index: int) -> EventsGoneError:
         kept = self._stream
         if kept.replaced >= index:
             return EventsGoneError(
-                f"the whole state was replaced by a snapshot at index {kept.replaced}: read it anew, then go on with "
-                f"index={kept.replaced + 1}"
+                f"the state was restored from a snapshot at index {kept.replaced}; reload it, "
+                f"then resume with index={kept.replaced + 1}"
             )
         return EventsGoneError(
-            f"this server has skipped events up to index {kept.gone}: go on with index={index} at another server"
+            f"this server skipped events up to index {kept.gone}; resume with index={index} on "
+            "another server"
         )
 
     # -- other servers ------------------------------------------------------------------------------------
@@ -183,5 +184,7 @@ class Events:
             except (NomadError, TimeoutError) as error:
                 if answered:
                     raise
-                log.debug("events are not there either", server=address, error=str(error))
+                log.debug(
+                    "events are not available on the other server", server=address, error=str(error)
+                )
         return False

@@ -81,7 +81,7 @@ class FrameworkStreams:
                         return
                     await stream.send(chunk)
         except TimeoutError as cause:
-            raise DeadlineError("the leader is silent: subscribe again") from cause
+            raise DeadlineError("the leader is not responding; subscribe again") from cause
 
     async def _of_framework(self, request: calls.Read, stream: Stream) -> None:
         key, framework = await registered(self._services, request)
@@ -144,7 +144,8 @@ class FrameworkStreams:
                 if task.executor:
                     return task
         raise NotFoundError(
-            'no executor has this token: send the NOMAD_TOKEN of a task that was launched with "Executor": true'
+            "this token does not belong to an executor; use the NOMAD_TOKEN of a task launched "
+            'with "Executor": true'
         )
 
 
@@ -152,11 +153,11 @@ def _pass_on(outbox: Outbox | None, receiver: str, executor_id: str, data: str) 
     check_data("Data", data)
     if outbox is None:
         raise ConflictError(
-            f"{receiver} is not subscribed, and messages are not stored: send it again later"
+            f"{receiver} is not subscribed, and messages are not queued; try again later"
         )
     if outbox.waiting >= MESSAGES_WAITING:
         raise DefiniteError(
-            f"{receiver} has {outbox.waiting} unread events: send it again later", status=429
+            f"{receiver} has {outbox.waiting} unread events; try again later", status=429
         )
     outbox.put(FrameworkEvent(type="MESSAGE", executor_id=executor_id, data=data))
     return Answer()

@@ -27,7 +27,7 @@ async def leading(services: Services) -> Snapshot:
     """Return a state with all that was acknowledged before. Raises NotLeaderError unless the leader's duties run here."""
     await services.queries.consistent()
     if not services.duties.active:
-        raise NotLeaderError("this server does not lead", leader_address="")
+        raise NotLeaderError("this server is not the leader", leader_address="")
     return services.core.snapshot()
 
 
@@ -143,7 +143,7 @@ class Frameworks:
         key, _framework = await registered(self._services, request)
         if key not in self._allocator.book.demands:
             raise ConflictError(
-                f'framework "{request.id}" is not subscribed: open its stream first'
+                f'framework "{request.id}" is not subscribed; open its event stream first'
             )
         return key
 
@@ -164,7 +164,7 @@ class Frameworks:
         admission.check_range("the number of Updates", len(updates), 1, admission.IDS_IN_ONE_CALL)
         if updates[0].sequence <= 0:
             raise InvalidRequestError(
-                "each of Updates needs the TaskID and the Sequence of an UPDATE event"
+                "each entry in Updates requires the TaskID and Sequence of an UPDATE event"
             )
         sequences = {one.task_id: one.sequence for one in updates}
         for task_id in sequences:

@@ -180,11 +180,11 @@ class HostVolumes:
                     await self._write(msgspec.structs.replace(volume, deleting=False))
                 raise _because(
                     error,
-                    f"volume {volume.id} was not deleted: node {volume.node_id} said: {error.message}. "
-                    "If the node is gone for good, delete with force",
+                    f"failed to delete volume {volume.id} on node {volume.node_id}: "
+                    f"{error.message}. If the node is permanently gone, force the deletion",
                 ) from error
             log.warning(
-                "volume is forgotten and may still be on its node",
+                "volume deregistered; its data may remain on the node",
                 volume_id=volume.id,
                 node_id=volume.node_id,
                 error=error.message,
@@ -195,8 +195,8 @@ class HostVolumes:
             )
         except NomadError as error:
             raise IndefiniteError(
-                f"volume {volume.id} is gone from its node, and servers could not forget it: {error.message}. "
-                "Delete it again",
+                f"volume {volume.id} was deleted from its node, but the servers failed to "
+                f"deregister it: {error.message}. Delete it again",
                 status=error.status,
             ) from error
         return written({"Index": applied.index}, applied.index)
@@ -282,7 +282,8 @@ class HostVolumes:
         before = self._core.snapshot().host_volume(volume.namespace, volume.id)
         if before is None:
             raise InvalidRequestError(
-                f'no volume {volume.id} in namespace "{volume.namespace}": leave the ID out to make a new one'
+                f'volume {volume.id} not found in namespace "{volume.namespace}"; omit the ID to '
+                "create a new volume"
             )
         return before
 
@@ -306,7 +307,8 @@ class HostVolumes:
         known = core.snapshot().host_volume(volume.namespace, volume_id)
         if known is None:
             raise InvalidRequestError(
-                "the volume of an earlier try of this request was taken back: send a new request"
+                "the volume from an earlier attempt of this request was rolled back; send a new "
+                "request"
             )
         return known, False
 
@@ -317,14 +319,15 @@ class HostVolumes:
 
         tried: the node had been asked before, so that it may have made the volume whatever it says now.
         """
-        text = f'volume "{volume.name}" was not made: node {volume.node_id} said: {error.message}'
+        text = f'failed to create volume "{volume.name}" on node {volume.node_id}: {error.message}'
         if not new:
-            return _because(error, f"{text}. The volume is as it was")
+            return _because(error, f"{text}. The volume is unchanged")
         if tried or isinstance(error, IndefiniteError):
             # Forgotten now and made after all, it would lie on the node with nobody knowing of it.
             return IndefiniteError(
-                f'volume "{volume.name}" is not known to be made: node {volume.node_id} said: {error.message}. '
-                f"It is ready once the node has it; if it stays pending, delete volume {volume.id}",
+                f'cannot confirm that volume "{volume.name}" was created on node '
+                f"{volume.node_id}: {error.message}. It will become ready once the node has it; "
+                f"if it stays pending, delete volume {volume.id}",
                 status=error.status,
             )
         try:
@@ -332,7 +335,7 @@ class HostVolumes:
                 commands.HostVolumeDelete(namespace=volume.namespace, ids=[volume.id])
             )
         except NomadError as left:
-            text += f". It is still listed ({left.message}); delete volume {volume.id}"
+            text += f". It is still registered ({left.message}); delete volume {volume.id}"
         return _because(error, text)
 
     async def _complete(self, volume: HostVolume) -> Answer:
@@ -345,8 +348,9 @@ class HostVolumes:
         except NomadError as error:
             # Not having been written now is definite; the volume is there all the same.
             raise IndefiniteError(
-                f'volume "{volume.name}" is on node {volume.node_id}, and servers could not write that: {error.message}. '
-                f"It is ready once the node has told them; see volume {volume.id}",
+                f'volume "{volume.name}" was created on node {volume.node_id}, but the servers '
+                f"failed to record it: {error.message}. It will become ready once the node "
+                f"reports it; check volume {volume.id}",
                 status=error.status,
             ) from error
         await self._core.raft.wait_applied(applied.index, timeout_s=5)

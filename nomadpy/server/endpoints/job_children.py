@@ -47,8 +47,8 @@ class JobChildren:
         self._check(snapshot, parent)
         if snapshot.count_queued_children(parent.namespace, parent.id) >= MAX_QUEUED:
             raise ValidationError(
-                f'job "{parent.id}" has {MAX_QUEUED} dispatches that wait or run, the most that may: dispatch again when '
-                "some have ended, or raise its max_running"
+                f'job "{parent.id}" has reached the limit of {MAX_QUEUED} queued or running '
+                "dispatches; try again after some finish, or raise its max_running"
             )
         now_ns = core.clock.now_ns()
         child = dispatched(
@@ -102,7 +102,9 @@ class JobChildren:
             else:
                 body = {"EvalCreateIndex": applied.index, "EvalID": eval_id, "Index": applied.index}
                 return written(body, applied.index)
-        raise ValidationError(f'job "{job.id}" was launched {TRIES} times within a minute; wait')
+        raise ValidationError(
+            f'job "{job.id}" was launched {TRIES} times within a minute; try again later'
+        )
 
     def _check(self, snapshot: Snapshot, job: Job) -> None:
         check_registration_enabled(snapshot)

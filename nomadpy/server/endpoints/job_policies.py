@@ -87,14 +87,14 @@ def _stub(policy: SentinelPolicy) -> bytes:
 
 def _check(policy: SentinelPolicy) -> None:
     rules = {
-        "its name must be 1 to 128 letters, digits, - or _": _NAME.fullmatch(policy.name),
-        f"its scope must be {SUBMIT_JOB}": policy.scope == SUBMIT_JOB,
-        f"its level must be one of {', '.join(LEVELS)}": policy.enforcement_level in LEVELS,
-        f"its description must be at most {MAX_DESCRIPTION} characters": len(policy.description)
+        "name must be 1 to 128 letters, digits, hyphens or underscores": _NAME.fullmatch(
+            policy.name
+        ),
+        f"scope must be {SUBMIT_JOB}": policy.scope == SUBMIT_JOB,
+        f"level must be one of {', '.join(LEVELS)}": policy.enforcement_level in LEVELS,
+        f"description must be at most {MAX_DESCRIPTION} characters": len(policy.description)
         <= MAX_DESCRIPTION,
-        f"its expression must be 1 to {MAX_SOURCE} characters": 0
-        < len(policy.policy)
-        <= MAX_SOURCE,
+        f"expression must be 1 to {MAX_SOURCE} characters": 0 < len(policy.policy) <= MAX_SOURCE,
     }
     broken = [rule for rule, holds in rules.items() if not holds]
     if broken:

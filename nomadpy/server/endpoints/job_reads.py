@@ -319,7 +319,7 @@ def _named_jobs(snapshot: Snapshot, named: str) -> Span[Job]:
     try:
         names = msgspec.json.decode(named, type=list[dict[str, str]])
     except msgspec.MsgspecError as cause:
-        raise InvalidRequestError(f"jobs is no list of namespaces and ids: {cause}") from cause
+        raise InvalidRequestError(f"jobs must be a list of namespaces and IDs: {cause}") from cause
     found = (
         snapshot.job(one.get("Namespace") or DEFAULT_NAMESPACE, one.get("ID", "")) for one in names
     )

@@ -384,5 +384,5 @@ class JobWrites:
 def single(options: WriteOptions) -> str:
     """The one namespace a write goes to."""
     if options.namespace == ALL_NAMESPACES:
-        raise InvalidRequestError("a write needs one namespace, not all of them")
+        raise InvalidRequestError("writes require a specific namespace, not the wildcard")
     return options.namespace

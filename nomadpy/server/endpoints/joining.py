@@ -132,7 +132,7 @@ class Joining:
         if asked.ttl and not MIN_TTL_NS <= asked.ttl <= MAX_TTL_NS:
             raise InvalidRequestError("TTL must be between 1 second and 7 days")
         if not 0 <= asked.uses <= MAX_USES:
-            raise InvalidRequestError(f"Uses must be between 0 (any number) and {MAX_USES}")
+            raise InvalidRequestError(f"Uses must be between 0 (unlimited) and {MAX_USES}")
         authority = self._signer()
         secret = core.entropy.token_bytes(SECRET_BYTES)
         token = joining.JoinToken(
@@ -182,7 +182,8 @@ class Joining:
         digest = "" if token is None else token.secret_hash
         if not hmac.compare_digest(digest, secret_hash(asked.secret)):
             raise PermissionDeniedError(
-                "the join token is not known: it was deleted, has expired, predates a CA rotation, or belongs to another cluster"
+                "unknown join token: it was deleted, has expired, predates a CA rotation, or "
+                "belongs to another cluster"
             )
         role: joining.JoinRole = "server" if asked.role == "server" else "client"
         signing_request = asked.signing_request.encode()
@@ -265,7 +266,10 @@ class Joining:
         return {_host(address) for address in known}
 
 
-_NONE = "this cluster has no CA of its own, because its certificates are issued manually with `nomadpy tls cert create`"
+_NONE = (
+    "this cluster has no built-in CA; its certificates are issued manually with `nomadpy tls "
+    "cert create`"
+)
 
 
 def _host(address: str) -> str:

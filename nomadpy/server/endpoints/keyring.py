@@ -62,7 +62,9 @@ class RootKeys:
         full = truth(request.flags, "full")
         publish_time = _publish_time(request.flags.get("publish_time", ""))
         if request.flags.get("algo", ALGORITHM) not in ("", ALGORITHM):
-            raise InvalidRequestError(f'root keys have the algorithm "{ALGORITHM}"', status=500)
+            raise InvalidRequestError(
+                f'the only supported root key algorithm is "{ALGORITHM}"', status=500
+            )
         if full and publish_time:
             raise InvalidRequestError(
                 "keyring cannot be prepublished and full rotated at the same time", status=500
@@ -107,6 +109,6 @@ def _publish_time(text: str) -> int:
         return 0
     if not (text.isascii() and text.isdecimal() and len(text) < 20):
         raise InvalidRequestError(
-            f"publish_time must be nanoseconds since 1970, not {text!r}", status=400
+            f"publish_time must be a Unix timestamp in nanoseconds, not {text!r}", status=400
         )
     return int(text)

@@ -151,7 +151,7 @@ class Logins:
             stored = next(iter(created_at(snapshot.acl_tokens_by_age(), applied.index)), None)
         if stored is None:
             raise NotFoundError("ACL token not found")
-        log.info("logged in", method=method.name, accessor_id=stored.accessor_id)
+        log.info("login succeeded", method=method.name, accessor_id=stored.accessor_id)
         return written(shown_token(snapshot, stored), applied.index)
 
 
@@ -161,7 +161,7 @@ def _refusals_logged(method: AuthMethod) -> Iterator[None]:
     try:
         yield
     except (InvalidRequestError, LoginDeniedError, ProviderError) as error:
-        log.info("login refused", method=method.name, reason=error.message)
+        log.info("login denied", method=method.name, reason=error.message)
         raise
 
 
@@ -183,5 +183,5 @@ async def _in_time(work: Awaitable[T]) -> T:
             return await work
     except TimeoutError as cause:
         raise ProviderError(
-            f"the identity provider did not answer within {LOGIN_S:g} seconds"
+            f"the identity provider did not respond within {LOGIN_S:g} seconds"
         ) from cause

@@ -106,18 +106,23 @@ def faults_of(namespace: Namespace) -> list[str]:
         faults.append(f"description longer than {MOST_DESCRIPTION}")
     pools = namespace.node_pool_configuration
     if pools is not None and pools.allowed is not None and pools.denied is not None:
-        faults.append("node pools are either allowed or denied: give only one of the two lists")
+        faults.append("set either allowed or denied node pools, not both")
     ports = _entries(namespace.port_configuration)
     names = _entries(namespace.host_name_configuration)
     if max(len(ports), len(names)) > MAX_CLAIM_RULES:
-        return [*faults, f"port_config and host_name_config allow {MAX_CLAIM_RULES} entries each"]
+        return [
+            *faults,
+            f"port_config and host_name_config are limited to {MAX_CLAIM_RULES} entries each",
+        ]
     faults += [
-        f'port_config has {go_quote(entry)}: write a port from 1 to 65535, or a range such as "8000-8999"'
+        f"invalid port_config entry {go_quote(entry)}: use a port from 1 to 65535, or a range "
+        'such as "8000-8999"'
         for entry in ports
         if not port_range(entry)
     ]
     faults += [
-        f'host_name_config has {go_quote(entry)}: write a host name, or a pattern such as "*.example.org"'
+        f"invalid host_name_config entry {go_quote(entry)}: use a hostname, or a pattern such as "
+        '"*.example.org"'
         for entry in names
         if not _HOST_PATTERN.fullmatch(entry)
     ]

@@ -68,11 +68,13 @@ class NodeAgents:
         core = self._core
         node = request.node
         if not node.id or not node.secret_id or not node.name or not node.datacenter:
-            raise InvalidRequestError("a node needs ID, SecretID, Name and Datacenter to register")
+            raise InvalidRequestError(
+                "node registration requires ID, SecretID, Name and Datacenter"
+            )
         if request.region and request.region != core.settings.region:
             raise InvalidRequestError(
-                f'node is of region "{request.region}", these servers are of '
-                f'"{core.settings.region}": give the agent servers of its own region'
+                f'node is in region "{request.region}", but these servers are in '
+                f'"{core.settings.region}"; point the client at servers in its own region'
             )
         snapshot = core.snapshot()
         known = snapshot.node(node.id)
@@ -81,7 +83,8 @@ class NodeAgents:
         pool = node.node_pool or "default"
         if snapshot.node_pool(pool) is None:
             raise ConflictError(
-                f'node pool "{pool}" does not exist: create it first, or start the agent in another',
+                f'node pool "{pool}" does not exist; create it first, or start the client in '
+                "another pool",
                 status=500,
             )
         node = msgspec.structs.replace(node, node_pool=pool, status=node.status or "initializing")
@@ -147,7 +150,11 @@ class NodeAgents:
     async def _tell_pressure(self, node: Node) -> None:
         """Have the node's events say that it takes no new work, or does again."""
         pressure, now_ns = pressure_of(node), self._core.clock.now_ns()
-        text = f"Node takes no new work: {pressure}" if pressure else "Node takes new work again"
+        text = (
+            f"Node is not accepting new allocations: {pressure}"
+            if pressure
+            else "Node is accepting new allocations again"
+        )
         await self._core.propose(
             commands.NodeStatus(
                 node_id=node.id, status=node.status, event=node_event(text, "Pressure", now_ns)

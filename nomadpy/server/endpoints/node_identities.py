@@ -56,7 +56,7 @@ class NodeIdentities:
         longest_ns = round(settings.introduction_max_ttl_s * _NS)
         if request.ttl < 0 or request.ttl > longest_ns:
             raise InvalidRequestError(
-                f"the ttl must be between 0 and {settings.introduction_max_ttl_s:g} seconds "
+                f"the TTL must be between 0 and {settings.introduction_max_ttl_s:g} seconds "
                 "(server.client_introduction.max_identity_ttl)"
             )
         token = sign_introduction(

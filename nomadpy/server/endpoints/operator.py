@@ -200,7 +200,7 @@ class Operators:
     async def read_index(self, _: CallContext, _request: calls.IndexRequest) -> calls.IndexReply:
         """An index that no acknowledged write is newer than; only a confirmed leader can give it."""
         if not self._core.raft.is_leader:
-            raise NotLeaderError("this server does not lead", leader_address="")
+            raise NotLeaderError("this server is not the leader", leader_address="")
         return calls.IndexReply(index=await self._core.raft.read_index())
 
 

@@ -45,7 +45,9 @@ class Planning:
         """Raises UnsupportedError for a leader of another release, DeadlineError when this server lags."""
         core, settings = self._core, self._core.settings
         if (request.build, request.log_format) != (settings.build, settings.log_formats[1]):
-            raise UnsupportedError(f"{settings.name} runs another release than the leader")
+            raise UnsupportedError(
+                f"{settings.name} is running a different version than the leader"
+            )
         await core.raft.wait_applied(request.index, timeout_s=CATCH_UP_S)
         return PlannerTypes(types=own_types(core) if settings.plan_on_followers else [])
 

@@ -82,7 +82,8 @@ class Pools:
         )
         if rules is None:
             raise NotFoundError(
-                f'node pool "{request.id}" is not scaled: the servers have no node_pool block for it in server {{ autoscaler }}'
+                f'node pool "{request.id}" is not autoscaled: the servers have no node_pool block '
+                "for it in server { autoscaler }"
             )
 
         def read(snapshot: Snapshot) -> Found:

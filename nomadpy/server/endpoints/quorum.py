@@ -37,8 +37,8 @@ class Quorum:
         peer = self._find(request.id, request.flags.get("address", ""))
         if not self._autopilot.majority_stays_without(peer.id):
             raise ConflictError(
-                f"without {peer.name} ({peer.id}) no majority of the remaining servers would be alive: start them, or add "
-                "others, before it is removed"
+                f"removing {peer.name} ({peer.id}) would leave the cluster without a quorum; "
+                "start the other servers or add new ones first"
             )
         await self._core.raft.remove_server(peer.id)
         return done()
@@ -62,7 +62,7 @@ class Quorum:
     async def leave(self, _: CallContext, request: calls.Write) -> Answer:
         """A server goes of its own will, and may come back as the same."""
         if len(self._core.raft.peers()) < 2:
-            raise InvalidRequestError("the last server cannot leave")
+            raise InvalidRequestError("cannot remove the last server")
         await self._core.raft.remove_server(request.id, final=False)
         return done()
 
@@ -114,12 +114,12 @@ class Quorum:
 
     def _find(self, server_id: str, address: str) -> PeerSpec:
         if bool(server_id) == bool(address):
-            raise InvalidRequestError("name a server by its id or by its address, not both")
+            raise InvalidRequestError("specify the server by ID or by address, not both")
         for peer, _ in self._core.raft.peers():
             if peer.id == server_id or peer.address == address:
                 return peer
         what = f'id "{server_id}"' if server_id else f'address "{address}"'
         raise NotFoundError(
-            f"{what} was not found in the Raft configuration; "
-            "`nomadpy operator raft list-peers` shows the servers"
+            f"{what} was not found in the Raft configuration; list the servers with `nomadpy "
+            "operator raft list-peers`"
         )

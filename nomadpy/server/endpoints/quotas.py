@@ -126,34 +126,34 @@ def faults_of(quota: QuotaSpec, region: str, others: tuple[str, ...] = ()) -> li
     known = {limit.region for limit in limits} & {region, *others}
     if not limits or len(known) != len(limits):
         found = ", ".join(f'"{limit.region}"' for limit in limits) or "none"
-        rule = f'one limit, for region "{region}", as the cluster has no other'
+        rule = f'exactly one limit, for the cluster\'s only region, "{region}"'
         if others:
-            rule = f"one limit each for one or more of the regions {', '.join((region, *others))}"
-        faults.append(f"a quota has {rule}; found: {found}")
+            rule = f"one limit per region for one or more of {', '.join((region, *others))}"
+        faults.append(f"a quota must have {rule}; found: {found}")
     for limit in limits:
         allowed = limit.region_limit or QuotaResources()
         faults += [
-            f"limits of {what} are not supported"
+            f"limits on {what} are not supported"
             for what, given in (
                 ("NUMA", allowed.numa),
                 ("secrets", allowed.secrets_mb),
-                ("single node pools", allowed.node_pools),
+                ("individual node pools", allowed.node_pools),
             )
             if given
         ]
         names = [device.name for device in allowed.devices or ()]
         faults += [
-            f'device "{name}" is limited twice'
+            f'device "{name}" has more than one limit'
             for name in dict.fromkeys(names)
             if names.count(name) > 1
         ]
         for device in allowed.devices or ():
             if not _DEVICE.fullmatch(device.name):
                 faults.append(
-                    f'invalid device "{device.name}": write type, vendor/type or vendor/type/model'
+                    f'invalid device "{device.name}": use type, vendor/type or vendor/type/model'
                 )
             if device.constraints or device.affinities or device.share:
-                faults.append(f'the limit of device "{device.name}" has a count and nothing else')
+                faults.append(f'the limit for device "{device.name}" must set only a count')
     return faults
 
 

@@ -68,7 +68,7 @@ class Recommendations:
         job, group, task = (request.flags.get(name, "") for name in ("job", "group", "task"))
         if (task and not group) or (group and not job):
             raise InvalidRequestError(
-                "a filter by task needs a group, and one by group needs a job"
+                "filtering by task requires a group, and filtering by group requires a job"
             )
         visible = visible_to(context, request.options)
 
@@ -111,7 +111,7 @@ class Recommendations:
             and _find(core.snapshot(), wanted.id, context, needs, request).target != wanted.target
         ):
             raise InvalidRequestError(
-                f'recommendation "{wanted.id}" is for another task or resource: leave the ID out'
+                f'recommendation "{wanted.id}" is for another task or resource; omit the ID'
             )
         meta = {key: value for key, value in (wanted.meta or {}).items() if key != MEASURED}
         wanted = replace(wanted, id=core.entropy.uuid(), meta=meta)
@@ -151,7 +151,7 @@ class Recommendations:
         apply, dismiss = request.body.apply or [], request.body.dismiss or []
         if not 0 < len(apply) + len(dismiss) <= MOST_IDS:
             raise InvalidRequestError(
-                f"Apply and Dismiss must name 1 to {MOST_IDS} recommendations together"
+                f"Apply and Dismiss must list a total of 1 to {MOST_IDS} recommendations"
             )
         if both := set(apply) & set(dismiss):
             raise InvalidRequestError(
@@ -219,7 +219,8 @@ def _find(
         return row
     require(needs, rights, namespace_of(request))
     raise NotFoundError(
-        f'recommendation "{row_id[:80]}" not found: give its whole id; it may have been applied or dismissed'
+        f'recommendation "{row_id[:80]}" not found; use its full ID, and check that it has not '
+        "been applied or dismissed"
     )
 
 
@@ -227,16 +228,17 @@ def _check(wanted: Recommendation) -> None:
     encoded = msgspec.json.encode(wanted)
     if len(encoded) > MOST_BYTES or encoded.count(b"[") + encoded.count(b"{") > MOST_CONTAINERS:
         raise InvalidRequestError(
-            f"a recommendation has at most {MOST_BYTES} bytes and {MOST_CONTAINERS} opening brackets: shorten Meta and Stats"
+            f"a recommendation is limited to {MOST_BYTES} bytes and {MOST_CONTAINERS} opening "
+            "brackets; shorten Meta and Stats"
         )
     if not (wanted.job_id and wanted.group and wanted.task):
-        raise InvalidRequestError("a recommendation needs JobID, Group and Task")
+        raise InvalidRequestError("a recommendation requires JobID, Group and Task")
     if wanted.resource not in FIELDS:
         raise InvalidRequestError(f'Resource must be "CPU" or "MemoryMB", not "{wanted.resource}"')
     least = LEAST[wanted.resource]
     if not least <= wanted.value <= MOST:
         raise InvalidRequestError(
-            f"Value for {wanted.resource} must be {least} to {MOST}, not {wanted.value}"
+            f"Value for {wanted.resource} must be between {least} and {MOST}, not {wanted.value}"
         )
 
 

@@ -126,7 +126,8 @@ class ServiceRegistrations:
         for alloc_id, rows in request.services.items():
             if len(rows) > MOST_OF_ALLOCATION:
                 raise InvalidRequestError(
-                    f"allocation {alloc_id} has {len(rows)} services, more than {MOST_OF_ALLOCATION}"
+                    f"allocation {alloc_id} has {len(rows)} services; the limit is "
+                    f"{MOST_OF_ALLOCATION}"
                 )
         if any(
             registered.differences(core.snapshot(), node.id, request.services, whole=request.whole)

@@ -123,8 +123,8 @@ class Snapshots:
         """Raise InvalidRequestError for a snapshot that is whole and would break the cluster all the same."""
         if contents.redacted:
             raise InvalidRequestError(
-                "the snapshot was redacted: without its root keys no variable could be read and no task be given an identity; "
-                "restore one that was not"
+                "cannot restore a redacted snapshot: it lacks the root keys needed to decrypt "
+                "variables and sign workload identities. Use an unredacted snapshot"
             )
         # Restoring it would finalize the upgrade behind the operator's back.
         current = self._core.log_format()
@@ -135,9 +135,7 @@ class Snapshots:
 
     async def _replicate(self, contents: archive.Contents) -> None:
         meta = contents.meta
-        log.warning(
-            "snapshot is restored", index=meta.index, taken_by=meta.by, created=meta.created
-        )
+        log.warning("restoring snapshot", index=meta.index, taken_by=meta.by, created=meta.created)
         while self._core.raft.last_index <= meta.index:
             # The snapshot is of a longer log, another cluster's: this one's index must be above all that it holds.
             answer = await self._ask(calls.RestoreStep(reach=meta.index + 1))

@@ -262,7 +262,8 @@ class Variables:
         key: RootKey | None = snapshot.root_key(variable.sealed.key_id)
         if key is None:
             raise NotFoundError(
-                f"the root key {variable.sealed.key_id} of this variable was removed by force",
+                f"the root key {variable.sealed.key_id} that encrypted this variable was forcibly "
+                "removed",
                 status=500,
             )
         items = self._keyring.decrypt(

@@ -81,7 +81,7 @@ class WhatIf:
         made: list[Evaluation] = []
         for key in dict.fromkeys((move.namespace, move.job_id) for move in moves):
             job = snapshot.job(*key)
-            assert job is not None, "what is moved belongs to a job"
+            assert job is not None, "every migrated allocation belongs to a job"
             made.append(
                 new_evaluations.for_job(
                     job, "alloc-stop", entropy=core.entropy, now_ns=core.clock.now_ns()

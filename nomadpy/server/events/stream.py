@@ -113,7 +113,7 @@ class EventStream:
             found = events_of(changes, snapshot)
         except Exception:
             # A defect. Readers must not take the next event for all that happened.
-            log.exception("events cannot be made", index=changes.index, command=changes.command)
+            log.exception("failed to generate events", index=changes.index, command=changes.command)
             self._clear(changes.index)
             found = None
         if found:
@@ -174,8 +174,9 @@ class EventStream:
         """
         if at.entry <= self.gone:
             raise EventsGoneError(
-                f"this reader fell behind: events up to index {self.gone} are gone here; read the state anew, or go on with "
-                f"index={at.entry} at another server"
+                f"this subscriber fell behind: events up to index {self.gone} are no longer "
+                f"available on this server; reload the state, or resume with index={at.entry} on "
+                "another server"
             )
         newest = self._indexes[-1] if self._indexes else 0
         key = (view.name, at, newest)

@@ -56,7 +56,7 @@ def check_data(what: str, text: str) -> None:
     """Raise TooLargeError for a text above MAX_DATA."""
     if len(text.encode()) > MAX_DATA:
         raise TooLargeError(
-            f"{what} is longer than {MAX_DATA} bytes: send where the data is instead"
+            f"{what} is larger than {MAX_DATA} bytes; send a reference to the data instead"
         )
 
 
@@ -66,14 +66,14 @@ def check_task_ids(task_ids: Sequence[str]) -> None:
     for task_id in task_ids:
         _check_name("task ID", task_id, _LONGEST_ID)
         if task_ids.count(task_id) > 1:
-            raise InvalidRequestError(f'two tasks have the ID "{task_id}"')
+            raise InvalidRequestError(f'duplicate task ID "{task_id}"')
 
 
 def _check_name(what: str, name: str, longest: int) -> None:
     if len(name) > longest or not _NAME.fullmatch(name):
         raise InvalidRequestError(
-            f"invalid {what} {name[: longest + 1]!r}: use 1 to {longest} letters, digits, dots, dashes and "
-            "underscores, and begin with a letter or digit"
+            f"invalid {what} {name[: longest + 1]!r}: use 1 to {longest} letters, digits, dots, "
+            "dashes and underscores, starting with a letter or digit"
         )
 
 
@@ -94,7 +94,7 @@ def admit_framework(sent: Framework, namespace: str, core: Core) -> Framework:
         size = msgspec.structs.replace(size, disk_mb=size.disk_mb or DEFAULT_DISK_MB)
         if not size.covers(SMALLEST_OFFER) or not _LARGEST.covers(size):
             raise InvalidRequestError(
-                f"no task can have a TaskSize of {size}: give CPU from 1 and MemoryMB from 10"
+                f"invalid TaskSize {size}: CPU must be at least 1 and MemoryMB at least 10"
             )
     space = snapshot.namespace(namespace)
     pools = space.node_pool_configuration if space is not None else None
@@ -116,7 +116,9 @@ def check_role(role: FrameworkRole, snapshot: Snapshot) -> None:
         if name != "*":
             _check_name("namespace", name, _LONGEST_ROLE)
     if len({one.node_id for one in role.reservations}) < len(role.reservations):
-        raise InvalidRequestError("a role has one reservation for each node: add the amounts up")
+        raise InvalidRequestError(
+            "a role can have only one reservation per node; combine the amounts"
+        )
     reserved = Reservations(snapshot).by_node
     for one in role.reservations:
         others = reserved.get(one.node_id, {})
@@ -126,14 +128,14 @@ def check_role(role: FrameworkRole, snapshot: Snapshot) -> None:
         node = snapshot.node(one.node_id)
         if node is None:
             raise InvalidRequestError(
-                f'node "{one.node_id}" not found: a reservation needs its whole ID'
+                f'node "{one.node_id}" not found; a reservation requires the full node ID'
             )
         left = size_of(capacity(node))
         for size in others.values():
             left = left.less(size)
         if not left.covers(one.resources) or not one.resources.covers(ZERO):
             raise InvalidRequestError(
-                f'cannot reserve {one.resources} on node "{node.name}": it has {left} unreserved'
+                f'cannot reserve {one.resources} on node "{node.name}": only {left} is unreserved'
             )
 
 
@@ -141,7 +143,7 @@ def admit_tasks(framework: Framework, tasks: list[dict[str, Any]], core: Core) -
     """Return the tasks as jobs that passed admission. Raises InvalidRequestError that names the task, TooLargeError."""
     check_registration_enabled(core.snapshot())
     if len(msgspec.msgpack.encode(tasks)) > MAX_LAUNCH:
-        raise TooLargeError(f"the tasks are larger than {MAX_LAUNCH} bytes: launch fewer at once")
+        raise TooLargeError(f"the tasks exceed {MAX_LAUNCH} bytes in total; launch fewer at a time")
     launches = []
     for sent in tasks:
         try:
@@ -166,7 +168,8 @@ def _admit_task(framework: Framework, sent: dict[str, Any], core: Core) -> Launc
     (group,) = job.task_groups or []
     if proxied_services_of(job) or any(one.sticky for one in (group.volumes or {}).values()):
         raise InvalidRequestError(
-            "proxy and connect blocks and sticky volumes belong to one lasting job: run this as a job"
+            "framework tasks cannot use proxy blocks, connect blocks or sticky volumes; run this "
+            "as a job"
         )
     evaluation = new_evaluations.for_job(
         job, "offer-accepted", entropy=core.entropy, now_ns=core.clock.now_ns()
@@ -183,7 +186,7 @@ def _admit_task(framework: Framework, sent: dict[str, Any], core: Core) -> Launc
 def _group(sent: dict[str, Any], size: Size | None) -> dict[str, Any]:
     """The group of a task's job. It is never rescheduled, and restarted only if it says so."""
     if ("Task" in sent) == ("Group" in sent):
-        raise InvalidRequestError("give either Task or Group")
+        raise InvalidRequestError("specify exactly one of Task and Group")
     group = sent["Group"] if "Group" in sent else {"Tasks": [_sized(sent["Task"], size)]}
     for block in _SCHEDULER_BLOCKS:
         if group.get(block):
@@ -191,7 +194,7 @@ def _group(sent: dict[str, Any], size: Size | None) -> dict[str, Any]:
                 f"remove {block}: the framework decides when and where its tasks run"
             )
     if group.get("Count", 1) != 1:
-        raise InvalidRequestError("Count must be 1: send one task for each copy")
+        raise InvalidRequestError("Count must be 1; submit a separate task for each instance")
     tasks = group.get("Tasks", [])
     if sent.get("Executor"):
         tasks = [{**one, "Identity": {**one.get("Identity", {}), "Env": True}} for one in tasks]

@@ -38,7 +38,7 @@ LOOK_S = 1.0
 """Without a change, for filters and offers that have run out."""
 JOBS_FIRST_S = 1.0
 """How long a round waits for evaluations, so that waiting jobs take their share before the rest is offered."""
-_LATE = "the offer was not answered in time"
+_LATE = "the offer expired"
 
 
 class Allocator(Duty):
@@ -106,14 +106,15 @@ class Allocator(Duty):
             if (task := asyncio.current_task()) is None or task.cancelling():
                 raise
             raise ProposalTimeoutError(
-                "leadership was lost during the launch: reconcile to learn its outcome"
+                "leadership was lost during the launch; reconcile to find out whether it succeeded"
             ) from None
         finally:
             self.book.close([offer.id])
             self._wake.set()
         if not outcome.complete:
             taken = (
-                f'node "{offer.node_name}" no longer has what was offered. Wait for the next offer'
+                f'node "{offer.node_name}" no longer has the offered resources. Wait for the next '
+                "offer"
             )
             raise ConflictError(launch_refusal(self._core.snapshot(), plan) or taken)
 

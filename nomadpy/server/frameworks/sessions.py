@@ -30,7 +30,7 @@ RESEND_S = 30.0
 LOOK_S = 1.0
 ELECTION_GRACE_S = 30.0
 """Added to failover timeouts by a new leader: a framework needs time to learn that its stream is dead."""
-_REPLACED = "another process has subscribed in this one's place"
+_REPLACED = "this subscription was replaced by another process"
 
 
 class Sessions(Duty):
@@ -124,7 +124,7 @@ class Sessions(Duty):
             try:
                 await self._remove_absent()
             except NomadError as error:
-                log.warning("absent framework not removed", error=error.message)
+                log.warning("failed to remove disconnected framework", error=error.message)
 
     @counted
     async def _remove_absent(self) -> None:
@@ -132,9 +132,9 @@ class Sessions(Duty):
             framework, now_s = self._core.snapshot().framework(*key), self._core.clock.monotonic()
             absent_s = now_s - self._absent_since_s.get(key, now_s)
             if framework is not None and absent_s * 1e9 >= framework.failover_timeout:
-                reason = "its framework did not return within its failover timeout"
+                reason = "its framework did not reconnect within the failover timeout"
                 await self._core.propose(FrameworkDelete(key=key, reason=reason))
-                log.warning("absent framework removed", namespace=key[0], framework=key[1])
+                log.warning("removed disconnected framework", namespace=key[0], framework=key[1])
 
     def _resend(self, key: FrameworkKey, index: int) -> None:
         """Repeat the updates of tasks that have an unacknowledged one from `index` or before."""

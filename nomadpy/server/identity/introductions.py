@@ -28,9 +28,9 @@ def check_home(snapshot: Snapshot, node: Node, cluster_id: str) -> None:
         return
     if here is None or here.cluster_id != cluster_id:
         raise ConflictError(
-            f"node {node.name} runs tasks of another cluster, {cluster_id}. Restore that cluster's snapshot here. "
-            "To register it as a new node instead, which stops its tasks: stop its agent, rename client/client.db in its "
-            "data_dir, and start it again"
+            f"node {node.name} is running tasks from another cluster, {cluster_id}. Restore that "
+            "cluster's snapshot here. To register it as a new node instead, which stops its "
+            "tasks, stop the client, rename client/client.db in its data_dir, and restart it"
         )
 
 
@@ -51,21 +51,26 @@ class Introductions:
             return
         if enforcement == "strict":
             raise PermissionDeniedError(
-                f"node {node.name} is new to this cluster, and {fault}. Make a token with "
-                "`nomadpy node intro create` and start the agent with -client-intro-token"
+                f"node {node.name} is new to this cluster, and {fault}. Create a token with "
+                "`nomadpy node intro create`, set it as client.intro_token in the client's "
+                "configuration, and restart the client"
             )
-        log.warning("a new node registers without introduction", node=node.name, reason=fault)
+        log.warning(
+            "new node is registering without a valid introduction token",
+            node=node.name,
+            reason=fault,
+        )
 
     def _fault(self, snapshot: Snapshot, node: Node, token: str) -> str:
         if not token:
-            return "it shows no introduction token"
+            return "it has no introduction token"
         try:
             keys = [self._keyring.open(key) for key in snapshot.root_keys()]
             claims = verify_identity(token, keys, now_ns=self._core.clock.now_ns())
         except (PermissionDeniedError, ConfigError):
-            return "its introduction token is not valid or has expired"
+            return "its introduction token is invalid or has expired"
         if not str(claims.get("sub")).startswith(f"{INTRODUCTION}:"):
-            return "its token is not one of introduction"
+            return "its token is not an introduction token"
         name, pool = claims.get("nomad_node_name"), claims.get("nomad_node_pool")
         if name and name != node.name:
             return f'its introduction token is for the name "{name}"'

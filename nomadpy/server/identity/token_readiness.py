@@ -25,8 +25,8 @@ def require_readiness(nodes: Iterable[Node]) -> None:
         return
     more = f" and {len(old) - MOST_NAMED} more" if len(old) > MOST_NAMED else ""
     raise ConflictError(
-        f"access control needs agents that check tokens, and these do not: {', '.join(old[:MOST_NAMED])}{more}. "
-        "Upgrade them, or stop them, and try again"
+        "ACLs require clients that can check tokens, and these cannot: "
+        f"{', '.join(old[:MOST_NAMED])}{more}. Upgrade or stop them, then try again"
     )
 
 
@@ -39,4 +39,4 @@ def require_ready_node(snapshot: Snapshot, node: Node, *, acl_enabled: bool) -> 
 
 def _version(node: Node) -> str:
     said = (node.attributes or {}).get("nomad.version", "")
-    return f"an earlier version with the API of Nomad {said}" if said else "of an earlier version"
+    return f"an older version with the Nomad {said} API" if said else "an older version"

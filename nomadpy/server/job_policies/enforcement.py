@@ -51,7 +51,8 @@ class Enforcement:
         verdict = await self.evaluate(Question(policy.policy))
         if not verdict.passed:
             raise InvalidRequestError(
-                f'policy "{policy.name}": {verdict.reason}. A policy is one expression in CEL, such as: job.Priority <= 70'
+                f'policy "{policy.name}": {verdict.reason}. A policy is a single CEL expression, '
+                "such as: job.Priority <= 70"
             )
 
     async def check(
@@ -74,7 +75,7 @@ class Enforcement:
                 refusals.append(
                     text
                     + (
-                        " (-policy-override lets it pass, except in a revert)"
+                        " (use -policy-override to bypass it; reverts cannot be overridden)"
                         if level == SOFT
                         else ""
                     )
@@ -95,7 +96,7 @@ class Enforcement:
             verdict = await self.evaluate(Question(policy.policy, variables))
             if not verdict.passed:
                 unmet.append(
-                    (policy, verdict.reason or policy.description or "the job does not meet it")
+                    (policy, verdict.reason or policy.description or "the job violates this policy")
                 )
         return unmet
 
@@ -103,12 +104,14 @@ class Enforcement:
         try:
             return await self._workers.ask(question)
         except TimeoutError:
-            return Verdict(passed=False, reason=f"it takes longer than {MAX_S:g} s")
+            return Verdict(passed=False, reason=f"evaluation took longer than {MAX_S:g}s")
         except WorkerEndedError:
-            return Verdict(passed=False, reason="it needs too much memory, or is nested too deeply")
+            return Verdict(
+                passed=False, reason="the expression uses too much memory or is nested too deeply"
+            )
         except WorkerStartError as cause:
             raise DefiniteError(
-                f"the process that evaluates policies did not start on the leader ({cause}): try again",
+                f"the policy evaluator failed to start on the leader ({cause}); try again",
                 status=503,
             ) from cause
 
@@ -126,7 +129,8 @@ def _variables(snapshot: Snapshot, job: Job, who: Principal) -> Variables:
 def _check_override(job: Job, who: Principal, names: list[str]) -> None:
     if not who.rights.allows("namespace:sentinel-override", job.namespace):
         raise PermissionDeniedError(
-            f'Permission denied: overriding a policy needs sentinel-override in namespace "{job.namespace}"'
+            "Permission denied: overriding a policy requires sentinel-override in namespace "
+            f'"{job.namespace}"'
         )
     log.warning(
         "policies overridden",

@@ -33,10 +33,10 @@ _EXTENSIONS = {
 }
 _QUOTED = re.compile(r"'(\w+)'")
 _FAILURES: dict[type[Exception], str] = {
-    KeyError: "a field or key is missing; ask with has() or `in` first",
-    IndexError: "an index is beyond the end of its list",
-    TypeError: "an operator or function got a value of another type, such as null",
-    ArithmeticError: "a number is out of range, or was divided by zero",
+    KeyError: "a field or key is missing; check for it with has() or `in` first",
+    IndexError: "a list index is out of range",
+    TypeError: "an operator or function received a value of the wrong type, such as null",
+    ArithmeticError: "numeric overflow or division by zero",
 }
 
 
@@ -49,7 +49,7 @@ def evaluate(question: Question) -> Verdict:
         return _failed(
             f"line {found[1]}, column {found[2]}: {found[3]}"
             if found
-            else "it is nested too deeply"
+            else "the expression is nested too deeply"
         )
     if question.variables is None:
         return _names_checked(program, question.source)
@@ -75,12 +75,16 @@ def _names_checked(program: Any, source: str) -> Verdict:
     given = Variables.__struct_fields__
     unknown = set(program.variables()) - {*given, *_TYPES, *_LOOP_VARIABLE.findall(source)}
     if unknown:
-        return _failed(f'there is no variable "{min(unknown)}"; there are {", ".join(given)}')
+        return _failed(
+            f'unknown variable "{min(unknown)}"; available variables: {", ".join(given)}'
+        )
     functions = sorted([*_BUILT_IN, *_EXTENSIONS])
     # Operators are among them, with names such as `_+_`.
     unknown = set(filter(str.isidentifier, program.functions())) - set(functions)
     if unknown:
-        return _failed(f'there is no function "{min(unknown)}"; there are {", ".join(functions)}')
+        return _failed(
+            f'unknown function "{min(unknown)}"; available functions: {", ".join(functions)}'
+        )
     return Verdict(passed=True)
 
 
@@ -89,7 +93,7 @@ def _verdict_of(result: object) -> Verdict:
         return Verdict(passed=result)
     reasons: list[Any] = result if isinstance(result, list) else [result]
     if not all(isinstance(one, str) for one in reasons):
-        return _failed("its result is neither true or false, nor a string, nor a list of strings")
+        return _failed("the result must be a boolean, a string or a list of strings")
     return _failed("; ".join(filter(None, reasons))) if any(reasons) else Verdict(passed=True)
 
 
@@ -101,11 +105,11 @@ def _without_values(error: Exception, source: str) -> str:
     """The library's messages can quote the job, which may hold secrets. Only a name that the policy has is kept."""
     why = next(
         (text for kind, text in _FAILURES.items() if isinstance(error, kind)),
-        "a function cannot use its arguments",
+        "a function received invalid arguments",
     )
     name = _QUOTED.search(str(error))
     at = f' at "{name[1]}"' if name and name[1] in re.findall(r"\w+", source) else ""
-    return f"it cannot be evaluated{at}: {why}"
+    return f"evaluation failed{at}: {why}"
 
 
 @functools.lru_cache(maxsize=1)
@@ -144,4 +148,9 @@ def _fields(struct: Any) -> list[tuple[str, str, type | None]]:
 
 
 if __name__ == "__main__":
-    serve(Question, evaluate, max_memory=MAX_MEMORY, no_memory=_failed("it needs too much memory"))
+    serve(
+        Question,
+        evaluate,
+        max_memory=MAX_MEMORY,
+        no_memory=_failed("the expression uses too much memory"),
+    )

@@ -123,7 +123,7 @@ class Autopilot(Duty):
             moved = PeerSpec(peer.id, member.hello.name, member.hello.rpc)
             raft = self._core.raft
             change = raft.add_server(moved) if votes else raft.add_learner(moved)
-            return await self._try("server moved", moved, change)
+            return await self._try("server address changed", moved, change)
         return False
 
     async def _promote(self, config: AutopilotConfiguration) -> bool:
@@ -133,7 +133,7 @@ class Autopilot(Duty):
             if votes or well_s is None or well_s < stable_s:
                 continue
             return await self._try(
-                "server votes from now on", peer, self._core.raft.add_server(peer)
+                "server promoted to voter", peer, self._core.raft.add_server(peer)
             )
         return False
 
@@ -155,7 +155,7 @@ class Autopilot(Duty):
                 continue
             if votes and not replaced and voters - 1 < max(config.min_quorum, 1):
                 continue
-            text = "server was replaced, removed" if replaced else "dead server removed"
+            text = "replaced server removed" if replaced else "dead server removed"
             return await self._try(text, peer, raft.remove_server(peer.id, final=replaced))
         return False
 
@@ -190,7 +190,9 @@ class Autopilot(Duty):
         """Once for each reason."""
         if self._said.get(peer.id) != reason:
             self._said[peer.id] = reason
-            log.warning("server not changed", name=peer.name, id=peer.id, error=reason)
+            log.warning(
+                "failed to change server membership", name=peer.name, id=peer.id, error=reason
+            )
 
 
 def _seconds(text: str, default: float) -> float:

@@ -54,9 +54,9 @@ REPEAT_NS = 600 * 1_000_000_000
 _NS = 1_000_000_000
 
 _FOLLOWS = {
-    "": "nothing is taken away",
-    "ignore": "it is left out",
-    "fail": "nothing is scaled",
+    "": "the group will not be scaled in",
+    "ignore": "it is ignored",
+    "fail": "the group will not be scaled",
 }
 """What follows from a check without a value, by its on_error."""
 
@@ -219,7 +219,7 @@ class Autoscaler(Duty):
                 wait_s = min(wait_s, SOON_S)
         except Exception:
             # The task ends here, and the other duties of the leader must not end with it.
-            log.exception("scaling policy not evaluated", job_id=key[1], group=key[2])
+            log.exception("failed to evaluate scaling policy", job_id=key[1], group=key[2])
         finally:
             watched.busy = False
             self._busy -= 1
@@ -291,7 +291,7 @@ class Autoscaler(Duty):
             async with asyncio.timeout(MEASURE_S):
                 found = await self._sources[check.source](group, check, query)
         except TimeoutError:
-            return Result(check=check, error=f"no value within {MEASURE_S:g} seconds")
+            return Result(check=check, error=f"timed out after {MEASURE_S:g} seconds")
         except NomadError as error:
             return Result(check=check, error=error.message)
         return Result(check=check, found=found)
@@ -307,7 +307,7 @@ class Autoscaler(Duty):
             and deployment.status in DEPLOYMENT_ACTIVE
             and deployment.job_create_index == job.create_index
         ):
-            held = "a deployment of the job is under way"
+            held = "a deployment is in progress"
         else:
             assert group.scaling is not None
             meta = {"nomad_policy_id": group.scaling.id}
@@ -406,7 +406,7 @@ class Autoscaler(Duty):
                 await scale_group(self._core, job.namespace, request)
             except NomadError as error:
                 watched.said.discard(name)
-                log.debug("scaling event not written", job_id=job.id, error=error.message)
+                log.debug("failed to record scaling event", job_id=job.id, error=error.message)
 
 
 def last_scaled(events: Sequence[ScalingEvent]) -> Scaled | None:

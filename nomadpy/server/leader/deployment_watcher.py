@@ -101,7 +101,7 @@ class DeploymentWatcher(Duty):
                     await self._look(deployment_id)
                 except NomadError as error:
                     log.warning(
-                        "deployment review failed",
+                        "failed to check deployment",
                         deployment_id=deployment_id,
                         error=error.message,
                     )

@@ -131,11 +131,15 @@ class Drainer(Duty):
                     evaluations=list(evaluations.values()),
                 )
             )
-            log.info("migrating off a draining node", node_id=node_id, count=len(step.migrate))
+            log.info(
+                "migrating allocations off a draining node",
+                node_id=node_id,
+                count=len(step.migrate),
+            )
         if step.overruled:
             self._overruled.setdefault(node_id, set()).update(step.overruled)
             log.warning(
-                "drain deadline takes groups below their availability",
+                "drain deadline takes groups below their minimum availability",
                 node_id=node_id,
                 groups=step.overruled,
             )

@@ -242,7 +242,7 @@ class EvalQueue(Duty):
             await core.propose(EvalUpsert(evals=evaluations))
         except NomadError as error:
             log.warning(
-                "evaluation not marked as failed", eval_id=evaluation.id, error=error.message
+                "failed to mark evaluation as failed", eval_id=evaluation.id, error=error.message
             )
             self._enqueue(evaluation)
 

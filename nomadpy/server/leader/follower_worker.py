@@ -145,4 +145,8 @@ class FollowerWorker(Worker):
         self._parts.gate.helping.discard(self._server_id)
         if error.code != self._problem:
             self._problem = error.code
-            log.info("a follower does not plan", server_id=self._server_id, error=error.message)
+            log.info(
+                "follower is not available for scheduling",
+                server_id=self._server_id,
+                error=error.message,
+            )

@@ -334,4 +334,4 @@ class Garbage(Duty):
             await core.propose(OneTimeTokenDelete())
         if found.join_tokens:
             await core.propose(JoinTokenDelete())
-        log.info("garbage collected", **counts)
+        log.info("garbage collection finished", **counts)

@@ -105,7 +105,7 @@ class KeyRotation(Duty):
         now_ns = core.clock.now_ns()
         for key in core.snapshot().root_keys():
             if key.state == "prepublished" and key.publish_time <= now_ns:
-                log.info("published root key becomes active", key_id=key.key_id)
+                log.info("activating prepublished root key", key_id=key.key_id)
                 await core.propose(RootKeyUpsert(key=msgspec.structs.replace(key, state="active")))
         await self._rotate_by_age(now_ns)
         await self._reseal()
@@ -124,7 +124,7 @@ class KeyRotation(Duty):
                 wrapped = self._keyring.wrap(self._keyring.open(key), self._core.entropy)
             except (ConfigError, CorruptionError) as error:
                 # Not this server's to repair; requests that need the key say the same.
-                log.error("root key cannot be opened", key_id=key.key_id, error=error.message)
+                log.error("cannot unwrap root key", key_id=key.key_id, error=error.message)
                 continue
             log.info("root key wrapped", key_id=key.key_id, provider=self._keyring.provider)
             await self._core.propose(
@@ -147,7 +147,7 @@ class KeyRotation(Duty):
             return
         publish_ns = max(now_ns + int(lead_s * _NS), began_ns + int(threshold_s * _NS))
         key = await self.new_key(state="prepublished", publish_time=publish_ns)
-        log.info("root key will be rotated", key_id=key.key_id, publish_time=publish_ns)
+        log.info("root key rotation scheduled", key_id=key.key_id, publish_time=publish_ns)
         await self._core.propose(RootKeyUpsert(key=key))
 
     def _until_publication(self) -> float:
@@ -176,7 +176,9 @@ class KeyRotation(Duty):
             done += len(batch)
             if not batch:
                 log.info(
-                    "variables encrypted with the active root key", key_id=active.key_id, count=done
+                    "variables re-encrypted with the active root key",
+                    key_id=active.key_id,
+                    count=done,
                 )
                 return
 
@@ -200,7 +202,7 @@ class KeyRotation(Duty):
                 except CorruptionError as error:
                     # The others must not wait for it; its key stays, as it does for any variable.
                     log.error(
-                        "variable not encrypted with the active root key",
+                        "failed to re-encrypt variable with the active root key",
                         path=name[1],
                         error=error.message,
                     )

@@ -57,7 +57,8 @@ class NodeScaler(Duty):
     async def _scale(self, rules: PoolRules) -> None:
         if self._core.snapshot().node_pool(rules.name) is None:
             log.warning(
-                "a scaled node pool does not exist: correct its name in the autoscaler block, or create it with `node pool apply`",
+                "autoscaled node pool does not exist; fix its name in the autoscaler block, or "
+                "create it with `node pool apply`",
                 pool=rules.name,
             )
         took_s = 0.0
@@ -68,10 +69,10 @@ class NodeScaler(Duty):
             try:
                 took_s = await self._round(rules)
             except NomadError as error:
-                log.warning("node pool not scaled", pool=rules.name, error=error.message)
+                log.warning("failed to scale node pool", pool=rules.name, error=error.message)
             except Exception:
                 # The other duties of the leader must not end with this one.
-                log.exception("node pool not scaled", pool=rules.name)
+                log.exception("failed to scale node pool", pool=rules.name)
 
     @counted
     async def _round(self, rules: PoolRules) -> float:
@@ -119,7 +120,7 @@ class NodeScaler(Duty):
         )
         event = step.scaling.events[0]
         say = log.warning if event.error else log.info
-        say("node pool scaling", pool=step.scaling.pool, step=event.message)
+        say("scaling node pool", pool=step.scaling.pool, step=event.message)
 
     def _drain(self, step: Step, node: Node) -> NodeDrain:
         core, told, removal = self._core, step.scaling.events[0], step.scaling.removal

@@ -115,7 +115,9 @@ class PeriodicJobs(Duty):
         try:
             if job.periodic is not None and running and (job.periodic.prohibit_overlap or full):
                 log.info(
-                    "launch left out: an earlier one still runs", job_id=job.id, running=running[0]
+                    "skipping periodic launch: the previous one is still running",
+                    job_id=job.id,
+                    running=running[0],
                 )
                 await self._core.propose(
                     PeriodicSkip(namespace=key[0], job_id=job.id, launch_ns=due_ns)
@@ -123,9 +125,11 @@ class PeriodicJobs(Duty):
             else:
                 await launch(self._core, job, due_ns)
         except ConflictError:
-            log.debug("launch was made already", job_id=job.id, launch_ns=due_ns)
+            log.debug("periodic job was already launched", job_id=job.id, launch_ns=due_ns)
         except NomadError as error:
-            log.warning("periodic job not launched yet", job_id=job.id, error=error.message)
+            log.warning(
+                "failed to launch periodic job; retrying", job_id=job.id, error=error.message
+            )
             await asyncio.sleep(RETRY_S)
             if self._next.get(key) == due_ns:
                 heapq.heappush(self._heap, (due_ns, key))

@@ -105,7 +105,9 @@ class PlanApplier(Duty):
             while self._queue:
                 answer = self._queue.popleft().answer
                 if not answer.done():
-                    answer.set_exception(DefiniteError("leadership was lost before the plan"))
+                    answer.set_exception(
+                        DefiniteError("leadership was lost before the plan was applied")
+                    )
 
     async def _apply_some(self) -> None:
         batch = self._take_batch()
@@ -126,7 +128,7 @@ class PlanApplier(Duty):
         for (queued, parts, rejected), reason in zip(batch, refused, strict=True):
             if rejected or reason:
                 log.info(
-                    "plan applied in part",
+                    "plan partially applied",
                     eval_id=parts[0].eval_id,
                     nodes_rejected=len(rejected),
                     reason=reason,
@@ -220,7 +222,7 @@ class PlanApplier(Duty):
         core = self._core
         while self._bad:
             node_id = self._bad.pop()
-            log.warning("plans for a node are rejected repeatedly", node_id=node_id)
+            log.warning("plans for a node are being rejected repeatedly", node_id=node_id)
             core.metrics.count("nomad.nomad.plan.rejection_tracker.node_marked_ineligible")
             event = NodeEvent(
                 message=REASON,
@@ -232,7 +234,7 @@ class PlanApplier(Duty):
                     NodeEligibility(node_id=node_id, eligibility="ineligible", event=event)
                 )
             except NomadError as error:
-                log.warning("node not marked ineligible", node_id=node_id, error=error.message)
+                log.warning("failed to mark node ineligible", node_id=node_id, error=error.message)
 
     def _with_evaluations(self, snapshot: Snapshot, plan: Plan) -> Plan:
         """The plan with an evaluation of every job that loses an allocation to it."""
@@ -438,10 +440,10 @@ def _stale(snapshot: Snapshot, plan: Plan, table: NodeTable, node_id: str, wante
     for alloc in wanted.placements:
         present = table.alloc(node_id, alloc.id)
         if present is not None and server_terminal(present) and not server_terminal(alloc):
-            return "allocation was evicted since"
+            return "allocation has already been evicted"
     for stop in wanted.stops:
         if stop.desired_status == "evict" and not _may_evict(snapshot, plan, table, stop):
-            return "allocation may not be evicted any more"
+            return "allocation can no longer be evicted"
     return ""
 
 

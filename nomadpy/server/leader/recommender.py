@@ -82,10 +82,10 @@ class Recommender(Duty):
             try:
                 await self._size(key)
             except NomadError as error:
-                log.warning("recommendation not written", job_id=key[1], error=error.message)
+                log.warning("failed to save recommendation", job_id=key[1], error=error.message)
             except Exception:
                 # The other duties of the leader must not end with this one.
-                log.exception("job not sized", job_id=key[1])
+                log.exception("failed to compute recommendations for job", job_id=key[1])
             await asyncio.sleep(0)
 
     @counted

@@ -89,7 +89,7 @@ class SilentNodes(Duty):
                 await self._mark(node_ids)
                 return
             log.warning(
-                "many nodes are silent at once: marking them down slowly",
+                "many nodes missed heartbeats at once; marking them down gradually",
                 silent=silent,
                 nodes=nodes,
                 interval_s=pace.interval_s,
@@ -116,7 +116,7 @@ class SilentNodes(Duty):
                 self._line.pop(node_id, None)
                 marked += 1
             self._show_line()
-        log.info("no silent nodes wait any more", returned=returned, marked=marked)
+        log.info("no more nodes are waiting to be marked down", returned=returned, marked=marked)
 
     def _show_line(self) -> None:
         self._core.metrics.gauge("nomad.nomad.heartbeat.silent_waiting", len(self._line))
@@ -152,7 +152,7 @@ class SilentNodes(Duty):
                     )
                 )
             except NomadError as error:
-                log.warning("node not marked down", node_id=node_id, error=error.message)
+                log.warning("failed to mark node down", node_id=node_id, error=error.message)
                 self.heartbeats.reset(node_id)
 
 

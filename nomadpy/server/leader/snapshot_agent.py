@@ -132,7 +132,7 @@ class SnapshotAgent(Duty):
         )
         core.metrics.observe_since("nomad.nomad.snapshot_agent.save", began_s)
         removed = await destination.prune(cluster_id, self._settings.retain, location)
-        log.info("snapshot saved on schedule", path=location, index=meta.index, removed=removed)
+        log.info("scheduled snapshot saved", path=location, index=meta.index, removed=removed)
 
     def _cluster_id(self) -> str:
         metadata = self._core.snapshot().cluster_metadata()

@@ -123,7 +123,9 @@ class TemplateDeployments(Duty):
                     await self._look(key)
                 except NomadError as error:
                     if not isinstance(error, ConflictError):
-                        log.warning("templates not deployed", job_id=key[1], error=error.message)
+                        log.warning(
+                            "failed to deploy template changes", job_id=key[1], error=error.message
+                        )
                     self._dirty.add(key)
             if self._dirty:
                 await asyncio.sleep(RETRY_S)
@@ -150,4 +152,4 @@ class TemplateDeployments(Duty):
                 enforce_index=job.job_modify_index,
             )
         )
-        log.info("deploying changed inputs of templates", job_id=job.id, groups=groups)
+        log.info("deploying template changes", job_id=job.id, groups=groups)

@@ -46,8 +46,8 @@ class Traffic:
         self._drop(node_id)
         if self._rows + len(services) > MAX_ROWS:
             raise InvalidRequestError(
-                f"the nodes report traffic of more than {MAX_ROWS} services together: "
-                "leave out services without traffic"
+                f"nodes reported traffic for more than {MAX_ROWS} services in total; omit idle "
+                "services"
             )
         if services:
             # The newest report is the last one, so the oldest are found at the front.
@@ -93,18 +93,19 @@ class Traffic:
 def _check(services: list[ServiceTraffic]) -> None:
     if len(services) > MAX_SERVICES:
         raise InvalidRequestError(
-            f"a traffic report has at most {MAX_SERVICES} services, this one has {len(services)}: "
-            "leave out services without traffic"
+            f"the traffic report has {len(services)} services, but the limit is {MAX_SERVICES}; "
+            "omit idle services"
         )
     for one in services:
         if not one.service or max(len(one.service), len(one.namespace)) > MAX_NAME:
             raise InvalidRequestError(
-                f"a traffic report names each service in 1 to {MAX_NAME} characters: {one.service[:80]!r}"
+                f"service names in a traffic report must be 1 to {MAX_NAME} characters: "
+                f"{one.service[:80]!r}"
             )
         if (
             not math.isfinite(one.requests_per_s)
             or min(one.requests_per_s, one.connections, one.waiting) < 0
         ):
             raise InvalidRequestError(
-                f"the traffic of service {one.service!r} must be given in numbers from 0 up"
+                f"traffic values for service {one.service!r} must be non-negative numbers"
             )

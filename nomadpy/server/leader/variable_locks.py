@@ -96,7 +96,7 @@ class VariableLocks(Duty):
         The caller has made sure that this server led when the request had already come. Raises NotLeaderError.
         """
         if not self._active:
-            raise NotLeaderError("this server does not lead yet", leader_address="")
+            raise NotLeaderError("this server is not the leader yet", leader_address="")
         timer = self._timers.get((namespace, path))
         now = self._core.clock.monotonic()
         if timer is None or timer.lock_id != lock_id or timer.delayed or not timer.waiting:
@@ -144,7 +144,9 @@ class VariableLocks(Duty):
         try:
             await self._core.propose(command)
         except NomadError as error:
-            log.warning("variable lock not released", path=path, reason=reason, error=error.message)
+            log.warning(
+                "failed to release variable lock", path=path, reason=reason, error=error.message
+            )
             if self._timers.get(key) is timer:
                 self._set(key, timer, self._core.clock.monotonic() + RETRY_S)
 

@@ -80,7 +80,9 @@ def selector_fault(selector: str) -> str:
         for prefix in _PREFIXES:
             text = text.removeprefix(prefix)
         if "find key" in text:
-            text = "it may use value.NAME and list.NAME, the names of ClaimMappings and ListClaimMappings"
+            text = (
+                "use value.NAME or list.NAME, with a name from ClaimMappings or ListClaimMappings"
+            )
         return f"selector is invalid: {text}"
     return ""
 
@@ -94,8 +96,8 @@ def bind_name(rule: BindingRule, claims: Claims) -> str:
     name = interpolate(rule.bind_name, values)
     if not _NAME.fullmatch(name):
         raise InvalidRequestError(
-            f'computed "{rule.bind_type}" bind name for bind target is invalid: "{name}": letters, digits and dashes only, '
-            f"128 at most (binding rule {rule.id})"
+            f'computed "{rule.bind_type}" bind name for bind target is invalid: "{name}": use at '
+            f"most 128 letters, digits and dashes (binding rule {rule.id})"
         )
     return name
 
@@ -124,7 +126,8 @@ def interpolate(text: str, values: Mapping[str, str]) -> str:
         if name not in values:
             known = ", ".join(sorted(values)) or "none"
             raise InvalidRequestError(
-                f'"{text}" uses ${{{name}}}, which this login has no value for; it has: {known}'
+                f'"{text}" uses ${{{name}}}, which is not set for this login; available values: '
+                f"{known}"
             )
         return values[name]
 

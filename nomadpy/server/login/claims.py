@@ -43,8 +43,8 @@ def map_claims(config: AuthMethodConfig, raw: Raw) -> Claims:
         text = _text(found)
         if text is None:
             raise InvalidRequestError(
-                f"error converting claim '{source}' to string: it is {_kind(found)}; map it with ListClaimMappings or "
-                "point into it, as in /claim/member"
+                f"error converting claim '{source}' to string: it is {_kind(found)}; map it with "
+                "ListClaimMappings, or select a member, as in /claim/member"
             )
         value[name] = text
     lists: dict[str, list[str]] = {}
@@ -55,7 +55,8 @@ def map_claims(config: AuthMethodConfig, raw: Raw) -> Claims:
         texts = [_text(one) for one in (found if isinstance(found, list) else [found])]
         if None in texts:
             raise InvalidRequestError(
-                f'"{source}" list claim could not be converted to string list: it has {_kind(found)}'
+                f'"{source}" list claim could not be converted to string list: it contains '
+                f"{_kind(found)}"
             )
         lists[name] = [text for text in texts if text]
     return Claims(value, lists)
@@ -92,4 +93,4 @@ def _text(found: Any) -> str | None:
 def _kind(found: Any) -> str:
     if isinstance(found, Mapping):
         return "an object"
-    return "a list" if isinstance(found, list) else "no value that can be text"
+    return "a list" if isinstance(found, list) else "a value with no string form"

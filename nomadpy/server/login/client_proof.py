@@ -109,7 +109,7 @@ def _encode(
     except (jwt.PyJWTError, ValueError, TypeError, AttributeError):
         # Not the cause: its text may quote the key.
         raise InvalidRequestError(
-            f"the key of OIDCClientAssertion cannot sign with {algorithm}: check the auth method",
+            f"the OIDCClientAssertion key cannot sign with {algorithm}; check the auth method",
             status=500,
         ) from None
 
@@ -123,7 +123,7 @@ def _key_headers(private: AssertionKey) -> dict[str, str]:
         der = x509.load_pem_x509_certificate(pem.encode()).public_bytes(Encoding.DER)
     except UNREADABLE as cause:
         raise InvalidRequestError(
-            "the certificate of OIDCClientAssertion is no certificate in PEM", status=500
+            "the OIDCClientAssertion certificate is not a valid PEM certificate", status=500
         ) from cause
     header = private.key_id_header or "x5t#S256"
     if header == "x5t#S256":
@@ -139,8 +139,8 @@ def _read(path: str, field: str) -> str:
         with Path(path).open("rb") as file:
             return plain_pem(file.read(MAX_FILE)).decode("ascii")
     except (OSError, ValueError) as cause:
-        reason = cause.strerror if isinstance(cause, OSError) else "it is no text"
+        reason = cause.strerror if isinstance(cause, OSError) else "not a text file"
         raise InvalidRequestError(
-            f"{field} {path} of OIDCClientAssertion cannot be read on the leading server: {reason}",
+            f"cannot read OIDCClientAssertion {field} {path} on the leader: {reason}",
             status=500,
         ) from cause

@@ -42,7 +42,10 @@ def check_times(config: AuthMethodConfig, claims: Raw, now_ns: int) -> None:
     hint = ""
     if not starts:
         starts = ends - _leeway(config.not_before_leeway, LEEWAY_NS)
-        hint = ": it has no iat or nbf, so it is good for NotBeforeLeeway before its end only"
+        hint = (
+            ": it has no iat or nbf claim, so it is valid only within NotBeforeLeeway of its "
+            "expiration"
+        )
     skew = _leeway(config.clock_skew_leeway, CLOCK_SKEW_NS)
     if now_ns + skew < starts:
         raise LoginDeniedError("invalid not before (nbf) claim: token not yet valid" + hint)
@@ -68,5 +71,5 @@ def _moment(claims: Raw, name: str) -> int:
     if found is None:
         return 0
     if isinstance(found, bool) or not isinstance(found, (int, float)) or abs(found) > 1e12:
-        raise LoginDeniedError(f"the claim {name} is no time")
+        raise LoginDeniedError(f"the {name} claim is not a valid timestamp")
     return int(found * _SECOND)

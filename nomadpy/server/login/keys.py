@@ -87,7 +87,7 @@ def key_id_of(token: str) -> str:
     try:
         return str(jwt.get_unverified_header(token).get("kid", ""))
     except jwt.PyJWTError as cause:
-        raise LoginDeniedError("the token is no signed JWT") from cause
+        raise LoginDeniedError("the token is not a signed JWT") from cause
 
 
 def matching(keys: Sequence[Key], key_id: str) -> list[Key]:
@@ -105,7 +105,8 @@ def verified(token: str, keys: Sequence[Key], algorithms: Sequence[str]) -> dict
     algorithm = jwt.get_unverified_header(token).get("alg")
     if algorithm not in allowed:
         raise LoginDeniedError(
-            f"the token is signed by {str(algorithm)[:20]!r}, and SigningAlgs permits {', '.join(allowed)}"
+            f"the token is signed with {str(algorithm)[:20]!r}, but SigningAlgs allows only "
+            f"{', '.join(allowed)}"
         )
     for key in keys:
         try:
@@ -120,9 +121,9 @@ def verified(token: str, keys: Sequence[Key], algorithms: Sequence[str]) -> dict
             # Another key, or one of a kind that does not go with the algorithm.
             continue
         except jwt.PyJWTError as cause:
-            raise LoginDeniedError("the token is no signed JWT") from cause
+            raise LoginDeniedError("the token is not a signed JWT") from cause
         try:
             return msgspec.json.decode(payload, type=dict[str, Any])
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as cause:
             raise LoginDeniedError("the token has no claims") from cause
-    raise UnknownKeyError("no key of the auth method has signed the token")
+    raise UnknownKeyError("the token was not signed by any of the auth method's keys")

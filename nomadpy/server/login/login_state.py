@@ -54,7 +54,7 @@ def seal(state: LoginState, snapshot: Snapshot, keyring: Keyring, entropy: Entro
 
 def unseal(text: str, snapshot: Snapshot, keyring: Keyring) -> LoginState:
     """The login that a text stands for. Raises InvalidRequestError when it is of no login of this cluster."""
-    unknown = InvalidRequestError(f"the state is not one that this cluster gave out: {_AGAIN}")
+    unknown = InvalidRequestError(f"the login state was not issued by this cluster: {_AGAIN}")
     if len(text) > MAX_STATE:
         raise unknown
     try:
@@ -83,9 +83,9 @@ def check_state(
         )
     if state.method != method:
         raise InvalidRequestError(
-            f"the login began with the auth method {state.method}, not {method}"
+            f"the login was started with auth method {state.method}, not {method}"
         )
     if state.redirect_uri != redirect_uri:
-        raise InvalidRequestError("the redirect URI is not the one that the login began with")
+        raise InvalidRequestError("the redirect URI does not match the one used to start the login")
     if not hmac.compare_digest(state.nonce.encode(), nonce.encode()):
-        raise InvalidRequestError("the client nonce is not the one that the login began with")
+        raise InvalidRequestError("the client nonce does not match the one used to start the login")

@@ -63,7 +63,10 @@ def method_faults(method: AuthMethod, least_ns: int, most_ns: int) -> list[str]:
             method.config.oidc_discovery_url,
         )
         if sum(map(bool, sources)) != 1:
-            faults.append("JWT needs one of JWTValidationPubKeys, JWKSURL and OIDCDiscoveryURL")
+            faults.append(
+                "a JWT auth method requires one of JWTValidationPubKeys, JWKSURL or "
+                "OIDCDiscoveryURL"
+            )
     return faults
 
 
@@ -146,16 +149,16 @@ def _config_faults(config: AuthMethodConfig) -> list[str]:
         try:
             read_pem(pem)
         except ValueError as cause:
-            faults.append(f"JWTValidationPubKeys[{number}] is no public key in PEM: {cause}")
+            faults.append(f"JWTValidationPubKeys[{number}] is not a valid PEM public key: {cause}")
     urls = {"JWKSURL": config.jwks_url, "OIDCDiscoveryURL": config.oidc_discovery_url}
     for name, url in urls.items():
         if url and not is_web_url(url):
-            faults.append(f"{name} must begin with https:// or http:// and name a host")
+            faults.append(f"{name} must start with https:// or http:// and include a host")
     for field, value in msgspec.to_builtins(config).items():
         if isinstance(value, (list, dict)) and len(value) > MAX_ITEMS:
             faults.append(f"{field} has more than {MAX_ITEMS} items")
         if any(len(text) > MAX_ITEM for text in _texts(value)):
-            faults.append(f"{field} has a text longer than {MAX_ITEM}")
+            faults.append(f"{field} has a value longer than {MAX_ITEM} characters")
     return faults
 
 
@@ -179,7 +182,7 @@ def _assertion_faults(assertion: ClientAssertion, config: AuthMethodConfig) -> l
             f"OIDCClientAssertion: KeyAlgorithm must be one of {', '.join(algorithms)} for KeySource {assertion.key_source}"
         ]
     if assertion.key_source == "client_secret" and not config.oidc_client_secret:
-        return ["OIDCClientAssertion: KeySource client_secret needs an OIDCClientSecret"]
+        return ["OIDCClientAssertion: KeySource client_secret requires OIDCClientSecret"]
     if assertion.key_source != "private_key":
         return []
     key = assertion.private_key
@@ -189,7 +192,7 @@ def _assertion_faults(assertion: ClientAssertion, config: AuthMethodConfig) -> l
     if key.pem_key and key.pem_key_file:
         faults.append("OIDCClientAssertion: require only one of PemKey or PemKeyFile")
     if key.pem_key and not is_private_pem(key.pem_key):
-        faults.append("OIDCClientAssertion: PemKey is no private key in PEM without a password")
+        faults.append("OIDCClientAssertion: PemKey is not an unencrypted PEM private key")
     names = [key.key_id, key.pem_cert, key.pem_cert_file]
     if not any(names):
         faults.append("OIDCClientAssertion: missing PemCert, PemCertFile, or KeyID")

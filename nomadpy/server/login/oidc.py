@@ -61,7 +61,8 @@ class OidcLogins:
         provider = await self._providers.discovery(config)
         if not (provider.authorization_endpoint and provider.token_endpoint):
             raise ProviderError(
-                f"{provider.issuer} offers no logins: it names no endpoints for them"
+                f"{provider.issuer} does not support OIDC login: its discovery document lists no "
+                "login endpoints"
             )
         pkce = config.oidc_enable_pkce or "S256" in (
             provider.code_challenge_methods_supported or []
@@ -100,7 +101,7 @@ class OidcLogins:
         state = self._state_of(method, request)
         provider = await self._providers.discovery(config)
         if request.iss and request.iss.rstrip("/") != provider.issuer.rstrip("/"):
-            raise LoginDeniedError("the answer came from another identity provider")
+            raise LoginDeniedError("the response came from a different identity provider")
         # RFC 9207, section 2.4: otherwise a mix-up attack only has to drop the parameter.
         if not request.iss and provider.authorization_response_iss_parameter_supported:
             raise LoginDeniedError(
@@ -167,7 +168,8 @@ class OidcLogins:
         )
         if reply.status >= 500:
             raise ProviderError(
-                f"{host_of(provider.token_endpoint)} answered with status {reply.status}: log in again later"
+                f"{host_of(provider.token_endpoint)} returned status {reply.status}; try logging "
+                "in again later"
             )
         tokens = _object(reply)
         if reply.status != 200 or "error" in tokens:
@@ -175,11 +177,11 @@ class OidcLogins:
                 str(tokens[name])[:200] for name in ("error", "error_description") if name in tokens
             )
             raise LoginDeniedError(
-                f"failed to exchange token with provider: {host_of(provider.token_endpoint)} answered "
-                f"{said or f'with status {reply.status}'}"
+                f"failed to exchange token with provider: {host_of(provider.token_endpoint)} "
+                f"returned {said or f'status {reply.status}'}"
             )
         if not tokens.get("id_token"):
-            raise ProviderError(f"{host_of(provider.token_endpoint)} gave no ID token")
+            raise ProviderError(f"{host_of(provider.token_endpoint)} did not return an ID token")
         return tokens
 
     async def _id_token(
@@ -188,7 +190,7 @@ class OidcLogins:
         claims = await self._providers.claims(config, token)
         if claims.get("iss") != provider.issuer:
             raise LoginDeniedError(
-                "invalid issuer (iss) claim: the ID token is of another provider"
+                "invalid issuer (iss) claim: the ID token is from another provider"
             )
         client = config.oidc_client_id
         if client not in audiences_of(claims) or claims.get("azp", client) != client:
@@ -196,7 +198,7 @@ class OidcLogins:
                 "invalid audience (aud) claim: the ID token is for another client"
             )
         if claims.get("nonce") != state.nonce:
-            raise LoginDeniedError("invalid nonce claim: the ID token is of another login")
+            raise LoginDeniedError("invalid nonce claim: the ID token is from another login")
         # OpenID Connect Core 1.0, section 2, requires it. check_claims accepts a plain JWT without it.
         if not claims.get("exp"):
             raise LoginDeniedError(
@@ -220,11 +222,11 @@ class OidcLogins:
             found = _object(reply)
         if reply.status != 200 or not found:
             raise ProviderError(
-                f"failed to retrieve the user info claims: {host_of(provider.userinfo_endpoint)} answered with status "
-                f"{reply.status}; OIDCDisableUserInfo does without them"
+                f"failed to retrieve the user info claims: {host_of(provider.userinfo_endpoint)} "
+                f"returned status {reply.status}; set OIDCDisableUserInfo to skip them"
             )
         if found.get("sub") != claims.get("sub"):
-            raise LoginDeniedError("the user info is of another user than the ID token")
+            raise LoginDeniedError("the user info and the ID token are for different users")
         return found
 
     async def _signed_user_info(
@@ -243,7 +245,7 @@ class OidcLogins:
 def used_twice() -> InvalidRequestError:
     """The refusal of a login that was completed already."""
     return InvalidRequestError(
-        "this login was completed already, and can be once only: log in again with `nomadpy login`"
+        "this login has already been completed; log in again with `nomadpy login`"
     )
 
 

@@ -64,7 +64,7 @@ class Web(Protocol):
 
 async def no_web(url: str, **_: Any) -> WebReply:
     """For servers that reach no provider, as in simulations."""
-    raise ProviderError(f"this server makes no calls to {host_of(url)}")
+    raise ProviderError(f"this server cannot send requests to {host_of(url)}")
 
 
 class Discovery(msgspec.Struct, frozen=True):
@@ -119,7 +119,9 @@ class Providers:
                 found.userinfo_endpoint,
             ):
                 if url and not (is_web_url(url) and _same_scheme(url, issuer)):
-                    raise ValueError(f"it names {url[:200]}, which is not of the issuer's scheme")
+                    raise ValueError(
+                        f"it lists {url[:200]}, whose scheme differs from the issuer's"
+                    )
             return found
 
         url = f"{issuer}/.well-known/openid-configuration"
@@ -146,7 +148,8 @@ class Providers:
             return verified(token, matching(keys, key_id), algorithms)
         except UnknownKeyError as cause:
             raise UnknownKeyError(
-                f"no key that {host_of(url)} publishes has signed the token; it names the key {key_id[:100]!r}"
+                f"the token was not signed by any key published by {host_of(url)} (key ID "
+                f"{key_id[:100]!r})"
             ) from cause
 
     async def _document(
@@ -181,12 +184,12 @@ class Providers:
     async def _fetch(self, url: str, ca_pem: str, read: Callable[[Any], T]) -> T:
         reply = await self.web(url, ca_pem=ca_pem)
         if reply.status != 200:
-            raise ProviderError(f"the identity provider answered {url} with status {reply.status}")
+            raise ProviderError(f"the identity provider returned status {reply.status} for {url}")
         try:
             return read(msgspec.json.decode(reply.body))
         except (msgspec.MsgspecError, ValueError, RecursionError) as cause:
             raise ProviderError(
-                f"what the identity provider has at {url} cannot be used: {cause}"
+                f"the identity provider returned an invalid document at {url}: {cause}"
             ) from cause
 
 

@@ -56,7 +56,8 @@ class AllocationUse:
         if len(values) * 2 < len(asked):
             first = next(value for value in results if isinstance(value, str))
             raise DefiniteError(
-                f"{len(asked) - len(values)} of {len(asked)} allocations did not say what they use: {first}"
+                f"{len(asked) - len(values)} of {len(asked)} allocations did not report their "
+                f"usage: {first}"
             )
         answered = round(len(group.running) * len(values) / (len(asked) or 1))
         return over_allocations(query, values, answered)

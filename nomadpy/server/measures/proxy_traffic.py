@@ -34,7 +34,7 @@ class ProxyTraffic:
         if query.name and query.name not in names:
             raise InvalidRequestError(f'the group has no service "{query.name}"')
         if not names:
-            raise InvalidRequestError("the group has no service whose traffic could be measured")
+            raise InvalidRequestError("the group has no service with measurable traffic")
         if not self._complete:
             return Measurement(points=())
         found = self._totals(group.job.namespace, [query.name] if query.name else names)

@@ -73,12 +73,13 @@ async def _fetch(web: Web, settings: ApmSettings, url: str, *, ok: tuple[int, ..
     headers = {"Accept": "application/json", **settings.headers}
     reply = await web(url, ca_pem=settings.ca_pem, headers=headers, peer="")
     if reply.status not in ok:
-        raise DefiniteError(f"{host_of(url)} answered with status {reply.status}")
+        raise DefiniteError(f"{host_of(url)} returned status {reply.status}")
     try:
         return msgspec.json.decode(reply.body)
     except (msgspec.MsgspecError, ValueError, RecursionError) as cause:
         raise DefiniteError(
-            f"{host_of(url)} answered with status {reply.status} and neither a number nor JSON"
+            f"{host_of(url)} returned status {reply.status} with a body that is neither a number "
+            "nor JSON"
         ) from cause
 
 
@@ -87,7 +88,7 @@ def points_of(answer: Any, host: str) -> tuple[float, ...]:
     body = answer if isinstance(answer, dict) else {}
     if body.get("status") != "success":
         said = re.sub(r"\s+", " ", str(body.get("error", "no reason given")))[:300]
-        raise DefiniteError(f"{host} refused the query: {said}")
+        raise DefiniteError(f"{host} rejected the query: {said}")
     data = body.get("data")
     try:
         assert isinstance(data, dict)
@@ -98,13 +99,13 @@ def points_of(answer: Any, host: str) -> tuple[float, ...]:
             return ()
         elif len(result) > 1:
             raise DefiniteError(
-                f"the query has {len(result)} series as its answer, not one: put sum() or avg() around it"
+                f"the query returned {len(result)} series instead of one; wrap it in sum() or avg()"
             )
         else:
             pairs = result[0]["values"] if kind == "matrix" else [result[0]["value"]]
         values = [float(value) for _, value in pairs]
     except (AssertionError, LookupError, TypeError, ValueError) as cause:
-        raise DefiniteError(f"{host} answered with something else than numbers") from cause
+        raise DefiniteError(f"{host} returned a non-numeric result") from cause
     return tuple(value for value in values if math.isfinite(value))
 
 
@@ -117,12 +118,12 @@ def number_at(document: Any, path: str, host: str) -> float:
         elif isinstance(here, list) and step.isdecimal() and int(step[:9]) < len(here):
             here = here[int(step)]
         else:
-            raise DefiniteError(f'the answer of {host} has no "{path[:80]}"')
+            raise DefiniteError(f'the response from {host} has no "{path[:80]}"')
     try:
         value = math.nan if isinstance(here, bool) else float(here)
     except (TypeError, ValueError, OverflowError):
         value = math.nan
     if not math.isfinite(value):
-        where = f'"{path[:80]}" in the answer' if path else "the answer"
-        raise DefiniteError(f"{where} of {host} is not a number")
+        where = f'"{path[:80]}" in the response' if path else "the response"
+        raise DefiniteError(f"{where} from {host} is not a number")
     return value

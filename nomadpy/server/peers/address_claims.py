@@ -57,7 +57,7 @@ def _refuse(claimant: str, claim: _Claim, holder: str) -> None:
     if claim.refusal:
         return
     claim.refusal = (
-        f"{holder} answers at {claim.rpc}, which this server advertises as its own: set advertise.rpc to an address of its own "
-        "and start it again"
+        f"{holder} is already using {claim.rpc}, which this server advertises; set advertise.rpc "
+        "to a unique address and restart this server"
     )
-    log.error("a server advertises another one's address", id=claimant, reason=claim.refusal)
+    log.error("a server is advertising another server's address", id=claimant, reason=claim.refusal)

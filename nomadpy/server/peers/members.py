@@ -222,7 +222,7 @@ class Members:
             # Once: it is tried again every second.
             tell = log.debug if address in self._silent else log.warning
             self._silent[address] = isinstance(error, AddressError)
-            tell("server does not answer", address=address, error=error.message)
+            tell("server is not responding", address=address, error=error.message)
         else:
             self._silent.pop(address, None)
 
@@ -241,7 +241,7 @@ class Members:
             )
         if reply.too_old and reply.too_old != self._refused:
             log.error(
-                "this server takes no part in the cluster",
+                "this server is not participating in the cluster",
                 reason=reply.too_old,
                 told_by=reply.me.name,
             )
@@ -257,7 +257,9 @@ class Members:
         if hello.id == self._settings.id:
             return ""
         if hello.region != self._settings.region:
-            log.warning("hello from another region", name=hello.name, region=hello.region)
+            log.warning(
+                "received a hello from another region", name=hello.name, region=hello.region
+            )
             return ""
         known = self._members.get(hello.id)
         if hello.rpc == found_at:
@@ -289,7 +291,8 @@ class Members:
         elif hello.id not in self._differing:
             self._differing.add(hello.id)
             log.warning(
-                "acl.enabled of this server differs from the leader's: give all servers the same",
+                "acl.enabled on this server differs from the leader's; use the same value on all "
+                "servers",
                 name=hello.name,
                 id=hello.id,
                 enabled=hello.access_control,
@@ -320,7 +323,8 @@ class Members:
         if len(together) > expect:
             self._warn_of(
                 frozenset(together),
-                "more servers than bootstrap_expect, so no cluster is formed: start exactly that many",
+                "cannot bootstrap: found more servers than bootstrap_expect; start exactly that "
+                "many",
                 expect=expect,
                 found=len(together),
             )
@@ -341,7 +345,7 @@ class Members:
             await self._bootstrap(listed)
         except NomadError as error:
             # A leader may have sent us the others' list in this very moment.
-            log.warning("this server did not start the cluster", error=error.message)
+            log.warning("this server did not bootstrap the cluster", error=error.message)
 
     def _warn_of(self, ids: frozenset[str], text: str, **fields: object) -> None:
         """Once for each set of servers."""

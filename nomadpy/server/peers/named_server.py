@@ -27,5 +27,5 @@ def address_of(core: Core, members: Members, name: str) -> str:
         if name in (hello.id, hello.name, f"{hello.name}.{hello.region}"):
             return hello.rpc
     raise InvalidRequestError(
-        f"unknown Nomad server {name}: use a name of /v1/agent/members, or {LEADER}"
+        f"unknown Nomad server {name}: use a name from /v1/agent/members, or {LEADER}"
     )

@@ -163,8 +163,9 @@ class StateCheck:
             self.on_difference(self.verdict)
             for server_id, tables in odd.items():
                 log.error(
-                    "the state of a server differs from the others': stop it, rename its raft directory to keep it, and "
-                    "restart it; until then, do not trust its responses",
+                    "a server's state has diverged from the others: stop it, rename its raft "
+                    "directory to keep a copy, and restart it; until then, do not trust its "
+                    "responses",
                     server=self._name(server_id),
                     tables=",".join(tables),
                     index=index,
@@ -172,7 +173,7 @@ class StateCheck:
                     others=",".join(right.sums.get(name, "none") for name in tables),
                 )
         elif before.odd and not odd:
-            log.info("the servers' states are equal again", index=index, servers=len(group))
+            log.info("server states are consistent again", index=index, servers=len(group))
 
     def _right(self, group: dict[str, StateSums]) -> StateSums:
         """The sums of most; of equally many those of the leader, or of this server."""
@@ -184,7 +185,7 @@ class StateCheck:
             sums = group.get(server_id)
             if sums is not None and counts[_joined(sums)] == most:
                 return sums
-        raise AssertionError("somebody is among the most")
+        raise AssertionError("the largest group of servers cannot be empty")
 
     def _name(self, server_id: str) -> str:
         member = self._members.by_id(server_id)

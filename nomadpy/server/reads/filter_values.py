@@ -54,8 +54,8 @@ class Scope:
         self.matching += steps
         if self.matching > MAX_MATCHING:
             raise InvalidRequestError(
-                f"{_PAGE}the regular expressions of the filter may take more than {MAX_MATCHING:,} steps for one object: "
-                "use fewer counted repetitions, or `contains`"
+                f"{_PAGE}the filter's regular expressions could take more than {MAX_MATCHING:,} "
+                "steps per object; use fewer counted repetitions, or use `contains`"
             )
         if self.quick and self.matching > QUICK_MATCHING:
             raise SlowMatchError
@@ -65,8 +65,8 @@ class Scope:
         self.work += comparisons
         if self.work > MAX_WORK:
             raise InvalidRequestError(
-                f"{_PAGE}the filter makes more than {MAX_WORK:,} comparisons for one object: "
-                "nest fewer `any` and `all`, or filter by a field of the object first"
+                f"{_PAGE}the filter requires more than {MAX_WORK:,} comparisons per object; nest "
+                "fewer `any` and `all` expressions, or filter by a field of the object first"
             )
 
 
@@ -121,8 +121,8 @@ class Selector(NamedTuple):
             )
         if not (part.isascii() and part.isdigit()):
             raise InvalidRequestError(
-                f'{_PAGE}{self.text}: there is no "{part}" in a list: name an item by its number, or look at each with '
-                f"`any LIST as x {{ x.{part} ... }}`"
+                f'{_PAGE}{self.text}: there is no "{part}" in a list; select an item by index, or '
+                f"test each item with `any LIST as x {{ x.{part} ... }}`"
             )
         return value[int(part)] if len(part) < 10 and int(part) < len(value) else ABSENT
 
@@ -200,7 +200,7 @@ def _unfit(selector: Selector, operator: str, value: Any, text: str) -> NoReturn
         kind = "a list of objects"
         fits = f"`any {name} as x {{ x.NAME == {wanted} }}`"
     raise InvalidRequestError(
-        f"{_PAGE}{name} is {kind}, which `{operator}` does not fit: use {fits}"
+        f"{_PAGE}{name} is {kind}, which does not support `{operator}`; use {fits}"
     )
 
 
@@ -254,7 +254,7 @@ def equals(selector: Selector, text: str) -> Test:
             return False
         if isinstance(value, (int, float)):
             raise InvalidRequestError(
-                f'{_PAGE}{selector.text} is {kind_of(value)}, and "{text[:_SHOWN]}" is none'
+                f'{_PAGE}{selector.text} is {kind_of(value)}, but "{text[:_SHOWN]}" is not'
             )
         return _unfit(selector, "==", value, text)
 

@@ -123,5 +123,5 @@ def _place(text: str, like: Any, *, falls: bool) -> Any:
     if not isinstance(like[0], int):
         return head, rest
     if not (head.isascii() and head.isdigit() and len(head) <= 20):
-        raise InvalidRequestError(f"next_token {text!r} is not one of this list's")
+        raise InvalidRequestError(f"next_token {text!r} is not valid for this list")
     return int(head), rest

@@ -51,8 +51,9 @@ class Federation:
                 await self.peers.greet(address)
             except NomadError as error:
                 raise PermissionDeniedError(
-                    f"{error.message}. To join another region, the servers of both must trust each other's "
-                    "certificates and list each other in server { federated_regions }"
+                    f"{error.message}. To join another region, the servers in both regions must "
+                    "trust each other's certificates and list each other in server { "
+                    "federated_regions }"
                 ) from error
 
     def stats(self) -> dict[str, str]:

@@ -74,11 +74,12 @@ class Forwarding:
         settings, peer = self._settings, context.peer
         if request.region != settings.region:
             if peer.role == FEDERATED:
-                raise no_path(request.region, "a request is forwarded only once")
+                raise no_path(request.region, "a request can be forwarded only once")
             return None
         if request.method in _LOCAL_ONLY:
             raise PermissionDeniedError(
-                f'machines join only through their own region: ask a node of "{settings.region}"'
+                "join requests are not forwarded between regions; send the request to an agent "
+                f'in "{settings.region}"'
             )
         if request.authoritative and settings.replicates_from:
             raise not_authoritative(settings)
@@ -89,8 +90,8 @@ class Forwarding:
 def not_authoritative(settings: ServerSettings) -> DefiniteError:
     """The error of a region that another takes for the authoritative one."""
     return DefiniteError(
-        f'region "{settings.region}" is not authoritative, it replicates from "{settings.replicates_from}": '
-        "give all servers the same authoritative_region"
+        f'region "{settings.region}" is not authoritative because it replicates from '
+        f'"{settings.replicates_from}"; set the same authoritative_region on all servers'
     )
 
 

@@ -104,7 +104,7 @@ class MultiregionWatcher(Duty):
                 region, regions.COPIES, CopiesRead(keys=keys), timeout_s=ANSWER_S, repeat=True
             )
         except NomadError as error:
-            log.debug("region does not answer", region=region, error=error.message)
+            log.debug("region is not responding", region=region, error=error.message)
             return
         now_s = self._core.clock.monotonic()
         if not contact.answers(now_s):
@@ -122,7 +122,7 @@ class MultiregionWatcher(Duty):
                 await self._review(job)
             except NomadError as error:
                 tell = log.debug if key_of(job) in failed_before else log.warning
-                tell("multi-region job not advanced", job_id=job.id, error=error.message)
+                tell("failed to advance multi-region job", job_id=job.id, error=error.message)
                 self._failing.add(key_of(job))
             await asyncio.sleep(0)
 

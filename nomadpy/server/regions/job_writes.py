@@ -73,13 +73,13 @@ class MultiregionWrites:
                 if not answers:
                     raise
                 raise IndefiniteError(
-                    f"the job is registered in {', '.join(answers)}, and not in all of its regions: "
-                    f"run it again. {error.message}"
+                    f"the job was registered only in {', '.join(answers)}, not in all of its "
+                    f"regions; run it again. {error.message}"
                 ) from error
         dropped = sorted({name for one in checks.values() for name in one.regions} - set(names))
         notes = [
-            f"region {go_quote(name)} is not listed any more, and keeps its copy: stop it there with `job stop -region`. "
-            "No other region runs its count, also after a failover"
+            f"region {go_quote(name)} is no longer listed but keeps its copy of the job; stop it "
+            "with `job stop -region`. No other region takes over its count, even after a failover"
             for name in dropped
         ]
         return _from_region(answers[home], home, [*notes, *count_warnings(request.job)])
@@ -154,7 +154,8 @@ class MultiregionWrites:
         # The job stays known here, so that the command can be repeated.
         await here(context, msgspec.structs.replace(local, purge=False))
         raise IndefiniteError(
-            f"the job is stopped in all regions but these; repeat the command for them: {'; '.join(failures)}"
+            "failed to stop the job in some regions; repeat the command for them: "
+            f"{'; '.join(failures)}"
         )
 
     def _regions_of(self, request: JobWrite) -> list[str]:

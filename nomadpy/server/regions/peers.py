@@ -116,7 +116,7 @@ class Peers:
                     address, FEDERATED
                 )
             except NomadError as error:
-                log.debug("no connection to another region", address=address, error=error.message)
+                log.debug("cannot connect to another region", address=address, error=error.message)
                 continue
             # Requests carry tokens, and the address may belong to another region by now.
             if connection.peer.region == region:
@@ -177,7 +177,7 @@ class Peers:
             tell = log.debug if address in self._warned else log.warning
             self._warned.add(address)
             self._silent.add(address)
-            tell("no server of another region answers", address=address, error=error.message)
+            tell("no server in another region is responding", address=address, error=error.message)
 
     def _hello(self) -> RegionHello:
         in_raft = {server.id for server in self._members.configuration}
@@ -236,9 +236,13 @@ class Peers:
             try:
                 await core.propose(RegionServersSet(region=region, servers=servers))
             except NomadError as error:
-                log.debug("servers of a region not stored yet", region=region, error=error.message)
+                log.debug(
+                    "failed to store a region's servers; retrying",
+                    region=region,
+                    error=error.message,
+                )
 
 
-def no_path(region: str, why: str = "none of its servers answers") -> DefiniteError:
+def no_path(region: str, why: str = "none of its servers are responding") -> DefiniteError:
     """The error for a region that cannot be asked. It begins with Nomad's words, which clients look for."""
     return DefiniteError(f"No path to region {go_quote(region[:80])}: {why}")

@@ -99,7 +99,9 @@ class Replication(Duty):
             try:
                 await self._round()
             except PermissionDeniedError:
-                failure = "acl.replication_token is no management token of the authoritative region"
+                failure = (
+                    "acl.replication_token is not a management token in the authoritative region"
+                )
             except NomadError as error:
                 failure = error.message
             self._report("replication_error", failure, "replication failed")
@@ -119,7 +121,8 @@ class Replication(Duty):
         shared = await self._fetch()
         if core.settings.acl_enabled and not shared.access_control:
             raise DefiniteError(
-                "the authoritative region has no access control, and this one has: enable it there"
+                "ACLs are enabled in this region but not in the authoritative region; enable "
+                "them there"
             )
         # Entries of an earlier leader, or of a round that timed out, must be part of the comparison.
         await core.raft.wait_applied(await core.raft.read_index(), timeout_s=WAIT_S)
@@ -133,12 +136,14 @@ class Replication(Duty):
         self._report(
             "conflicts",
             _named(difference.conflicts),
-            "objects are not replicated, because this region has its own: delete these here, or make them equal",
+            "cannot replicate objects that conflict with local ones; delete them in this region "
+            "or update them to match",
         )
         self._report(
             "deleted_but_in_use",
             _named(difference.kept),
-            "objects that the authoritative region deleted stay while this region uses them",
+            "keeping objects that were deleted in the authoritative region because this region "
+            "still uses them",
         )
 
     async def _fetch(self) -> Shared:

@@ -15,7 +15,7 @@ from nomadpy.scheduler.reconcile.descriptions import DEPLOYMENT_RUNNING, DEPLOYM
 from nomadpy.state.snapshot import Snapshot
 
 ABSENT = "not registered"
-SILENT = "no answer"
+SILENT = "no response"
 DONE = "done"
 """The region has nothing to deploy, or has deployed on its own."""
 

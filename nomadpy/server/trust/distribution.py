@@ -117,7 +117,11 @@ class TrustDistribution:
                 try:
                     reply = await self._router.call_at(address, methods.SYNC, request)
                 except NomadError as error:
-                    log.debug("no trust bundle from server", address=address, error=error.message)
+                    log.debug(
+                        "failed to fetch the trust bundle from a server",
+                        address=address,
+                        error=error.message,
+                    )
                 else:
                     if reply.bundle is not None:
                         self._gate.update(reply.bundle)
@@ -196,7 +200,7 @@ class TrustDistribution:
                     methods.RECORD, AgentCertificates(seen=batch), timeout_s=CALL_S
                 )
             except NomadError as error:
-                log.debug("certificates not recorded yet", error=error.message)
+                log.debug("failed to record certificates; retrying", error=error.message)
                 await asyncio.sleep(CHECK_S / 4)
                 continue
             for one in batch:

@@ -87,8 +87,9 @@ class Revocations:
         voters = [peer.id for peer, votes in raft.peers() if votes and peer.id not in ids]
         if sum(servers[one][1] for one in voters) <= len(voters) // 2:
             raise ConflictError(
-                f"revoking {', '.join(one.name for one in leaving)} would leave the cluster without a quorum. Start "
-                "the other servers, or add one with `nomadpy cluster token create -server` and wait until it votes"
+                f"revoking {', '.join(one.name for one in leaving)} would leave the cluster "
+                "without a quorum. Start the other servers, or add one with `nomadpy cluster "
+                "token create -server` and wait until it becomes a voter"
             )
         for one in leaving:
             await raft.remove_server(one.id)
@@ -120,8 +121,8 @@ class Revocations:
             one and one.verifies_users for one in reports.values()
         ):
             warnings.append(
-                "No agent sets tls.verify_https_client, so the HTTP API does not ask for certificates. Delete the "
-                "user's ACL tokens too."
+                "No agent sets tls.verify_https_client, so the HTTP API does not require "
+                "certificates. Delete the user's ACL tokens too."
             )
         if kinds != {"certificate"} and any(
             token.expires_ns > core.clock.now_ns() for token in snapshot.join_tokens()
@@ -132,8 +133,8 @@ class Revocations:
         ids = {one.id for one in revoked}
         if unaware := [one for one, report in reports.items() if not report and one not in ids]:
             warnings.append(
-                f"{len(unaware)} online agents have not reported their certificates. Agents of older releases do not "
-                "enforce revocations until they are upgraded."
+                f"{len(unaware)} online agents have not reported their certificates. Agents "
+                "running older releases do not enforce revocations until they are upgraded."
             )
         if core.settings.federated_regions:
             warnings.append(

@@ -35,8 +35,9 @@ log = logs.get(__name__)
 STEP_S = 0.5
 IDLE_S = 600.0
 NO_CA = (
-    "this cluster's certificates are issued manually, so it has no CA of its own to rotate. Add the new CA to ca_file on "
-    "every agent, replace their certificates, then remove the old CA, sending SIGHUP after each step"
+    "this cluster's certificates are issued manually, so it has no built-in CA to rotate. Add "
+    "the new CA to ca_file on every agent, replace their certificates, then remove the old CA, "
+    "sending SIGHUP after each step"
 )
 
 
