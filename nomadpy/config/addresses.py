@@ -1,4 +1,4 @@
-"""Choose the addresses that a node listens on and the ones that it advertises."""
+"""Choose the addresses that an agent listens on and advertises."""
 
 from __future__ import annotations
 

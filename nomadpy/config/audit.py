@@ -1,4 +1,4 @@
-"""Check the settings of the audit log."""
+"""Validate the audit log settings."""
 
 from __future__ import annotations
 

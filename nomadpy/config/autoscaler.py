@@ -1,6 +1,6 @@
-"""`server { autoscaler { ... } }`: whether the servers scale by themselves, and which sources of values outside the cluster they ask.
+"""`server { autoscaler { ... } }`: the built-in autoscaler and its external metrics sources.
 
-The blocks `apm` are those of Nomad's autoscaler. Only what is named here is ever asked; a job chooses among it.
+The `apm` blocks match the Nomad Autoscaler's. Jobs can query only the sources configured here.
 """
 
 from __future__ import annotations
@@ -32,7 +32,11 @@ _POOL_TIMES = (
 
 
 class Apm(msgspec.Struct, frozen=True, kw_only=True):
-    """A source. driver "": as its name. config: address, ca_cert (a file), basic_auth_user, basic_auth_password, header_NAME."""
+    """A metrics source. `driver` defaults to the block's name.
+
+    `config` accepts address, ca_cert (a file), basic_auth_user, basic_auth_password and
+    header_NAME.
+    """
 
     driver: str = ""
     config: dict[str, Any] = {}
@@ -46,10 +50,11 @@ class ApplicationSizing(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ScaledPool(msgspec.Struct, frozen=True, kw_only=True):
-    """A node pool that a script scales. max_step: most nodes in one request.
+    """A node pool that a script scales, by at most `max_step` nodes per request.
 
-    A node is not needed when at most unneeded_percent of it has been allocated for unneeded_time.
-    timeout: of one call. node_timeout: until nodes have joined, or are down, after a call.
+    A node is unneeded once at most `unneeded_percent` of it has been allocated for
+    `unneeded_time`. `timeout` limits one script call, and `node_timeout` limits how long nodes
+    then take to join or go down.
     """
 
     command: str = ""
@@ -67,7 +72,7 @@ class ScaledPool(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AutoscalerBlock(msgspec.Struct, frozen=True, kw_only=True):
-    """The defaults are for policies that do not say their own."""
+    """The `autoscaler` block. Its defaults apply to policies that do not set their own."""
 
     enabled: bool = True
     default_cooldown: Duration = 300 * _S

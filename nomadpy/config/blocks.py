@@ -1,6 +1,7 @@
-"""The blocks of the daemon's configuration, with their names, kinds and defaults as Nomad's agent has them.
+"""The agent configuration blocks, with the same names, types and defaults as in Nomad.
 
-Durations are nanoseconds here and Go text ("30s") in files. A block that a file leaves out has its defaults.
+Durations are nanoseconds here and Go duration strings ("30s") in files. An omitted block uses
+its defaults.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ _H = 60 * _M
 
 
 class ConfigBlock(msgspec.Struct, frozen=True, kw_only=True):
-    """A part of the configuration. Field names are the names in files."""
+    """A configuration block. Field names match the names in files."""
 
 
 class Ports(ConfigBlock, frozen=True, kw_only=True):
@@ -29,7 +30,9 @@ class Ports(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Addresses(ConfigBlock, frozen=True, kw_only=True):
-    """Where to listen; "" is bind_addr. http may name several, with spaces between, and unix://path."""
+    """Listen addresses; "" means bind_addr. `http` accepts a space-separated list, including
+    unix://path.
+    """
 
     http: str = ""
     rpc: str = ""
@@ -37,7 +40,7 @@ class Addresses(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Advertise(ConfigBlock, frozen=True, kw_only=True):
-    """What others are told to dial, host[:port]; "" is worked out."""
+    """Advertised addresses as host[:port]; "" is detected automatically."""
 
     http: str = ""
     rpc: str = ""
@@ -45,7 +48,7 @@ class Advertise(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Join(ConfigBlock, frozen=True, kw_only=True):
-    """retry_max 0 is for ever."""
+    """Join settings. A `retry_max` of 0 retries forever."""
 
     start_join: list[str] = []
     retry_join: list[str] = []
@@ -67,7 +70,7 @@ class PlanRejectionTracker(ConfigBlock, frozen=True, kw_only=True):
 
 
 class EvictionPaceBlock(ConfigBlock, frozen=True, kw_only=True):
-    """How nodes are marked down that fall silent together."""
+    """Throttles marking nodes down when many miss heartbeats at once."""
 
     silent_share: float = 0.3
     window: Duration = _M
@@ -114,14 +117,14 @@ class NamespaceShare(ConfigBlock, frozen=True, kw_only=True):
 
 
 class FairShare(ConfigBlock, frozen=True, kw_only=True):
-    """Ours: how the evaluations of several namespaces take turns."""
+    """A nomadpy extension that sets how evaluations are ordered across namespaces."""
 
     mode: str = "weighted"
     namespace: dict[str, NamespaceShare] = {}
 
 
 class DefaultScheduler(ConfigBlock, frozen=True, kw_only=True):
-    """Used once, when a cluster is formed."""
+    """Scheduler settings that apply only when the cluster is bootstrapped."""
 
     scheduler_algorithm: str = "binpack"
     memory_oversubscription_enabled: bool = False
@@ -132,14 +135,17 @@ class DefaultScheduler(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Server(ConfigBlock, frozen=True, kw_only=True):
-    """num_schedulers 0 is one for each processor; enabled_schedulers [] is all. plan_on_followers is ours.
+    """The `server` block. `num_schedulers` 0 means one per CPU, and an empty `enabled_schedulers`
+    means all.
 
-    autoscaler, task_certificate_ttl and node_certificate_ttl are ours. The last two: how long certificates of tasks and of nodes
-    live that the cluster signs; agents renew them at two thirds. So is
-    state_check_interval: how often the servers compare what their states add up to, 0 for never.
-    federated_regions is ours too: the regions whose servers may connect. So is restrict_privileged_ports: outside the
-    default namespace, a job may claim a port below 1024 only if its namespace lists that port.
-    auto_finalize_after: how long all servers must run a new version before the upgrade is finalized, 0 for never.
+    The following are nomadpy extensions, as are `plan_on_followers` and `autoscaler`.
+    `task_certificate_ttl` and `node_certificate_ttl` are the lifetimes of cluster-issued
+    certificates, which agents renew after two thirds of that time. `state_check_interval` is
+    how often servers compare state checksums (0 for never). `federated_regions` lists the
+    regions whose servers can connect. With `restrict_privileged_ports`, a job outside the
+    default namespace can claim a port below 1024 only if its namespace lists that port.
+    `auto_finalize_after` is how long all servers must run a new version before the upgrade is
+    finalized (0 for never).
     """
 
     enabled: bool = False
@@ -214,7 +220,9 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Reserved(ConfigBlock, frozen=True, kw_only=True):
-    """What the machine keeps for itself: MHz, MiB, MiB, "22,80,8000-8010", "0-1"."""
+    """Resources reserved for the host: CPU in MHz, memory and disk in MiB, ports
+    ("22,80,8000-8010") and cores ("0-1").
+    """
 
     cpu: int = 0
     memory: int = 0
@@ -294,7 +302,9 @@ class ClientTemplate(ConfigBlock, frozen=True, kw_only=True):
 
 
 class PressureBlock(ConfigBlock, frozen=True, kw_only=True):
-    """Use in percent from which on a node takes nothing new, 0 for never; `relief` points below it takes work again."""
+    """Usage percentages at which a node stops accepting allocations (0 for never). It resumes
+    `relief` points lower.
+    """
 
     disk: float = 95.0
     memory: float = 95.0
@@ -303,7 +313,7 @@ class PressureBlock(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Client(ConfigBlock, frozen=True, kw_only=True):
-    """Directories left "" lie below data_dir (load.py fills them in)."""
+    """The `client` block. load.py defaults empty directory settings to subdirectories of data_dir."""
 
     enabled: bool = False
     state_dir: str = ""
@@ -369,7 +379,9 @@ class Client(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Acl(ConfigBlock, frozen=True, kw_only=True):
-    """restrict_service_lookups is ours: tasks find only the services of namespaces they may read. Servers enforce it."""
+    """The `acl` block. With the `restrict_service_lookups` extension, servers let tasks look up
+    services only in namespaces they can read.
+    """
 
     enabled: bool = False
     restrict_service_lookups: bool = False
@@ -382,7 +394,9 @@ class Acl(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Tls(ConfigBlock, frozen=True, kw_only=True):
-    """auto_renew is ours: the node asks the cluster for its next certificate, and writes it to cert_file."""
+    """The `tls` block. With the `auto_renew` extension, the agent requests new certificates from
+    the cluster and writes them to cert_file.
+    """
 
     http: bool = False
     rpc: bool = False
@@ -399,7 +413,9 @@ class Tls(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Telemetry(ConfigBlock, frozen=True, kw_only=True):
-    """require_token is ours: /v1/metrics requires a token with agent:read."""
+    """The `telemetry` block. With the `require_token` extension, /v1/metrics requires a token with
+    agent:read.
+    """
 
     require_token: bool = False
     in_memory_collection_interval: Duration = 10 * _S
@@ -449,9 +465,11 @@ class LocalStorage(ConfigBlock, frozen=True, kw_only=True):
 
 
 class AwsStorage(ConfigBlock, frozen=True, kw_only=True):
-    """Encrypted backups in an S3-compatible bucket. Without access_key_id, credentials come from the environment or ~/.aws.
+    """Encrypted backups in an S3-compatible bucket. Without access_key_id, credentials come from
+    the environment or ~/.aws.
 
-    encryption_key_file, ca_file and use_instance_role are ours. Only the last allows queries to the instance metadata service.
+    `encryption_key_file`, `ca_file` and `use_instance_role` are nomadpy extensions. Only
+    `use_instance_role` allows queries to the instance metadata service.
     """
 
     s3_bucket: str = ""
@@ -541,9 +559,10 @@ class Eventlog(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Chaos(ConfigBlock, frozen=True, kw_only=True):
-    """Faults that this node carries out on itself when somebody with the right asks for them.
+    """Lets authorized callers inject faults into this agent.
 
-    targets: what may be struck: names of nodes, and jobs as job/NAME, or job/NAME@NAMESPACE outside of `default`.
+    `targets` lists the allowed targets: node names, and jobs as job/NAME, or job/NAME@NAMESPACE
+    outside `default`.
     """
 
     enabled: bool = False
@@ -551,14 +570,16 @@ class Chaos(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Plugin(ConfigBlock, frozen=True, kw_only=True):
-    """One driver's settings as written; the driver knows what they mean."""
+    """One driver's raw settings, which the driver interprets."""
 
     args: list[str] = []
     config: dict[str, Any] = {}
 
 
 class AuditSink(ConfigBlock, frozen=True, kw_only=True):
-    """Where the audit log goes. delivery_guarantee: enforced | best-effort. path "": audit/audit.log in the data directory."""
+    """The audit log destination. `delivery_guarantee` is enforced or best-effort, and `path`
+    defaults to audit/audit.log in data_dir.
+    """
 
     type: str = "file"
     format: str = "json"
@@ -571,7 +592,7 @@ class AuditSink(ConfigBlock, frozen=True, kw_only=True):
 
 
 class AuditFilter(ConfigBlock, frozen=True, kw_only=True):
-    """Requests that the audit log leaves out."""
+    """Requests to exclude from the audit log."""
 
     type: str = "HTTPEvent"
     endpoints: list[str] = []
@@ -580,7 +601,7 @@ class AuditFilter(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Audit(ConfigBlock, frozen=True, kw_only=True):
-    """The audit log of this node's HTTP API. Without a sink there is one with the defaults."""
+    """The audit log for this agent's HTTP API. A default sink is used if none is configured."""
 
     enabled: bool = False
     sink: dict[str, AuditSink] = {}

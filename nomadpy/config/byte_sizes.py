@@ -1,4 +1,4 @@
-"""Read amounts of bytes as operators write them: `100GB`, `1.5 GiB`, `512M`, `4096`."""
+"""Parse byte sizes such as `100GB`, `1.5 GiB`, `512M` and `4096`."""
 
 from __future__ import annotations
 

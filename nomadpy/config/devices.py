@@ -12,14 +12,14 @@ _S = 1_000_000_000
 
 
 class DeviceMount(msgspec.Struct, frozen=True, kw_only=True):
-    """`mount "HOST_PATH"`. target: where containers see it, "" for the same path."""
+    """`mount "HOST_PATH"`. `target` is the path in the container, and defaults to the host path."""
 
     target: str = ""
     read_only: bool = False
 
 
 class DeviceInstance(msgspec.Struct, frozen=True, kw_only=True):
-    """`instance "ID"`. numa_node: -1 takes the kernel's word for the bus."""
+    """`instance "ID"`. A `numa_node` of -1 uses the value that the kernel reports for the bus."""
 
     device_nodes: list[str] = []
     pci_bus_id: str = ""
@@ -27,8 +27,11 @@ class DeviceInstance(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Device(msgspec.Struct, frozen=True, kw_only=True):
-    """`device "VENDOR/TYPE/MODEL"`. ids: instances of which there is no more to say. device_nodes: HOST_PATH or
-    HOST_PATH:CONTAINER_PATH, of every instance; permissions: of all device nodes."""
+    """`device "VENDOR/TYPE/MODEL"`. `ids` lists instances that need no other settings.
+
+    `device_nodes` (HOST_PATH or HOST_PATH:CONTAINER_PATH) apply to every instance, and
+    `permissions` to every device node.
+    """
 
     ids: list[str] = []
     instance: dict[str, DeviceInstance] = {}
@@ -45,7 +48,7 @@ class Device(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DevicePlugin(msgspec.Struct, frozen=True, kw_only=True):
-    """`device_plugin "NAME"`: a program, with what is handed to it."""
+    """`device_plugin "NAME"`: an external program and its inputs."""
 
     command: str = ""
     args: list[str] = []

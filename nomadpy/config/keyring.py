@@ -1,4 +1,6 @@
-"""The `keyring "PROVIDER" { ... }` blocks: where the key-encryption key of root keys is kept."""
+"""The `keyring "PROVIDER" { ... }` blocks, which set where the key-encryption key for root keys is
+stored.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,9 @@ _FIELDS = {"aead": ("active", "name"), "file": ("active", "path")}
 
 
 class KeyringSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """active: aead or file, the provider of new keys. file: path of the key, "" without the provider `file`."""
+    """`active` is the provider for new keys, aead or file. `file` is the key's path, or "" without
+    a `file` provider.
+    """
 
     active: str = "aead"
     file: str = ""

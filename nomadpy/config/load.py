@@ -1,6 +1,7 @@
-"""Load files and flags into one configuration.
+"""Merge files and flags into one configuration.
 
-Order: built-in values, -dev, files in the order given (a folder's by name), flags.
+Later sources win: built-in defaults, -dev, files in the order given (sorted by name within a
+directory), then flags.
 """
 
 from __future__ import annotations

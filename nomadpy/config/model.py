@@ -1,7 +1,4 @@
-"""The daemon's whole configuration as one value.
-
-Not here: reading files (load.py), whether it makes sense (check.py).
-"""
+"""The complete agent configuration. See load.py for loading and check.py for validation."""
 
 from __future__ import annotations
 
@@ -34,7 +31,7 @@ _DAY = 24 * 3600 * 1_000_000_000
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """What files may say; field names are the names in files."""
+    """The settings that files can contain. Field names match the names in files."""
 
     region: str = "global"
     datacenter: str = "dc1"
@@ -82,10 +79,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Config(Settings, frozen=True, kw_only=True):
-    """The settings in force, and where each came from.
+    """The effective settings and their origins.
 
-    dev_mode: state and directories are temporary. origins: dotted path to "file:line", "-flag" or "-dev", for what was said.
-    sources: the absolute paths of the files and directories that were loaded.
+    In `dev_mode`, state and directories are temporary. `origins` maps the dotted path of each
+    explicit setting to "file:line", "-flag" or "-dev". `sources` holds the absolute paths of
+    the loaded files and directories.
     """
 
     dev_mode: bool = False

@@ -1,6 +1,8 @@
-"""Convert a syntax tree to settings: check names, types and units against the model, and keep source positions.
+"""Convert a syntax tree to settings: check names, types and units against the model, and keep
+source positions.
 
-Keys match in any case. A JSON block may be an object or a list of objects. Labelled blocks are maps by label.
+Keys are case-insensitive. A JSON block can be an object or a list of objects. Labeled blocks
+become maps keyed by label.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ ZERO_IS_UNSET = frozenset(
 
 @dataclass
 class Said:
-    """What one source of settings says."""
+    """The settings from one source."""
 
     settings: Layer = field(default_factory=dict)
     origins: dict[str, str] = field(default_factory=dict)

@@ -1,4 +1,4 @@
-"""Settings that are accepted so that existing files work, but have no effect; each with the reason."""
+"""Settings that are accepted for compatibility but have no effect, and the reason for each."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Build the server, the agent and the API from the configuration. No other package does this."""
+"""Build the server, client and API from the configuration. No other package wires them together."""
 
 from nomadpy.daemon.main import main
 

@@ -1,4 +1,4 @@
-"""The networks that this node gives to allocations, built from its configuration."""
+"""Build this node's allocation networking from its configuration."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ from nomadpy.models.node import Node
 
 
 class NodeNetworks:
-    """What fingerprints and hooks of one agent share: they use the same plugins and the same firewall program."""
+    """Network state shared by a client's fingerprinters and hooks, which use the same plugins and
+    firewall tool.
+    """
 
     def __init__(self, config: Config, clock: Clock) -> None:
         self._settings = network_settings(config)

@@ -1,4 +1,4 @@
-"""Read the certificate authorities that the configuration names for sources of metrics."""
+"""Load the CA certificates configured for metrics sources."""
 
 from __future__ import annotations
 

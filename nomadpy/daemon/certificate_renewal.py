@@ -1,7 +1,8 @@
-"""Renew this node's certificate before it ends, where the cluster signs it (tls.auto_renew).
+"""Renew this agent's cluster-issued certificate before it expires (tls.auto_renew).
 
-The key stays the same, so that one file is replaced in one step: no crash leaves a certificate without its key. A new
-certificate is checked as at a start before it replaces the old one.
+The key is reused, so renewal atomically replaces a single file and a crash cannot separate a
+certificate from its key. A new certificate must pass the startup checks before it replaces the
+old one.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ def due_in_s(begins_ns: int, ends_ns: int, now_ns: int) -> float:
 
 
 class CertificateRenewal:
-    """Looks after the certificate of one node; `run` until cancelled."""
+    """Keeps one agent's certificate current. `run` runs until canceled."""
 
     def __init__(
         self,

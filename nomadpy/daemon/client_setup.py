@@ -1,4 +1,4 @@
-"""Build the client of a node from its configuration: agent, drivers, proxy and connections to the servers."""
+"""Build the client from its configuration, including drivers, the proxy and server connections."""
 
 from __future__ import annotations
 
@@ -54,7 +54,9 @@ from nomadpy.rpc.pool import Pool
 
 
 class ClientParts:
-    """The parts of a client. `servers`, `pool` and `attachments` are None where the node is a server too."""
+    """A client's components. `servers`, `pool` and `attachments` are None if the agent is also a
+    server.
+    """
 
     def __init__(
         self,

@@ -1,10 +1,11 @@
-"""Free old states outside the event loop, and give memory back to the system after a restore.
+"""Free old states off the event loop, and return memory to the OS after a restore.
 
-A long list, the check of the state or a snapshot that is being written holds an old state, and so every row that was replaced
-since. If its reference were the last, all those rows would be freed in one pause.
+A long list, a state check or a snapshot in progress holds an old state, and with it every row
+replaced since. Dropping the last reference would free all of those rows in one long pause.
 
-For a moment a restoring server holds two states and the snapshot. The C library keeps what is freed of that, a third of the
-process in a small cluster, unless it is told not to.
+During a restore, a server briefly holds two states and the snapshot. Unless told otherwise, the
+C allocator keeps that memory after it is freed, which is a third of the process size in a small
+cluster.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ LOOK_S = 1.0
 
 
 class _Version:
-    """One version of the state. changes: how many rows had changed before it."""
+    """One version of the state. `changes` is the cumulative number of changed rows before it."""
 
     __slots__ = ("changes", "snapshot")
 
@@ -41,7 +42,7 @@ class _Version:
 
 
 class FreeMemory:
-    """Follows the state of one server."""
+    """Tracks one server's state versions."""
 
     def __init__(self, store: StateStore) -> None:
         self._restored = asyncio.Event()

@@ -1,4 +1,4 @@
-"""How long the state machine takes to apply each kind of entry, as metrics."""
+"""Metrics for how long the state machine takes to apply each entry type."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ MANY_ALLOCS = 1_000
 
 
 class MeasuredStateMachine:
-    """Passes everything on to the state machine and notes how long applying took: the state machine has no clock."""
+    """Wraps the state machine to time each apply, because the state machine has no clock."""
 
     def __init__(self, inner: StateMachine, metrics: Registry) -> None:
         self._inner = inner

@@ -1,14 +1,17 @@
-"""Tune Python's garbage collector so that it does not scan the whole state each time.
+"""Tune Python's garbage collector so that it does not scan the whole state on every collection.
 
-Rows of the state live long and are freed by reference counting. A full collection that scans all of them blocks the event loop
-for a third of a second at 30,000 allocations. So the objects that survive a slow collection are frozen (`gc.freeze`), and the
-next collection scans only newer ones. After a quick one nothing is frozen: connections and tasks end as cycles, which would stay.
+State rows are long-lived and freed by reference counting. A full collection blocks the event
+loop for a third of a second at 30,000 allocations. Objects that survive a slow collection are
+therefore frozen (`gc.freeze`), so the next collection scans only newer ones. Nothing is frozen
+after a fast collection, because closed connections and finished tasks form cycles that would
+leak.
 
-Everything is scanned, to find cycles among old objects, at most once an hour and only when
-the heap has grown beyond what the rows of the state account for: that pause takes seconds on a large server.
+A full scan for cycles among old objects takes seconds on a large server. It runs at most once
+an hour, and only if the heap has grown more than the state explains.
 
-Python starts a collection when it has made more objects than it has freed. Updates of the state free as many as they make,
-so new objects would pile up without one. `collect_steadily` starts collections by time as well.
+Python triggers a collection when allocations outnumber deallocations. State updates free as
+many objects as they create, so new objects would pile up uncollected. `collect_steadily` adds
+time-based collections.
 """
 
 from __future__ import annotations

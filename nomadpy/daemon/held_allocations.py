@@ -1,4 +1,4 @@
-"""The allocations on this node, looked up by the rules that authorize calls to its agent."""
+"""Look up this node's allocations when authorizing client RPCs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ from nomadpy.rpc.authorization import NoObjects
 
 
 class HeldAllocations(NoObjects):
-    """Finds what a server finds in its state, without asking one. Nothing else than allocations is here."""
+    """Looks up allocations locally instead of querying a server. No other object types are
+    available.
+    """
 
     def __init__(self, runners: Mapping[str, AllocRunner]) -> None:
         """runners: the agent's own table, by allocation id."""

@@ -1,4 +1,4 @@
-"""Remove what a stopped client has left on its host. Every step can be repeated."""
+"""Remove what a stopped client left on its host. Every step is idempotent."""
 
 from __future__ import annotations
 

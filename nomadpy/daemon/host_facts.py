@@ -1,4 +1,6 @@
-"""Collect what an operator's bug report needs of the machine: its kernel, addresses, name service and disks. No secrets."""
+"""Collect host details for bug reports: kernel, addresses, DNS configuration and disks. Contains no
+secrets.
+"""
 
 from __future__ import annotations
 

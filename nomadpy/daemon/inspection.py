@@ -1,7 +1,7 @@
-"""Serve looks into this process: facts about its machine, and its profiles. For operators who search for a fault.
+"""Serve debugging endpoints for this process: host details and profiles.
 
-Without access control these need `enable_debug`, as on Nomad; with it, the capability agent:write, or for the machine's facts
-agent:read and `enable_debug`.
+Without ACLs, these require `enable_debug`, as in Nomad. With ACLs they require agent:write, or
+agent:read plus `enable_debug` for host details.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Keep a copy of the CA next to a server's Raft log, so that servers can restart after their certificates expire.
+"""Keep a copy of the CA next to a server's Raft log, so that servers can restart after their
+certificates expire.
 
-If every server was offline until its certificate expired, none can reach another, so none has any state to sign from.
-With this copy, each signs its own next certificate. The key is wrapped as it is in the log (pki/keyring.py).
+If all servers were offline until their certificates expired, they cannot connect to each other,
+so none has a state to sign from. This copy lets each one sign its own new certificate. The key
+is wrapped the same way as in the log (pki/keyring.py).
 """
 
 from __future__ import annotations

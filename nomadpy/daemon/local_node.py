@@ -1,4 +1,4 @@
-"""Implement api/local.py: answer questions about this node from the server and the agent in this process."""
+"""Implement api/local.py using the server and client in this process."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ _GOSSIP_ONLY = (
 
 
 class LocalNode:
-    """One node as only it knows itself."""
+    """Provides information that only this agent has."""
 
     def __init__(
         self,

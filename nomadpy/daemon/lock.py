@@ -1,4 +1,4 @@
-"""Lock the data directory, so that two daemons cannot write one log or run one node's tasks twice."""
+"""Lock the data directory so that two agents cannot write the same log or run the same tasks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Send the log file of this process to whoever may read the log."""
+"""Serve this process's log file to authorized callers."""
 
 from __future__ import annotations
 

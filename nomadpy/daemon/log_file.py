@@ -1,4 +1,4 @@
-"""Write the log into a file as well, as `log_file` and `log_rotate_*` say."""
+"""Also write logs to a file, as configured by `log_file` and `log_rotate_*`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ DEFAULT_NAME = "nomad.log"
 
 
 class LogFile(logging.Handler):
-    """Appends each line. A disk that is full must not end the agent: the line is on standard error too."""
+    """Appends log lines. A full disk must not crash the agent, and the line also goes to standard
+    error.
+    """
 
     def __init__(self, file: RotatingFile) -> None:
         super().__init__()

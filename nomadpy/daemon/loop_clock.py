@@ -1,10 +1,11 @@
-"""A clock whose monotonic time stands still while the event loop does.
+"""A monotonic clock that pauses while the event loop is blocked.
 
-Deadlines of a server mean "nothing was heard for so long": heartbeats of nodes, answers of followers, messages of the
-leader. While one call keeps the event loop busy, such messages wait in the sockets. On this clock that time does not
-count, so a node is not marked down and a leader does not step down because the server itself was late.
+Server timeouts detect silence: missing node heartbeats, follower responses or leader messages.
+While the event loop is blocked, those messages sit in socket buffers. This clock excludes that
+time, so the server's own stall never marks a node down or makes a leader step down.
 
-Nothing that is safe only with exact time may use it; raft confirms reads by messages, not by clocks.
+Do not use it where safety depends on accurate time. Raft confirms reads with messages, not
+clocks.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ TOLERATED_S = 0.05
 
 
 class LoopClock:
-    """Wraps a clock. Until `run` is running it shows the same time as that clock."""
+    """Wraps a clock, and matches it until `run` starts."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -1,4 +1,4 @@
-"""`nomadpy agent`: from flags to a running node."""
+"""`nomadpy agent`: parse the flags and run the agent."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Collect from the configuration the paths that isolated tasks must never see."""
+"""Collect the configured paths that must be hidden from isolated tasks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Start and stop the parts of a node in order, as the configuration enables them."""
+"""Start and stop an agent's enabled components in order."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ SERVICES: tuple[Service, ...] = ("http", "rpc")
 
 
 class Node:
-    """Everything of one node. `run` serves until cancelled."""
+    """All components of one agent. `run` serves until canceled."""
 
     def __init__(self, config: Config) -> None:
         """Build the parts; nothing is started. Raises ConfigError and CorruptionError."""

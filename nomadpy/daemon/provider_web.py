@@ -1,7 +1,9 @@
-"""Calls of servers to identity providers and sources of metrics: limited in time and size, with the configured authorities, without surprises.
+"""The servers' HTTP client for identity providers and metrics sources, with time and size limits
+and the configured CAs.
 
-A GET follows a few redirects, which stay with the scheme; a request with a secret follows none. Requests to identity providers use
-the proxy of HTTPS_PROXY or HTTP_PROXY, unless NO_PROXY lists the host or it is a loopback address.
+A GET follows a few same-scheme redirects; a request that carries a secret follows none.
+Identity provider requests use HTTPS_PROXY or HTTP_PROXY, unless the host is in NO_PROXY or is a
+loopback address.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A file that is closed and set aside when it is large or old, and begun anew."""
+"""A file that is rotated by size or age."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from nomadpy.clock import Clock
 
 
 class RotatingFile:
-    """Lines are appended whole. What was set aside is called `<name>-<unix nanoseconds><suffix>`."""
+    """Appends complete lines. Rotated files are named `<name>-<unix nanoseconds><suffix>`."""
 
     def __init__(
         self,

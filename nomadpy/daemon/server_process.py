@@ -1,6 +1,6 @@
-"""Assemble one server: state, log, raft, rpc handlers and the rpc port.
+"""Assemble one server: state, log, Raft, RPC handlers and the RPC listener.
 
-Everything that touches the world comes in as an argument, so the daemon and the simulator build the same server.
+All I/O dependencies are injected, so the daemon and the simulator build the same server.
 """
 
 from __future__ import annotations
@@ -39,7 +39,9 @@ from nomadpy.state.store import StateStore
 
 
 class ServerProcess:
-    """A server with its port. `open` binds the port, `run` serves until cancelled and closes everything."""
+    """A server and its listener. `open` binds the port; `run` serves until canceled and then closes
+    everything.
+    """
 
     def __init__(
         self,

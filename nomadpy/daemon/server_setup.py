@@ -1,4 +1,4 @@
-"""Build the server of a node from its configuration, on the real disk."""
+"""Build a disk-backed server from the agent's configuration."""
 
 from __future__ import annotations
 

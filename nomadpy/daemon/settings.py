@@ -1,4 +1,4 @@
-"""Convert the configuration to the settings of each part. Pure."""
+"""Convert the configuration to each component's settings. Pure."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Build the body of /v1/agent/self: the configuration with Go's names, and statistics as text. No secrets.
+"""Build the /v1/agent/self response: the configuration with Go field names, and statistics as
+strings.
 
-Configuration is shown by lists of names: a setting that nobody has listed is not shown. What operators may write freely
-(plugin settings, options, metadata, headers) passes through `without_secrets`.
+Only allowlisted settings are included. Free-form values (plugin settings, options, metadata and
+headers) pass through `without_secrets`.
 """
 
 from __future__ import annotations

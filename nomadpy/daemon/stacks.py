@@ -1,6 +1,7 @@
-"""Write down where every thread and every asyncio task of this process is, as text for operators.
+"""Dump the stack of every thread and asyncio task in this process as text.
 
-Equal stacks are shown once, with their number. There are only names of files and functions in it, no values.
+Identical stacks are shown once, with a count. The dump contains file and function names but no
+values.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Give each TLS connection a read buffer that grows with its traffic.
 
-asyncio gives every one 256 KiB, and has no setting for it. A server with 10,000 agents would spend 2.5 GB on them. A small
-fixed size would slow the few connections that carry the log or snapshots.
+asyncio hardcodes 256 KiB per connection, which would cost a server with 10,000 clients 2.5 GB.
+A small fixed size would slow down the few connections that carry the log or snapshots.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""An agent's part in revocation and CA rotation: fetch the trust bundle, act on it, and report the result.
+"""The agent's side of revocation and CA rotation: fetch the trust bundle, apply it, and report the
+result.
 
-Each round compares the TLS files with the bundle, so an agent that crashed or was offline catches up from any state.
-The CAs in the bundle take precedence over `ca_file`, which the systemd unit of a server cannot write.
+Each round compares the TLS files with the bundle, so an agent that crashed or was offline
+catches up from any state. The CAs in the bundle take precedence over `ca_file`, which the
+systemd unit of a server cannot write.
 """
 
 from __future__ import annotations
@@ -42,7 +44,9 @@ OLD_SERVERS_S = 15.0
 
 
 class TlsControl(msgspec.Struct, frozen=True, kw_only=True):
-    """How the sync reaches the agent's TLS files. `reload` and `renew` raise NomadError or OSError."""
+    """The sync's interface to the agent's TLS files. `reload` and `renew` raise NomadError or
+    OSError.
+    """
 
     material: Callable[[], TLSMaterial]
     reload: Callable[[], object]
@@ -57,7 +61,7 @@ def ca_changes(bundle: TrustBundle, *, auto_renew: bool) -> CaChanges:
 
 
 class TrustSync:
-    """`run` until canceled."""
+    """Keeps the trust bundle in sync. `run` runs until canceled."""
 
     def __init__(
         self,

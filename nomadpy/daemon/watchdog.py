@@ -1,10 +1,11 @@
-"""Report what keeps the event loop busy for longer than 50 ms.
+"""Report anything that blocks the event loop for more than 50 ms.
 
-A thread asks the event loop for a sign of life. When none comes in time, it takes the name of the current task and the
-loop's stack, and when the loop answers it logs both with the duration. An idle node spends about 0.1 % of a core on this.
+A thread pings the event loop. If the reply is late, it captures the current task's name and the
+loop's stack, then logs both with the duration once the loop responds. This costs an idle agent
+about 0.1% of a core.
 
-`cpu_ms` is the processor time of the process during the stall and the 50 ms before it. Far below `stalled_ms`, it means that
-the process waited: for a processor, or in a blocking call.
+`cpu_ms` is the process's CPU time during the stall and the preceding 50 ms. A value far below
+`stalled_ms` means that the process was waiting for a CPU or in a blocking call.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ _IDLE = ("/threading.py", "/concurrent/futures/thread.py", "/queue.py", *_SELECT
 
 
 class Watchdog:
-    """Watches one event loop from `start` to `stop`, which are called on it."""
+    """Watches one event loop. Call `start` and `stop` from that loop."""
 
     def __init__(self, metrics: Registry, clock: Clock) -> None:
         self._metrics = metrics

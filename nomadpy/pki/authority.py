@@ -1,6 +1,7 @@
-"""Create and load a certificate authority, and set what all certificates have in common.
+"""Create and load a CA, and set the fields that all certificates share.
 
-All keys made here are EC P-256. Not here: the certificates of nodes (ca.py) and of tasks (workload.py).
+All keys generated here are EC P-256. See ca.py for agent certificates and workload.py for task
+certificates.
 """
 
 from __future__ import annotations

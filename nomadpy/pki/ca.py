@@ -1,7 +1,7 @@
-"""The cluster's certificates: what servers, clients and operators carry, and the files of `tls ca create`.
+"""Issue certificates for servers, clients and operators, and write the files for `tls ca create`.
 
-The door of this package for all that issues certificates: tasks' (workload.py) and authorities' come through here too.
-A private key leaves these functions as PEM bytes, or as a file of mode 0600.
+This is the package's entry point for issuing certificates, including task (workload.py) and CA
+certificates. Private keys are returned as PEM bytes or written to files with mode 0600.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Signed tokens (JWT) that say which task of which job, or which node, holds them, and the keys to check them.
+"""Sign and verify the JWTs that identify tasks and nodes.
 
-Claims and key set are Nomad's: `sub` is REGION:NAMESPACE:JOB:GROUP:TASK:IDENTITY, RS256, `/.well-known/jwks.json`.
+The claims and key set match Nomad's: `sub` is REGION:NAMESPACE:JOB:GROUP:TASK:IDENTITY, the
+algorithm is RS256, and keys are published at `/.well-known/jwks.json`.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ LEEWAY_S = 60
 
 
 class SigningKey:
-    """One key that signs identities. Parsing the PEM takes a millisecond: keep the object."""
+    """A key that signs identities. Parsing the PEM takes a millisecond, so reuse the object."""
 
     def __init__(self, key_id: str, private: rsa.RSAPrivateKey) -> None:
         self.key_id = key_id

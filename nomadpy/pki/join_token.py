@@ -1,7 +1,7 @@
-"""The text that lets a machine join a cluster: where its servers are, how they prove that they are its, and a secret.
+"""The join token format: server addresses, a CA fingerprint to authenticate them, and a secret.
 
-`nomadpy1_` and base64url of a msgpack array with a checksum, so a part that was not copied is noticed before anything
-is sent.
+A token is `nomadpy1_` followed by a base64url-encoded msgpack array with a checksum, so a
+truncated token is detected before anything is sent.
 """
 
 from __future__ import annotations
@@ -21,9 +21,10 @@ _SUM_BYTES = 4
 
 
 class JoinText(msgspec.Struct, frozen=True, array_like=True):
-    """What a token says.
+    """A decoded join token.
 
-    authority: SHA-256 of the certificate of the cluster's authority. servers: host:port of the servers' HTTP API.
+    `authority` is the SHA-256 of the cluster's CA certificate. `servers` holds the host:port of
+    each server's HTTP API.
     """
 
     id: str

@@ -1,12 +1,13 @@
-"""The keyring: root keys wrapped by a key-encryption key, and variables encrypted by the data key of a root key.
+"""The keyring: root keys are wrapped by a key-encryption key, and variables are encrypted with a
+root key's data key.
 
-AES-256-GCM throughout. Wrapping: the secrets of a root key are encrypted before they are proposed, so the log, the
-state and snapshots hold ciphertext. The provider `aead` keeps its key-encryption key beside them in the state, as
-Nomad does by default: that guards against nothing but accidents. The provider `file` keeps it in a file that every
-server has and that never enters the log.
+Everything uses AES-256-GCM. A root key's secrets are encrypted before they are proposed, so the
+log, state and snapshots hold only ciphertext. The `aead` provider stores its key-encryption key
+next to them in the state, like Nomad's default, which protects only against accidental
+exposure. The `file` provider stores it in a file on every server, and it never enters the log.
 
-Variables: the nonce comes from the proposer's entropy and goes into the command. Namespace, path and the id of the
-root key are authenticated, so ciphertext that is moved to another path does not decrypt.
+A variable's nonce comes from the proposer's entropy and is part of the command. The namespace,
+path and root key ID are authenticated, so ciphertext moved to another path fails to decrypt.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ _KEK_ID = b"nomadpy key-encryption key"
 
 
 class _Secrets(msgspec.Struct, frozen=True, array_like=True):
-    """What is wrapped of a root key."""
+    """The secret parts of a root key."""
 
     data_key: bytes
     signing_key_pem: bytes
@@ -46,7 +47,7 @@ class _Secrets(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Keyring:
-    """Wraps and opens root keys, encrypts and decrypts variables. It remembers opened keys."""
+    """Wraps and unwraps root keys, and encrypts and decrypts variables. Unwrapped keys are cached."""
 
     def __init__(self, file_key: bytes | None = None, *, wrap_with_file: bool = True) -> None:
         """file_key: the key of the provider `file`, 32 bytes, None without it.

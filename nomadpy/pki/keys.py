@@ -1,4 +1,4 @@
-"""Make a root key: a signing key for identities and an authority for task certificates, under one id."""
+"""Generate a root key: an identity signing key and a CA for task certificates, under one ID."""
 
 from __future__ import annotations
 

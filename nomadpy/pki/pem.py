@@ -1,4 +1,6 @@
-"""Read PEM files as people save them: in UTF-16, indented, with any line ends, with text between the blocks."""
+"""Read PEM files leniently, accepting UTF-16, indentation, any line endings, and text between
+blocks.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Signing requests: what a machine sends instead of its key, and what is taken from one.
+"""Create and parse certificate signing requests (CSRs).
 
-A request says which key it is for, and at which names and addresses its sender answers. Who the sender is, is never
-taken from it.
+A request provides the public key and the sender's hostnames and addresses. It is never trusted
+for the sender's identity.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ MAX_NAMES = 64
 
 
 class Names(NamedTuple):
-    """What a node answers to besides its common name, localhost and 127.0.0.1."""
+    """An agent's alternative names, in addition to its common name, localhost and 127.0.0.1."""
 
     dns: tuple[str, ...] = ()
     ips: tuple[str, ...] = ()

@@ -1,6 +1,7 @@
-"""Read a peer's role and region from the name in its certificate.
+"""Parse a peer's role and region from its certificate name.
 
-`server.global.nomad` is a server of region global. Pure: the simulator uses it without any TLS.
+`server.global.nomad` is a server in region global. Pure, so the simulator can use it without
+TLS.
 """
 
 from __future__ import annotations
@@ -23,11 +24,12 @@ _COMMON_NAME = re.compile(rf"({'|'.join(ROLES)})\.({_REGION.pattern})\.{DOMAIN}"
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
-    """What the peer's certificate proves. Without TLS (loopback only) `role` is what it claims.
+    """The identity that a peer's certificate proves. Without TLS (loopback only), `role` is
+    self-reported.
 
-    role: server | client | cli; region: e.g. global; name: the common name, e.g. server.global.nomad;
-    fingerprint: sha256 of the certificate in hex, "" without TLS.
-    key, serial, not_after_ns: see pki/certificate_ids.py; empty without TLS.
+    `role` is server, client or cli. `name` is the common name, such as server.global.nomad.
+    `fingerprint` is the certificate's SHA-256 in hex. See pki/certificate_ids.py for `key`,
+    `serial` and `not_after_ns`. The last four are empty without TLS.
     """
 
     role: str

@@ -33,7 +33,7 @@ class Successor(NamedTuple):
 
 
 class CaChanges(NamedTuple):
-    """What rotations have changed about a CA file: the cluster's current CAs, and its retired ones, as PEM."""
+    """The changes that rotations make to a CA file: the cluster's current and retired CAs, as PEM."""
 
     current: tuple[bytes, ...] = ()
     retired: tuple[bytes, ...] = ()

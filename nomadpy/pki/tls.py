@@ -1,7 +1,7 @@
-"""Load and check the TLS files, build TLS contexts, and identify peers.
+"""Load and validate the TLS files, build TLS contexts, and identify peers.
 
-Rpc is always mutual: both sides show a certificate of the cluster's CA. A dialer also demands the role and
-region of the peer, by the name `<role>.<region>.nomad` in its certificate: `check_hostname` with that name.
+RPC always uses mutual TLS, with certificates from the cluster's CA. The dialer also verifies
+the peer's role and region by using `check_hostname` with the name `<role>.<region>.nomad`.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ _UNCHANGED = CaChanges()
 
 
 class TLSMaterial(msgspec.Struct, frozen=True, kw_only=True):
-    """Certificate, key and CA of this node, as files because OpenSSL reads the key from one.
+    """This agent's certificate, key and CA, as files because OpenSSL loads the key from a file.
 
-    ca_pem: the certificates of the CA file and nothing else: tools write names and comments between them, which OpenSSL
-    does not take as text. identity: what our own certificate says. not_before_ns, not_after_ns: when it begins and ends, for whoever rotates or warns;
-    ca_not_after_ns: when the last of the CA's does; while CAs are replaced there are two.
-    trusted: the fingerprints of the CAs. issuer: that of the CA that issued the certificate.
-    ca_changes: what `read_again` applies to the CA file.
+    `ca_pem` holds only the certificates from the CA file, because OpenSSL rejects the names and
+    comments that tools write between them. `identity`, `not_before_ns` and `not_after_ns`
+    describe this agent's certificate. `ca_not_after_ns` is the latest CA expiration; there are
+    two CAs during a rotation. `trusted` holds the CA fingerprints, and `issuer` that of the
+    issuing CA. `read_again` applies `ca_changes` to the CA file.
     """
 
     ca_file: Path

@@ -1,8 +1,10 @@
-"""Issue short-lived certificates to tasks, from an authority that is stored in the cluster's state.
+"""Issue short-lived task certificates from a CA stored in the cluster state.
 
-The name is a URI, `spiffe://REGION.nomad/ns/NS/job/JOB/group/GROUP/task/TASK`. SPIFFE allows letters, digits, `.`, `-` and `_`
-in it, and 2048 bytes. Other characters are written as `_xHEX_`, the uppercase hexadecimal digits of their UTF-8 bytes; docs/how-to/certificates.md
-has the whole rule. Of a signing request only the public key is used: a task cannot ask for another's name.
+The name is a URI, `spiffe://REGION.nomad/ns/NS/job/JOB/group/GROUP/task/TASK`. SPIFFE allows
+letters, digits, `.`, `-` and `_`, up to 2048 bytes. Other characters are escaped as `_xHEX_`,
+using the uppercase hex of their UTF-8 bytes; see docs/how-to/certificates.md for the full rule.
+Only the public key is taken from a signing request, so a task cannot request another task's
+name.
 """
 
 from __future__ import annotations

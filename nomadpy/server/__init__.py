@@ -1,1 +1,1 @@
-"""What a server does: answer calls, schedule, watch over nodes and deployments."""
+"""The server: handles RPCs, schedules jobs, and monitors nodes and deployments."""

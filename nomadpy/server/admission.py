@@ -1,4 +1,6 @@
-"""Prepare a job for registration: fill in defaults, check every rule, and look up the places that it names."""
+"""Prepare a job for registration: apply defaults, validate it, and look up its namespace and node
+pool.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +38,7 @@ from nomadpy.state.snapshot import Snapshot
 
 
 class Admitted(msgspec.Struct, frozen=True):
-    """A job that may be registered. notes: what the reply warns of."""
+    """A job that passed admission. `notes` holds the warnings for the response."""
 
     job: Job
     notes: tuple[str, ...] = ()

@@ -1,10 +1,12 @@
-"""Write what agents report of their allocations, the reports of many nodes in one log entry.
+"""Batch allocation updates from many clients into one log entry.
 
-One entry is under way at a time, and what arrives meanwhile makes the next. So a single report waits for nothing, and
-thousands of them do not fill the log in front of the writes of users.
+One entry is in flight at a time, and updates that arrive in the meantime form the next batch. A
+single update is written immediately, and thousands of them do not crowd user writes out of the
+log.
 
-A node keeps its place in the queue when its agent stops waiting and sends again. Otherwise, in a backlog that is longer
-than agents wait, each report would reach the front as its time ends, and be written again and again without an answer.
+A node keeps its queue position when its client times out and retries. Otherwise, once the
+backlog exceeded the client timeout, each update would reach the front just as it expired and be
+written repeatedly without ever being acknowledged.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ class _Report(msgspec.Struct, frozen=True):
 
 
 class AllocReports:
-    """A queue and the task that empties it. `run` must be running for `write` to return."""
+    """The update queue and its consumer. `write` returns only while `run` is running."""
 
     def __init__(self, core: Core) -> None:
         self._core = core

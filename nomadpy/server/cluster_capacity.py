@@ -1,6 +1,7 @@
-"""How much the whole cluster has, and how much of it is taken. Pure.
+"""Compute the cluster's total and allocated capacity. Pure.
 
-What is taken comes from the sums that the state keeps for quotas, so its cost does not grow with the allocations.
+Allocated capacity comes from the totals that the state maintains for quotas, so the cost is
+independent of the number of allocations.
 """
 
 from __future__ import annotations

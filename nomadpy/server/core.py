@@ -31,7 +31,7 @@ PROPOSE_TIMEOUT_S = 10.0
 
 
 class Peer(Protocol):
-    """A raft server as raft names it."""
+    """A server as Raft identifies it."""
 
     @property
     def id(self) -> str: ...
@@ -42,7 +42,7 @@ class Peer(Protocol):
 
 
 class Replication(Protocol):
-    """What the server uses of raft.RaftNode."""
+    """The subset of raft.RaftNode that the server uses."""
 
     @property
     def initialized(self) -> bool: ...

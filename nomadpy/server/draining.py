@@ -1,7 +1,8 @@
-"""What a draining node still has, why each allocation stays, and which ones are to leave now. All of it is pure.
+"""Decide which allocations on a draining node migrate now, and why the others remain. Pure.
 
-A few allocations of each group move at a time, all that remain at the deadline, system jobs last. Behaviour matched:
-Nomad's drainer (migrate.max_parallel per group, batch allocations stay until the deadline).
+Each group migrates a few allocations at a time. Everything left migrates at the deadline, and
+system jobs stop last. As in Nomad, migrate.max_parallel applies per group and batch allocations
+stay until the deadline.
 """
 
 from __future__ import annotations
@@ -27,10 +28,12 @@ _FORCED = "migrating now because the drain deadline has passed"
 
 
 class Remaining(msgspec.Struct, frozen=True, kw_only=True):
-    """An allocation that the drain waits for. leaves: it is to be moved now. reason, text: as DrainingAllocation has them.
+    """An allocation that the drain is waiting for. `reason` and `text` are as in
+    DrainingAllocation.
 
-    overrules: it leaves although its group then has less up than its availability block asks for. look_again_ns: when it
-    may be let go, 0 unknown.
+    `leaves` means that it should migrate now, and `overrules` that doing so takes its group
+    below its availability block. `look_again_ns` is when it may become eligible to migrate, or
+    0 if unknown.
     """
 
     alloc: Allocation
@@ -42,9 +45,11 @@ class Remaining(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DrainStep(msgspec.Struct, frozen=True, kw_only=True):
-    """What one node needs now. migrate: allocations to move. done: nothing is left. deadline_ns: when to look again, 0 none.
+    """The next drain step for one node.
 
-    overruled: groups, as JOB/GROUP, that the deadline takes below their availability.
+    `migrate` lists the allocations to move, and `done` means that none remain. `deadline_ns` is
+    when to check again, or 0. `overruled` lists the groups (JOB/GROUP) that the deadline takes
+    below their minimum availability.
     """
 
     migrate: list[Allocation] = []
@@ -168,9 +173,11 @@ def _moving(node: Node, alloc: Allocation) -> Remaining | None:
 
 
 class _Room:
-    """How many of a group may still leave. why: what the others wait for. budget: of its availability block.
+    """How many more allocations of a group can migrate.
 
-    opens_ns: when the next allocation has run for long enough to be healthy, 0 unknown.
+    `why` explains what the rest are waiting for, and `budget` comes from the availability
+    block. `opens_ns` is when the next allocation will have run long enough to count as healthy,
+    or 0 if unknown.
     """
 
     def __init__(

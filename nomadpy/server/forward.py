@@ -1,7 +1,7 @@
-"""Where a call runs: here, on the leader, or on the node that owns what it is about.
+"""Route an RPC to this server, the leader, or the node that owns its target.
 
-Every method is registered once, wrapped in its route. A write that meets no leader, or loses it under way, is tried
-again until `leader_wait_s` has passed: it carries a request id, so trying again cannot do it twice.
+Each method is registered once, with its route. A write that finds no leader, or loses it
+mid-request, is retried for up to `leader_wait_s`. Its request ID makes the retry idempotent.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ KEPT_BYTES = 1 << 20
 
 
 class NodeLink(Protocol):
-    """A way to call one agent: its connection, or the agent in this process."""
+    """A way to call one client, either over its connection or in this process."""
 
     async def call(
         self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
@@ -60,7 +60,7 @@ class NodeLink(Protocol):
 
 
 class ConnectedNodes:
-    """The agents that hold a connection to this server."""
+    """The clients that are connected to this server."""
 
     def __init__(self) -> None:
         self._links: dict[str, NodeLink] = {}
@@ -80,7 +80,9 @@ class ConnectedNodes:
 
 
 class Router:
-    """Registers handlers on the dispatcher with their routes, and calls them on behalf of this node."""
+    """Registers handlers and their routes with the dispatcher, and calls them on behalf of this
+    agent.
+    """
 
     def __init__(
         self,
@@ -343,7 +345,7 @@ class Router:
 
 
 class _NotConnectedError(NotFoundError):
-    """The node holds no connection to the server that was asked."""
+    """The node is not connected to the server that received the call."""
 
     code = "node-not-connected"
 
@@ -356,11 +358,11 @@ def _no_path(node_id: str) -> str:
 
 
 class Splice:
-    """Copies chunks both ways between the near side and a far one, until the far side ends; what the near side sends
-    ends with it.
+    """Copies chunks in both directions between a local and a remote stream until the remote side
+    closes.
 
-    A far server that turns out not to hold the node has swallowed what it was sent, so that is kept for the next one
-    until somebody answers.
+    A remote server that turns out not to have the node discards its input, so input is buffered
+    for the next server until one responds.
     """
 
     def __init__(self, near: Stream) -> None:

@@ -1,4 +1,4 @@
-"""Check host volumes, and choose the node of a new one. Pure."""
+"""Validate host volumes, and select a node for new ones. Pure."""
 
 from __future__ import annotations
 

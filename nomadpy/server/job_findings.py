@@ -1,4 +1,4 @@
-"""Check a job against the cluster's current nodes, variables and policies, as far as the caller may know them."""
+"""Check a job against the current nodes, variables and policies that the caller is allowed to read."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Gather the graph of the jobs that depend on each other, as far as a caller may see them. Pure.
+"""Build the job dependency graph, limited to jobs that the caller can read. Pure.
 
-What a dependency has come to is decided where jobs are scheduled (scheduler/dependencies.py), so both say the same.
+Dependency status comes from scheduler/dependencies.py, so it always agrees with the scheduler.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Run computations that may take seconds beside the event loop, a few at a time.
+"""Run slow computations off the event loop, with limited concurrency.
 
-Job plans, explanations, simulations, slow filters and rebalancing read a snapshot and change nothing, so a thread can do them while
-the event loop goes on. Threads share one interpreter: each running computation slows the loop and the scheduler down.
-So only AT_ONCE run, MOST_WAITING wait their turn, and what exceeds that is refused.
+Job plans, explanations, simulations, slow filters and rebalancing only read a snapshot, so they
+can run in threads. Because of the GIL, each one slows down the event loop and the scheduler. At
+most AT_ONCE run and MOST_WAITING are queued; further requests are rejected.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class LongWork:
-    """A queue and the tasks that serve it. `run` must be running for `do` to return."""
+    """The work queue and its consumers. `do` returns only while `run` is running."""
 
     def __init__(self, run_blocking: RunBlocking) -> None:
         """run_blocking: runs a function beside the event loop; the simulator runs it at once."""

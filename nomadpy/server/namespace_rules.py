@@ -1,6 +1,8 @@
-"""Check a job against the rules of its namespace: task drivers, network modes, node pools, ports and host names.
+"""Check a job against its namespace's rules for task drivers, network modes, node pools, ports and
+hostnames.
 
-A rule is asked when a job is registered, planned, validated or reverted. What runs already goes on when a rule is tightened.
+Rules are checked when a job is registered, planned, validated or reverted. Tightening a rule
+does not affect running jobs.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Create the evaluations that servers start themselves: for a job, for all jobs of a node, for a deployment.
+"""Create server-initiated evaluations for a job, a node's jobs, or a deployment.
 
-Pure; the ids come from an Entropy.
+Pure; IDs come from an Entropy.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Run the scheduler beside the event loop, on a node table that is kept between passes; on any server."""
+"""Run the scheduler off the event loop on any server, reusing the node table between passes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,9 @@ Decisions = list[Decided | Exception]
 
 
 class Planner:
-    """One pass at a time. After a cancelled pass it must not be used again: the thread may still hold the table."""
+    """Runs one pass at a time. Do not reuse it after a canceled pass, because the thread may still
+    hold the table.
+    """
 
     def __init__(self, core: Core, run_blocking: Callable[..., Awaitable[Any]]) -> None:
         self._core = core
@@ -79,7 +81,7 @@ class Planner:
 
 
 class _Sent(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One of the three is set; a plan contains its evaluations."""
+    """Exactly one field is set. A plan includes its evaluations."""
 
     plan: PackedPlan | None = None
     evaluations: list[Evaluation] = []

@@ -1,4 +1,6 @@
-"""What a registration takes over from the job that it changes: counts that were scaled, and resources when asked."""
+"""Carry scaled counts, and optionally resources, over from the previous job version during
+registration.
+"""
 
 from __future__ import annotations
 

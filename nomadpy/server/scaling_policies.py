@@ -1,4 +1,4 @@
-"""The scaling policies of jobs, checked against the sources of values that these servers have."""
+"""Validate job scaling policies against the available metric sources."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Build a server from its parts, and run it until `run` is cancelled.
+"""Assemble a server and run it until `run` is canceled.
 
-Raft, the network, the clock and the source of randomness are passed in (by daemon/server_process.py, or by the
-simulator). This module adds the router with its endpoints, the members and the leader's duties.
+Raft, the network, the clock and the entropy source are injected by daemon/server_process.py or
+the simulator. This module adds the router, endpoints, membership and leader duties.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ log = logs.get(__name__)
 
 
 class RaftServer(Replication, Protocol):
-    """What the owner of a server needs of raft beyond what its parts need."""
+    """The additional Raft methods that the server's owner needs."""
 
     async def run(self) -> None:
         """Replicate until cancelled."""
@@ -160,7 +160,7 @@ _ENDPOINTS = (
 
 
 class Server:
-    """One server. It is a Caller for its own node, and serves others through `dispatcher`."""
+    """One server. It acts as the Caller for its own agent, and serves others through `dispatcher`."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The settings of a server; daemon/settings.py fills them from the configuration."""
+"""Server settings, which daemon/settings.py builds from the configuration."""
 
 from __future__ import annotations
 
@@ -26,9 +26,10 @@ class SnapshotSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ApmSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """A source of values outside the cluster. driver: prometheus or url. headers: sent with each request.
+    """An external metrics source. `driver` is prometheus or url, and `headers` are sent with every
+    request.
 
-    ca_file: a file with the authorities to trust, and ca_pem its text.
+    `ca_file` is the path of the trusted CAs, and `ca_pem` is its content.
     """
 
     driver: str
@@ -43,9 +44,11 @@ class ApmSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AutoscalerSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """apm: by the name that checks call them. interval_s, cooldown_s: for policies that say none.
+    """Autoscaler settings. `apm` is keyed by source name, and `pools` lists the autoscaled node
+    pools.
 
-    sample_interval_s, evaluate_after_s: for recommendations. pools: those whose nodes are added and removed.
+    `interval_s` and `cooldown_s` are policy defaults. `sample_interval_s` and
+    `evaluate_after_s` apply to recommendations.
     """
 
     apm: dict[str, ApmSettings] = {}
@@ -57,22 +60,34 @@ class AutoscalerSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Times in seconds. rpc_address and http_address are the advertised host:port.
+    """Server settings. Times are in seconds; `rpc_address` and `http_address` are the advertised
+    host:port.
 
-    bootstrap_expect: how many servers form the first cluster. retry_join: rpc addresses to say hello to.
-    heartbeat_*: see heartbeats.py. eviction_pace: see leader/eviction_pace.py. *_gc_*: how long dead things stay readable, and how often the sweep runs.
-    root_key_*: see leader/key_rotation.py; root_key_rotation_s 0 never rotates a key by its age.
-    task_certificate_ttl_s, node_certificate_ttl_s: lives of the X.509 certificates that servers sign. identity_ttl_s: 0 lets default identities live as
-    long as their allocation. state_check_interval_s: see state_check.py; 0 never checks. version: Nomad's, whose wire this
-    is; build: this software's own, with the formats of the log that it reads. scheduler_algorithm, preemption: used once,
-    when the cluster is formed. plan_rejection_*: see leader/rejections.py; threshold 0 is off. fair_share: how namespaces
-    take turns at the workers: weighted, dominant (by what each has of the cluster) or priority (fair to none).
-    introduction_*: whether new nodes need a token (none, warn, strict), and how long one is good.
-    acl_enabled: whether tokens decide who may do what. acl_token_ttl_s: for how long rights are good that no server can
-    confirm. token_min_ttl_s, token_max_ttl_s: the shortest and longest life of a token that expires. acl_token_gc_s: how
-    long an expired one stays. event_buffer_size: events kept for readers of the event stream, 0 for none. data_dir: where an
-    operator permits another bootstrap; "" for a server without a disk. autoscaler: None evaluates no scaling policies.
-    federated_regions: the other regions that may be joined. replicates_from: the authoritative region, "" when it is this one.
+    Cluster: `bootstrap_expect` servers form the initial cluster, and `retry_join` lists RPC
+    addresses to contact. `version` is the Nomad API version; `build` is nomadpy's own, along
+    with the log formats it reads. `data_dir` holds the ACL bootstrap reset file ("" for a
+    diskless server). `state_check_interval_s` 0 disables state_check.py. `event_buffer_size` is
+    the number of buffered events (0 for none). `*_gc_*` set the retention of dead objects and
+    the collection intervals.
+
+    Nodes: see heartbeats.py for `heartbeat_*`, leader/eviction_pace.py for `eviction_pace`, and
+    leader/rejections.py for `plan_rejection_*` (threshold 0 disables it). `introduction_*` set
+    whether new nodes need a token (none, warn or strict) and its lifetime.
+
+    Scheduling: `scheduler_algorithm` and `preemption` apply only at bootstrap. `fair_share`
+    orders namespaces by weight (weighted), by cluster usage (dominant), or not at all
+    (priority). `autoscaler` None disables scaling policies.
+
+    Keys: see leader/key_rotation.py for `root_key_*`; `root_key_rotation_s` 0 disables rotation
+    by age. `task_certificate_ttl_s` and `node_certificate_ttl_s` are X.509 certificate
+    lifetimes. With `identity_ttl_s` 0, default identities last as long as their allocation.
+
+    ACLs: `acl_token_ttl_s` is how long cached permissions stay valid when no server can confirm
+    them. `token_min_ttl_s` and `token_max_ttl_s` bound the lifetime of expiring tokens, and
+    `acl_token_gc_s` is how long expired ones are kept.
+
+    Federation: `federated_regions` lists the regions that can be joined. `replicates_from` is
+    the authoritative region, or "" for this one.
     """
 
     id: str

@@ -39,7 +39,7 @@ class Saved(NamedTuple):
 
 
 class Destination(Protocol):
-    """A place for backups. Methods raise OSError and NomadError."""
+    """A backup destination. Methods raise OSError and NomadError."""
 
     name: str
 

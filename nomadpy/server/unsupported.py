@@ -1,7 +1,7 @@
-"""List the parts of a job that this version refuses, and those that it stores but does not act on.
+"""List the job features that are rejected, and those that are stored but have no effect.
 
-The reply to a registration names the latter, because what never happens looks like what is still to come.
-Remove a line here when its feature is added.
+The registration response warns about the latter, because users could not otherwise tell an
+ignored setting from a pending one. Remove an entry when its feature is implemented.
 """
 
 from __future__ import annotations

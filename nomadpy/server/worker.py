@@ -1,13 +1,14 @@
-"""Take evaluations from the broker, schedule them on a snapshot, submit the plan, write the outcome.
+"""Dequeue evaluations, schedule them against a snapshot, submit the plans, and record the results.
 
-The decision is `scheduler.schedule_batch`, which is pure and runs in another thread; this module does its I/O.
-Evaluations that are ready together are decided together, each as if the plans before it had been applied. So one
-change of threads and one log entry serve many small jobs. When only a part of a plan can be applied, its evaluation is
-decided again on a newer snapshot, up to ATTEMPTS times; then it is blocked until capacity appears or a minute has
-passed.
+`scheduler.schedule_batch` is pure and runs in another thread; this module does its I/O. Ready
+evaluations are scheduled as a batch, each as if the earlier plans had been applied, so many
+small jobs share one thread switch and one log entry. If a plan is only partially applied, its
+evaluation is retried on a newer snapshot up to ATTEMPTS times. It is then blocked until
+capacity appears or a minute passes.
 
-All workers run on the leader. `LocalWorker` decides there; leader/follower_worker.py lets a follower decide. Their
-plans may conflict. After SHARED_ROUNDS rounds a worker plans alone, and only those rounds count as attempts.
+All workers run on the leader. `LocalWorker` schedules locally, and leader/follower_worker.py
+offloads to a follower. Their plans can conflict, so after SHARED_ROUNDS rounds a worker plans
+exclusively. Only exclusive rounds count as attempts.
 """
 
 from __future__ import annotations
@@ -55,7 +56,9 @@ RunBlocking = Callable[..., Awaitable[Any]]
 
 
 class Held(msgspec.Struct):
-    """An evaluation taken from the broker. newest: the least index of the next snapshot; attempts: without progress."""
+    """A dequeued evaluation. `newest` is the minimum index of its next snapshot, and `attempts`
+    counts attempts without progress.
+    """
 
     evaluation: Evaluation
     token: str
@@ -64,7 +67,9 @@ class Held(msgspec.Struct):
 
 
 class WorkerParts(msgspec.Struct, frozen=True, kw_only=True):
-    """What all workers share. rounds: counts each batch. contention: what frameworks want, on the newest state."""
+    """State shared by all workers. `rounds` counts batches, and `contention` returns current
+    framework demand.
+    """
 
     core: Core
     queue: EvalQueue
@@ -76,7 +81,9 @@ class WorkerParts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Worker(abc.ABC):
-    """The steps of dequeue, schedule, submit, acknowledge. An evaluation that fails here is given back to the broker."""
+    """The dequeue, schedule, submit and acknowledge loop. Failed evaluations are returned to the
+    broker.
+    """
 
     planner: str
     """The label of its metrics."""
@@ -287,7 +294,7 @@ class Worker(abc.ABC):
 
 
 class LocalWorker(Worker):
-    """The worker that decides on the leader."""
+    """A worker that schedules on the leader."""
 
     planner = "leader"
 

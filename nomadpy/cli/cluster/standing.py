@@ -27,7 +27,7 @@ _RERUN = "Fix the problem and rerun this command. It resumes where it stopped."
 
 
 class FatalError(CliError):
-    """A failure that more waiting will not fix."""
+    """A failure that retrying will not fix."""
 
 
 class Member(NamedTuple):

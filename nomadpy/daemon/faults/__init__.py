@@ -1,1 +1,3 @@
-"""The agent's side of faults: whether one is allowed, the start of its process (nomadpy/faults/), and the servers' list."""
+"""Fault injection in the agent: authorization, launching fault processes (nomadpy/faults/), and
+tracking them on servers.
+"""

@@ -1,4 +1,4 @@
-"""Find out whether this process can carry out a fault, and undo it."""
+"""Check whether this process can inject a fault and undo it."""
 
 from __future__ import annotations
 

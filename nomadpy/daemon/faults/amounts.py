@@ -1,4 +1,4 @@
-"""Read how strong a fault is to be. Pure."""
+"""Parse the magnitude of a fault. Pure."""
 
 from __future__ import annotations
 

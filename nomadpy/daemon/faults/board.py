@@ -1,7 +1,7 @@
-"""A server's list of running faults, made from their reports.
+"""A server's list of running faults, built from their reports.
 
-It is not replicated: faults must be seen and stopped when they have taken the quorum away. A restarted server has the list
-again with the next reports.
+The list is not replicated, because faults must be visible and stoppable even after they break
+quorum. A restarted server rebuilds it from the next reports.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class _Entry:
 
 
 class FaultBoard:
-    """The running faults, as one server knows them."""
+    """The running faults known to one server."""
 
     def __init__(self) -> None:
         self._entries: dict[str, _Entry] = {}

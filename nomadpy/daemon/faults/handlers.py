@@ -1,4 +1,6 @@
-"""Break this node for a time when somebody with the right asks for it, and the operator's configuration allows it."""
+"""Inject a temporary fault into this agent, if the caller is authorized and the configuration
+allows it.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +38,7 @@ log = logs.get(__name__)
 
 
 class Runner(Protocol):
-    """What a fault needs of an allocation on this node."""
+    """The allocation runner interface that faults use."""
 
     alloc: Allocation
 

@@ -1,4 +1,4 @@
-"""Start the process of a fault, and do the agent's part when it ends."""
+"""Start a fault's process, and clean up after it exits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The clock of an agent, which a fault can set wrong. The machine's clock is never changed."""
+"""An agent clock that a fault can skew. The host's clock is never changed."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ from nomadpy.clock import SystemClock
 
 
 class SkewedClock(SystemClock):
-    """The machine's clocks, with an offset on the wall clock. Monotonic time stays right, as after a real step."""
+    """The host's clocks with a wall clock offset. Monotonic time is unaffected, as with a real
+    clock step.
+    """
 
     offset_ns = 0
 

@@ -1,1 +1,1 @@
-"""The gauges of a running node."""
+"""Gauges for a running agent."""

@@ -1,8 +1,8 @@
-"""Show how much CPU and memory blocked evaluations wait for: by job, and by the nodes that had no room.
+"""Report the CPU and memory that blocked evaluations are waiting for, by job and by exhausted
+nodes.
 
-In:      the leader's blocked evaluations.
-Out:     gauges `nomad.nomad.blocked_evals.*`, MHz and MiB. A task counts once, however many of it wait.
-Not here: how many are blocked (gauges.py).
+The gauges are `nomad.nomad.blocked_evals.*`, in MHz and MiB. Each task counts once, regardless
+of how many instances are waiting. See collect.py for the number of blocked evaluations.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from nomadpy.models.node import DEFAULT_POOL
 
 
 class BlockedGauges:
-    """The gauges of what is blocked now."""
+    """Gauges for the currently blocked evaluations."""
 
     def __init__(self, registry: Registry) -> None:
         name = "nomad.nomad.blocked_evals"

@@ -1,8 +1,7 @@
-"""Collect gauges of a running node, and the timers of the state machine, when /v1/metrics is read.
+"""Collect an agent's gauges and state machine timers when /v1/metrics is scraped.
 
-In:      the server and the agent of this process, read when somebody asks for /v1/metrics.
-Out:     gauges under Nomad's names; `fsm` timers; the host's use, measured in a thread at most once a second.
-Not here: counters and timers of calls, proposals and plans (rpc/dispatch.py, server/).
+Gauges use Nomad's names. Host usage is measured in a thread, at most once per second. The
+counters and timers for RPCs, proposals and plans are in rpc/dispatch.py and server/.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ OLDEST_GENERATION = 2
 
 
 class HostFigures:
-    """The host's use, measured in a thread; callers within HOST_MAX_AGE_S share one measurement."""
+    """Host resource usage, measured in a thread and cached for HOST_MAX_AGE_S."""
 
     def __init__(self, sampler: HostSampler, clock: Clock) -> None:
         self._sampler = sampler
@@ -93,7 +92,7 @@ def certificate_gauges(registry: Registry, material: TLSMaterial, now_ns: int) -
 
 
 class RuntimeGauges:
-    """What the interpreter is busy with. Tasks count as goroutines: they are what this program has instead."""
+    """Python runtime gauges. Asyncio tasks are reported as goroutines, their closest equivalent."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -127,7 +126,7 @@ class RuntimeGauges:
 
 
 class ServerGauges:
-    """The server's queues, its raft, and what its state holds."""
+    """Gauges for the server's queues, Raft and state."""
 
     def __init__(
         self, server: ServerProcess, summaries: JobSummaryGauges, blocked: BlockedGauges
@@ -230,7 +229,7 @@ class ServerGauges:
 
 
 class ClientGauges:
-    """The agent's allocations, and what of the node is given away."""
+    """Gauges for the client's allocations and allocated resources."""
 
     def __init__(self, agent: Agent, host: HostFigures | None) -> None:
         """host: None when the host's use is not to be shown."""

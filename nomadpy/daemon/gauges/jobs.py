@@ -1,8 +1,9 @@
-"""Show how many allocations of each task group are in which state, at the cost of what changed since the last reading.
+"""Report allocation counts by task group and status, updating only what changed since the last
+scrape.
 
-In:      job summaries of a snapshot, which the state keeps up to date.
-Out:     gauges `nomad.nomad.job_summary.*`, with the job, its namespace and the group as labels.
-Not here: which server shows them: the leader alone, because dashboards add up what all servers say.
+The `nomad.nomad.job_summary.*` gauges come from the job summaries and are labeled by job,
+namespace and group. The caller exposes them only on the leader, because dashboards sum across
+servers.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ STATES = ("queued", "complete", "failed", "running", "starting", "lost", "unknow
 
 
 class JobSummaryGauges:
-    """The gauges of all task groups, kept between readings."""
+    """Gauges for all task groups, cached between scrapes."""
 
     def __init__(self, registry: Registry, *, dispatched: bool = True) -> None:
         """dispatched: whether jobs that were dispatched are shown; each dispatch is a job of its own."""

@@ -1,4 +1,4 @@
-"""Show what the node's service proxy counts, a row for each service."""
+"""Report the service proxy's counters for each service."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Measure what the running tasks of a node use, and show it for each task when /v1/metrics is read.
+"""Measure the resource usage of each running task when /v1/metrics is scraped.
 
-In:      the agent's allocations; their drivers, which are asked only when somebody reads, at most once in MAX_AGE_S.
-Out:     gauges `nomad.client.allocs.*`, with the job, group, task and allocation as labels.
-Bounded: PARALLEL tasks are measured at a time, and all within LIMIT_S; a task that is late shows its last figures.
+Drivers are queried on demand, at most once per MAX_AGE_S. The `nomad.client.allocs.*` gauges
+are labeled by job, group, task and allocation. PARALLEL tasks are measured at a time, within
+LIMIT_S overall; a task that times out reports its previous values.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ _TOTALS = (*_LIFE, "cpu.total_ticks_count")
 
 
 class TaskGauges:
-    """The figures of the node's tasks. `refresh` measures, `collect` shows."""
+    """Gauges for the node's tasks. `refresh` measures them, and `collect` reports them."""
 
     def __init__(
         self, agent: Agent, registry: Registry, clock: Clock, meta_keys: Collection[str] | None
@@ -169,10 +169,10 @@ class TaskGauges:
 
 
 class PastEvents:
-    """Counts events of a task, whose state keeps the last ones only.
+    """Cumulative counters for a task, whose state keeps only recent events.
 
-    starts: how often it began to run. kills: how often it was killed because it had no memory left.
-    ticks: the CPU that it has used since its first measurement, in MHz times seconds.
+    `starts` counts starts, `kills` counts OOM kills, and `ticks` is the CPU used since the
+    first measurement, in MHz-seconds.
     """
 
     def __init__(self) -> None:

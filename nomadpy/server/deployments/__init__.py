@@ -1,1 +1,1 @@
-"""Decisions about deployments. Pure; leader/deployment_watcher.py carries them out."""
+"""Pure deployment logic. leader/deployment_watcher.py acts on the results."""

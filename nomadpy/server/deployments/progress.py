@@ -1,4 +1,6 @@
-"""Decide what is to be done about an active deployment: nothing, evaluate its job, promote its canaries, or fail it. Pure."""
+"""Decide the next action for an active deployment: none, evaluate the job, promote canaries, or
+fail. Pure.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +21,11 @@ FAILED_PROGRESS = "Failed due to progress deadline"
 
 
 class Review(msgspec.Struct, frozen=True, kw_only=True):
-    """What is to be done about one deployment.
+    """The next action for one deployment.
 
-    fail: description, "" no. revert: a group that failed asks to go back. promote: all its canaries are healthy, and none
-    waits for an operator. deadline_ns: when to look again, 0 never.
+    `fail` is the failure description, or "". `revert` means that a failed group has auto-revert
+    enabled. `promote` means that all canaries are healthy and none needs manual promotion.
+    `deadline_ns` is when to check again, or 0 for never.
     """
 
     fail: str = ""

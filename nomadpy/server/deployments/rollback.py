@@ -1,7 +1,7 @@
-"""Decide which version a failed deployment goes back to, and what its description says of it. Pure.
+"""Choose the version that a failed deployment rolls back to, and its status description. Pure.
 
-The words are Nomad's, since programs read them. A version that would change nothing is not registered anew, so a rollback
-that fails does not roll back again.
+The descriptions match Nomad's because programs parse them. A version that would change nothing
+is not registered again, so a failed rollback does not trigger another one.
 """
 
 from __future__ import annotations
@@ -17,7 +17,9 @@ from nomadpy.state.snapshot import Snapshot
 
 
 class Rollback(msgspec.Struct, frozen=True):
-    """How a deployment ends. job: the stable version to register, None when the job stays as it is."""
+    """The outcome of a failed deployment. `job` is the stable version to register, or None for no
+    rollback.
+    """
 
     description: str
     job: Job | None = None

@@ -1,6 +1,6 @@
-"""Say what each group of an active deployment waits for, in one sentence. Pure: the state alone decides.
+"""Describe in one sentence what each group of an active deployment is waiting for. Pure.
 
-The first of the reasons counts that keeps the group from its next step: an operator, room, a fetch, health.
+The first blocker wins, in this order: operator action, capacity, a download, health.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""CSIVolume.* and CSIPlugin.*, of which a cluster has none: empty lists, "not found", refusals.
+"""CSIVolume.* and CSIPlugin.*. CSI is unsupported, so these return empty lists or errors.
 
-Tools that ask for everything, such as the command line and user interfaces, get answers that they understand.
+CLIs and UIs that query every resource type still get responses they understand.
 """
 
 from __future__ import annotations

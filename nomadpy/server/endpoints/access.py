@@ -1,4 +1,4 @@
-"""ACL.Identify: tell an agent what the token of one of its users permits."""
+"""ACL.Identify: resolve a user's token to its permissions on behalf of a client."""
 
 from __future__ import annotations
 

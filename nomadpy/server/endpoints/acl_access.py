@@ -1,4 +1,6 @@
-"""What the endpoints of access control share: they refuse where there is none, and show callers what is their own."""
+"""Shared ACL endpoint helpers: reject requests when ACLs are disabled, and let callers read their
+own objects.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +31,7 @@ _NAME = re.compile(r"[a-zA-Z0-9-]{1,128}")
 
 
 class Register(Protocol):
-    """Serve a method by a handler."""
+    """Registers a handler for an RPC method."""
 
     def __call__(self, method: Method[Q, R], handler: Handler[Q, R], /) -> None: ...
 

@@ -1,4 +1,4 @@
-"""ACL.*Policies and ACL.GetPolicy: the rules that tokens and roles refer to by name."""
+"""ACL.*Policies and ACL.GetPolicy: the named rule sets that tokens and roles reference."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""ACL.*Roles: policies under one name."""
+"""ACL.*Roles: named sets of policies."""
 
 from __future__ import annotations
 

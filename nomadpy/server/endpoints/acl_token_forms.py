@@ -1,4 +1,4 @@
-"""A token as it is asked for, stored and shown, and the rules for it. Pure."""
+"""Validate ACL tokens and convert between their request, stored and response forms. Pure."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""ACL.Bootstrap, ACL.WhoAmI and all that is about tokens, those that are exchanged once included.
+"""ACL.Bootstrap, ACL.WhoAmI and the token endpoints, including one-time tokens.
 
-A new token has other ids at each try of a request, so a repeated one finds what the first try made by its index.
+Each attempt of a request generates different token IDs, so a retry finds the original token by
+its index.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Alloc.*: reads, stop, and what only the agent that holds an allocation may ask: certificates and identities."""
+"""Alloc.*: read and stop allocations, and issue certificates and identities to the client that runs
+them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""ACL.*AuthMethod* and ACL.*BindingRule*: how one logs in, and what that gives."""
+"""ACL.*AuthMethod* and ACL.*BindingRule*: how users log in and which permissions they get."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The parts of the server that all endpoints use."""
+"""Dependencies shared by all endpoints."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 class Services(msgspec.Struct, frozen=True):
-    """The server's parts that handlers use."""
+    """The server components that handlers use."""
 
     core: Core
     router: Router

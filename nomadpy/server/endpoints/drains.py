@@ -1,4 +1,4 @@
-"""Node.DrainProgress: what the drain of a node still waits for."""
+"""Node.DrainProgress: report what a node drain is still waiting for."""
 
 from __future__ import annotations
 

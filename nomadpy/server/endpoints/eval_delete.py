@@ -1,7 +1,8 @@
-"""Eval.Delete: remove evaluations that an operator names, while the broker is paused.
+"""Eval.Delete: delete selected evaluations while the broker is paused.
 
-It relieves servers that hold far more evaluations than they can schedule. What is removed is never scheduled. An evaluation
-that a living job may still need stays: its allocations run, or failed and wait for a replacement.
+This helps servers recover from a backlog that they cannot schedule. Deleted evaluations are
+never scheduled. An evaluation is kept if a live job may still need it, because its allocations
+are running or awaiting replacement.
 """
 
 from __future__ import annotations

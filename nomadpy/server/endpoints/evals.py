@@ -1,4 +1,4 @@
-"""Eval.* and Deployment.*: reads, and what an operator may do to a deployment."""
+"""Eval.* and Deployment.*: reads, and operator actions on deployments."""
 
 from __future__ import annotations
 

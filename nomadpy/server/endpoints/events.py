@@ -1,6 +1,7 @@
-"""Event.Stream: send what changes, from an index on, until the reader goes.
+"""Event.Stream: stream events from a given index until the subscriber disconnects.
 
-A server whose events begin too late, because it was started since, passes the reader on to one that has them all.
+A server that lacks the earliest events, because it restarted, proxies the subscriber to one
+that has them.
 """
 
 from __future__ import annotations
@@ -34,7 +35,9 @@ OTHER_SERVER_S = 2.0
 
 
 class _Start(NamedTuple):
-    """Where a reader begins, and the stream's `resets` and `rights_changed` that it knows of."""
+    """A subscriber's starting position, and the `resets` and `rights_changed` counters that it has
+    seen.
+    """
 
     at: Position
     resets: int

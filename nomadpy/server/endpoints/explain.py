@@ -1,4 +1,6 @@
-"""Job.Explain, Job.ExplainChange and Eval.Explain: why a job is placed as it is, or is not."""
+"""Job.Explain, Job.ExplainChange and Eval.Explain: explain a job's placements and placement
+failures.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +26,7 @@ _MOST_NODES = 10_000
 
 
 class Explain:
-    """Handlers. They decide on a snapshot and change nothing."""
+    """Read-only RPC handlers that work on a snapshot."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core

@@ -1,4 +1,6 @@
-"""Framework.Stream and Executor.*: the streams, which any server relays from the leader, and the calls of executors."""
+"""Framework.Stream and Executor.*: event streams, which any server relays from the leader, and
+executor RPCs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Framework.*: registration, roles, and the calls about offers and tasks. All run on the leader."""
+"""Framework.*: registration, roles, offers and tasks. All handlers run on the leader."""
 
 from __future__ import annotations
 

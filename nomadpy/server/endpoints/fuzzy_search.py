@@ -1,6 +1,6 @@
-"""Search.Fuzzy: names that contain a few letters, with where each belongs.
+"""Search.Fuzzy: find names that contain a substring, along with their scope.
 
-All objects are looked at, beside the event loop; only the number of results is limited.
+The search scans every object, off the event loop. Only the number of results is limited.
 """
 
 from __future__ import annotations
@@ -47,7 +47,9 @@ Named = Iterator[tuple[str, str, tuple[str, ...]]]
 
 
 class FuzzySearch:
-    """The handler. `id` is the text, flags: context."""
+    """The Search.Fuzzy handler. `id` is the search text, and the `context` flag selects the object
+    type.
+    """
 
     def __init__(self, services: Services) -> None:
         self._queries = services.queries

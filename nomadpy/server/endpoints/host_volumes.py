@@ -1,7 +1,8 @@
-"""HostVolume.* and TaskGroupHostVolumeClaim.*: dynamic host volumes, and the claims of sticky ones.
+"""HostVolume.* and TaskGroupHostVolumeClaim.*: dynamic host volumes and sticky volume claims.
 
-A volume is written before its node is called, so that no directory is made that nobody knows of; the node's answer completes
-it. A deletion goes the other way round, and first takes the volume out of scheduling.
+A volume is recorded before its node is called, so no directory is ever created untracked; the
+node's response completes the record. Deletion works in reverse, after first making the volume
+unschedulable.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Job.Dispatch and Job.PeriodicForce: launch a job that another one stands for."""
+"""Job.Dispatch and Job.PeriodicForce: launch a child of a parameterized or periodic job."""
 
 from __future__ import annotations
 

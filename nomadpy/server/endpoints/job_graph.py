@@ -1,4 +1,4 @@
-"""Job.Graph: the jobs that wait for each other, and the queue of one job's dispatches."""
+"""Job.Graph: job dependencies, and a job's dispatch queue."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Job.Plan: what registering a job would do, without doing it."""
+"""Job.Plan: a dry run of job registration."""
 
 from __future__ import annotations
 
@@ -32,7 +32,9 @@ from nomadpy.state.store import StateStore
 
 
 class JobPlan:
-    """The handler; it runs on the leader, in a copy of the state where the job is registered."""
+    """The Job.Plan handler. It runs on the leader, against a copy of the state that includes the
+    job.
+    """
 
     def __init__(self, services: Services) -> None:
         self._services = services

@@ -1,4 +1,4 @@
-"""Sentinel.*: the policies that jobs must meet."""
+"""Sentinel.*: manage job admission policies."""
 
 from __future__ import annotations
 

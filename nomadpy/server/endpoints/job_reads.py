@@ -1,4 +1,4 @@
-"""Job.List, Job.Get and all that is read of one job."""
+"""Job.List, Job.Get and the other job reads."""
 
 from __future__ import annotations
 

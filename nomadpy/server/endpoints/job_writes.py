@@ -1,4 +1,4 @@
-"""Job.Register, Job.Deregister and every other change of a job."""
+"""Job.Register, Job.Deregister and the other job writes."""
 
 from __future__ import annotations
 

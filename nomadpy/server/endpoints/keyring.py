@@ -1,4 +1,4 @@
-"""Keyring.*: the root keys as operators see them, and the public keys of workload identities."""
+"""Keyring.*: manage root keys, and publish the public keys for workload identities."""
 
 from __future__ import annotations
 

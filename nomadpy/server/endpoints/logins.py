@@ -1,4 +1,6 @@
-"""ACL.Login, ACL.OIDCAuthURL and ACL.OIDCCompleteAuth: a token for an identity that somebody else vouches for."""
+"""ACL.Login, ACL.OIDCAuthURL and ACL.OIDCCompleteAuth: exchange an external identity for an ACL
+token.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,7 @@ T = TypeVar("T")
 
 
 class Logins:
-    """Handlers. They run on the leader, which asks the providers."""
+    """Login handlers. They run on the leader, which contacts the identity providers."""
 
     def __init__(self, services: Services, run_blocking: RunBlocking, web: Web) -> None:
         """run_blocking: runs a function beside the event loop. web: calls to identity providers."""

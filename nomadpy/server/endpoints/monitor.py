@@ -1,4 +1,4 @@
-"""Operator.Monitor: the log of this server, or of another one that is named."""
+"""Operator.Monitor: stream the logs of this server or another one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Namespace.*: namespaces."""
+"""Namespace.*: manage namespaces."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Node.* for agents: registration, heartbeats, the allocations of a node and what became of them."""
+"""Node.* for clients: registration, heartbeats, allocation sync and allocation updates."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ NODE_WRITES_AT_ONCE = 32
 
 
 class NodeAgents:
-    """What agents say. Every call but the first names the node's secret."""
+    """Handlers for client RPCs. Every call after registration must include the node secret."""
 
     def __init__(self, services: Services, reports: AllocReports) -> None:
         self._reports = reports

@@ -1,4 +1,6 @@
-"""Node.SignIdentity and ACL.CreateClientIntroductionToken: signed tokens of nodes, and of those that are to join."""
+"""Node.SignIdentity and ACL.CreateClientIntroductionToken: sign tokens for registered and new
+nodes.
+"""
 
 from __future__ import annotations
 

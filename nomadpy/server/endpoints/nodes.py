@@ -34,7 +34,7 @@ from nomadpy.state.snapshot import Snapshot
 
 
 class NodeReads:
-    """What anyone may read of nodes."""
+    """Handlers for node reads."""
 
     def __init__(self, services: Services) -> None:
         self._queries = services.queries
@@ -88,7 +88,7 @@ class NodeReads:
 
 
 class NodeWrites:
-    """What operators change of nodes; on the leader."""
+    """Handlers for operator changes to nodes. They run on the leader."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core

@@ -1,4 +1,4 @@
-"""Operator.*, System.*, Status.* and what servers say to each other."""
+"""Operator.*, System.*, Status.* and server-to-server RPCs."""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""Schedule evaluations for the leader on a follower's own state (the other side: leader/follower_worker.py).
+"""Schedule evaluations for the leader against a follower's state. See leader/follower_worker.py for
+the caller.
 
-The calls change nothing, so it does not matter whether the caller still leads, or still waits for the reply.
+These calls have no side effects, so it does not matter whether the caller is still the leader
+or still waiting.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ KEEP_TABLE_S = 60.0
 
 
 class Planning:
-    """This server's scheduler while it follows."""
+    """The scheduler that this server runs as a follower."""
 
     def __init__(self, services: Services, run_blocking: RunBlocking) -> None:
         self._core = services.core

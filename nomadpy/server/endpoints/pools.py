@@ -1,4 +1,4 @@
-"""NodePool.*: node pools."""
+"""NodePool.*: manage node pools."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Proxy.Table: the services that every node answers for, with their healthy instances.
+"""Proxy.Table: the services that every node proxies, with their healthy instances.
 
-All nodes ask for the same, so the table is made once for each change and shared.
+All nodes request the same table, so it is built once per change and shared.
 """
 
 from __future__ import annotations

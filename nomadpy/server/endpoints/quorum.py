@@ -1,4 +1,4 @@
-"""Operator.* and Server.*: the members of the quorum and their health."""
+"""Operator.* and Server.*: Raft membership and server health."""
 
 from __future__ import annotations
 

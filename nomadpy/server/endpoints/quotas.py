@@ -1,4 +1,4 @@
-"""Quota.*: quotas, and what is taken of them."""
+"""Quota.*: manage quotas and report their usage."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Recommendation.*: list, submit, apply and dismiss recommended resources of tasks."""
+"""Recommendation.*: list, submit, apply and dismiss task resource recommendations."""
 
 from __future__ import annotations
 

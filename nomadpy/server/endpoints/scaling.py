@@ -1,4 +1,4 @@
-"""Scaling.*: the scaling policies of all jobs, as autoscalers read them."""
+"""Scaling.*: expose job scaling policies to autoscalers."""
 
 from __future__ import annotations
 

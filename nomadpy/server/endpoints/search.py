@@ -1,4 +1,4 @@
-"""Search.Prefix: what begins with a few letters, in every kind of object."""
+"""Search.Prefix: prefix search across all object types."""
 
 from __future__ import annotations
 
@@ -37,7 +37,9 @@ _BY_ROW = frozenset({"namespaces", "node_pools"})
 
 
 class Search:
-    """The handler. `id` is the prefix, flags: context."""
+    """The Search.Prefix handler. `id` is the prefix, and the `context` flag selects the object
+    type.
+    """
 
     def __init__(self, services: Services, run_blocking: RunBlocking) -> None:
         """run_blocking: runs a function beside the event loop."""

@@ -1,6 +1,6 @@
-"""Proxy.Names: all registered services, for the name servers of the nodes.
+"""Proxy.Names: all registered services, for the DNS servers on the nodes.
 
-They are made and packed beside the event loop, once for all nodes: a large cluster has many.
+The list can be large, so it is built and encoded off the event loop, once for all nodes.
 """
 
 from __future__ import annotations

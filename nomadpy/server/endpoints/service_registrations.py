@@ -1,7 +1,8 @@
-"""ServiceRegistration.*: where services are reached, and the reports of agents.
+"""ServiceRegistration.*: service lookups, and service updates from clients.
 
-`choose=<number>|<key>` takes a part of a service's instances by rendezvous hashing: equal keys get equal parts, and a key
-changes its part little when instances come and go. The hash is Nomad's, so that answers agree with its own.
+`choose=<number>|<key>` selects a subset of instances by rendezvous hashing: the same key gets
+the same subset, which changes little as instances come and go. The hash matches Nomad's, so
+both return the same instances.
 """
 
 from __future__ import annotations
@@ -159,7 +160,7 @@ class ServiceRegistrations:
 
 
 class _Names:
-    """The names of services by namespace, each with the tags of all its instances."""
+    """Service names by namespace, each with the combined tags of its instances."""
 
     def __init__(self) -> None:
         self._tags: dict[str, dict[str, dict[str, None]]] = {}
@@ -184,7 +185,7 @@ class _Names:
 
 
 class Choice:
-    """The instances that a key gets, of those that were added."""
+    """Selects the instances for a key from those added so far."""
 
     def __init__(self, text: str) -> None:
         """text: the value of `choose`. Raises InvalidRequestError."""

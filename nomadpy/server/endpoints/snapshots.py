@@ -1,7 +1,9 @@
-"""Operator.SnapshotSave and Operator.SnapshotRestore: the whole state as a file, and back while the cluster runs.
+"""Operator.SnapshotSave and Operator.SnapshotRestore: back up and restore the state of a running
+cluster.
 
-A restore goes through the log like every other change: the file is checked as a whole and decoded once by the server that is
-given it, its pieces are replicated, and one last entry puts them in the place of the state, at the same index on every server.
+A restore goes through the log like any other change. The receiving server verifies and decodes
+the whole file and replicates it in chunks. A final entry then swaps in the new state at the
+same index on every server.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The short forms that lists show. Pure."""
+"""Build the summary objects (stubs) that list endpoints return. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Alloc.ScheduleState: whether the schedule of a task runs or pauses it. Schedules belong to Nomad Enterprise."""
+"""Alloc.ScheduleState: task schedules, which are a Nomad Enterprise feature."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nomadpy.state.snapshot import Snapshot
 
 
 class TaskSchedules:
-    """Refuses to show and to change them, as the open edition does."""
+    """Rejects reads and writes, as Nomad Community Edition does."""
 
     def __init__(self, services: Services) -> None:
         self._queries = services.queries

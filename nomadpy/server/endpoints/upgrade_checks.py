@@ -1,4 +1,6 @@
-"""Operator.VaultIdentities: what an operator has to change before tasks use Vault with their own identities."""
+"""Operator.VaultIdentities: report what must change before tasks can use Vault with workload
+identities.
+"""
 
 from __future__ import annotations
 

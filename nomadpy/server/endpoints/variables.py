@@ -1,7 +1,8 @@
-"""Variables.*: lists, reads in the clear, and writes that are encrypted before they enter the log.
+"""Variables.*: list variables, decrypt them on read, and encrypt them before they enter the log.
 
-Writes run on the leader: it encrypts with the active root key, proposes, and answers from what applying gave. A lock is
-renewed without the log: the leader proves that it still leads after the request had come, and starts the TTL anew.
+Writes run on the leader, which encrypts with the active root key, proposes the entry, and
+returns the result of applying it. Lock renewals bypass the log: the leader confirms its
+leadership after the request arrives, then resets the TTL.
 """
 
 from __future__ import annotations

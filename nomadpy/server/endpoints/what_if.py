@@ -1,4 +1,4 @@
-"""Scheduler.Simulate and Scheduler.Rebalance: what would move, and moves that better the cluster."""
+"""Scheduler.Simulate and Scheduler.Rebalance: preview allocation moves and rebalance the cluster."""
 
 from __future__ import annotations
 

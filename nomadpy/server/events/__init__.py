@@ -1,1 +1,1 @@
-"""The event stream: changes become events, which readers share and filter."""
+"""The event stream: converts state changes to events, which subscribers share and filter."""

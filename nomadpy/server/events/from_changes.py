@@ -1,8 +1,8 @@
-"""Turn the changes of a log entry into events: Nomad's topics and types. Pure.
+"""Convert a log entry's changes to events with Nomad's topics and types. Pure.
 
-An event is encoded when its first reader needs it, because most servers have no readers. Until then it holds the
-object that it shows, and its size is an estimate. Only allocations, evaluations and deployments wait like this: their
-sizes are known well enough, and there are many of them. Everything else is encoded at once.
+Most servers have no subscribers, so an event is encoded on first use. Until then it holds a
+reference to its object, and its size is an estimate. Only allocations, evaluations and
+deployments are encoded lazily, because they are numerous and their sizes are predictable.
 """
 
 from __future__ import annotations
@@ -88,12 +88,13 @@ _encode = msgspec.json.Encoder().encode
 
 
 class _Kind(NamedTuple):
-    """The events of one table.
+    """How one table's changes become events.
 
-    payload: the name of the object in the payload. show: the object without secrets; it gets the state after the change too,
-    None for what can wait. also: the filter keys.
-    deletions: whether a row that is gone is an event. weigh: an estimate of the encoded size; None encodes at once.
-    types: of a row that is there and of one that is gone; None takes the command's.
+    `payload` is the object's key in the payload. `show` returns the object without secrets; it
+    also receives the state after the change, or None for lazily encoded events. `also` returns
+    the filter keys. `deletions` enables events for deleted rows. `weigh` estimates the encoded
+    size, or is None to encode immediately. `types` holds the event types for an upsert and a
+    deletion, or is None to use the command's.
     """
 
     topic: str
@@ -107,7 +108,9 @@ class _Kind(NamedTuple):
 
 
 class PendingEvent(msgspec.Struct, gc=False):
-    """An event that may not be encoded yet. size: of its encoded form in bytes, maybe an estimate."""
+    """An event that may not be encoded yet. `size` is its actual or estimated encoded size in
+    bytes.
+    """
 
     topic: str
     type: str
@@ -144,7 +147,7 @@ class PendingEvent(msgspec.Struct, gc=False):
 
 
 class EntryEvents:
-    """The events of one log entry, in the order of its changes. size: of all together, as for each."""
+    """The events of one log entry, in change order. `size` is the sum of their sizes."""
 
     __slots__ = ("_items", "_type", "index", "size")
 

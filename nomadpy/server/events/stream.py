@@ -1,11 +1,13 @@
-"""The newest events of a server, bounded, and how many readers share them.
+"""A bounded buffer of a server's recent events, shared by all subscribers.
 
-A reader is a position in the log's order, and nothing else: it holds no events, and no event knows its readers. So one
-that does not read costs what waits in its connection; when the buffer has moved past its position it is told so.
-Because every server applies the same log, a reader can go on from its position on any of them.
+A subscriber is only a position in the log: it holds no events, and events do not track
+subscribers. A stalled subscriber therefore costs only its connection buffer, and it gets an
+error once the buffer moves past its position. Every server applies the same log, so a
+subscriber can resume on any of them.
 
-Readers are woken in small groups, and then left alone for as long as that took: however many there are, other work gets
-at least half of the event loop's time, and what has happened meanwhile is sent together.
+Subscribers are woken in small batches, each followed by a pause of equal length. Other work
+always gets at least half of the event loop's time, and events that arrive during the pause are
+sent together.
 """
 
 from __future__ import annotations
@@ -40,9 +42,10 @@ _RIGHTS = frozenset((ACL_TOKENS.name, ACL_POLICIES.name, ACL_ROLES.name))
 
 
 class Position(NamedTuple):
-    """The next event that a reader wants: number `event` of the entry at index `entry`, or of the first one after it.
+    """A subscriber's next event: number `event` of the entry at index `entry`, or of the next entry
+    after it.
 
-    begun: whether the frame of that entry has been begun.
+    `begun` is true if part of that entry's frame has already been sent.
     """
 
     entry: int
@@ -51,7 +54,9 @@ class Position(NamedTuple):
 
 
 class Chunk(NamedTuple):
-    """data: whole or partial lines of JSON, maybe none. after: the position behind it. last: nothing is left to send."""
+    """Zero or more complete or partial JSON lines. `after` is the next position, and `last` means
+    that nothing is left to send.
+    """
 
     data: bytes
     after: Position
@@ -59,9 +64,8 @@ class Chunk(NamedTuple):
 
 
 class View(msgspec.Struct, frozen=True):
-    """Which events a reader gets. Readers with equal views share their chunks.
-
-    name: equal for equal views. shows: decides about one event.
+    """A subscriber's event filter. Subscribers with the same `name` share chunks, and `shows` tests
+    one event.
     """
 
     name: tuple[object, ...]
@@ -69,7 +73,7 @@ class View(msgspec.Struct, frozen=True):
 
 
 class EventStream:
-    """The events that one server has applied. `run` lasts as long as the server."""
+    """The events that one server has applied. `run` runs for the lifetime of the server."""
 
     def __init__(self, begin: int, *, max_events: int, max_bytes: int = MAX_BYTES) -> None:
         """begin: the index of the state at this moment. max_events: 0 keeps none, and there is nothing to read."""

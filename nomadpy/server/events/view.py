@@ -1,4 +1,4 @@
-"""Which events a reader gets: what it asks for, as far as it may see their objects."""
+"""Filter events by the topics that a subscriber requested and is authorized to read."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What the leader does for frameworks: their streams, their offers, and the admission of what they send."""
+"""The leader's framework support: event streams, resource offers and request validation."""

@@ -1,4 +1,6 @@
-"""Check what frameworks and operators send, and fill in defaults. A task is admitted as a batch job of one allocation."""
+"""Validate framework and operator requests, and apply defaults. A task is admitted as a batch job
+with one allocation.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Make offers in rounds, rescind those that no longer hold, and hand accepted ones to the plan applier.
+"""Send offers in rounds, rescind stale ones, and pass accepted ones to the plan applier.
 
-The decisions are in scheduler/offers/. Offers are not written to the log: they end with their stream or their leader.
-While no framework is registered, this duty follows no changes and has no timer.
+The decision logic is in scheduler/offers/. Offers are not written to the log, so they end with
+their stream or the leader's term. With no frameworks registered, this duty tracks no changes
+and sets no timer.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ _LATE = "the offer expired"
 
 
 class Allocator(Duty):
-    """The offers of this leader."""
+    """Manages this leader's offers."""
 
     name = "offers"
 

@@ -1,4 +1,4 @@
-"""The events that wait for one reader, and their way to it as server-sent events."""
+"""Queue events for one subscriber and deliver them as server-sent events."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 class Outbox:
-    """One stream. Putting an event never waits."""
+    """The queue for one stream. Adding an event never blocks."""
 
     def __init__(self) -> None:
         self._events = collections.deque([FrameworkEvent(type="SUBSCRIBED")])

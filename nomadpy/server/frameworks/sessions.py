@@ -1,6 +1,8 @@
-"""The streams of frameworks and executors: deliver updates until they are acknowledged, and remove absent frameworks.
+"""Manage framework and executor streams: resend updates until acknowledged, and remove disconnected
+frameworks.
 
-Everything that must arrive is read from the state, so a new stream or a new leader sends it again.
+Anything that needs guaranteed delivery is read from the state, so a new stream or leader sends
+it again.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ _REPLACED = "this subscription was replaced by another process"
 
 
 class Sessions(Duty):
-    """Who is connected to this leader. frameworks: streams by key. executors: streams by allocation id."""
+    """This leader's open streams: `frameworks` by key, and `executors` by allocation ID."""
 
     name = "framework-sessions"
 

@@ -1,1 +1,1 @@
-"""Who a caller is: tokens, and the identities of tasks and nodes."""
+"""Authentication: ACL tokens, workload identities and node identities."""

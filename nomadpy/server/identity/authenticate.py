@@ -1,6 +1,6 @@
-"""Find the owner of a token and its rights, in the state of this server.
+"""Resolve a token to its owner and permissions, using this server's state.
 
-A principal is kept until a token, a policy or a role changes.
+Principals are cached until a token, policy or role changes.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _OF_NODES = 'namespace "*" { capabilities = ["list-jobs", "read-job"] }\nnode { 
 
 
 class Consistent(Protocol):
-    """What this needs of query.Queries."""
+    """The subset of query.Queries that authentication uses."""
 
     async def consistent(self) -> None:
         """Return when this server knows what was acknowledged before the call."""
@@ -38,7 +38,7 @@ class Consistent(Protocol):
 
 
 class Authenticator:
-    """The Authority (rpc/guard.py) of a server."""
+    """The server's implementation of `Authority` (rpc/guard.py)."""
 
     def __init__(self, core: Core, queries: Consistent, keyring: Keyring) -> None:
         self._core = core

@@ -1,7 +1,7 @@
-"""Decide whether a new node may register.
+"""Decide whether a new node can register.
 
-By `server.client_introduction` it may need a signed token. And it must not have tasks of another cluster: servers that do
-not know them would have them stopped.
+`server.client_introduction` may require a signed token. The node must also not be running
+another cluster's tasks, because servers would stop tasks that they do not know.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def check_home(snapshot: Snapshot, node: Node, cluster_id: str) -> None:
 
 
 class Introductions:
-    """The check of one server."""
+    """Checks introduction tokens on one server."""
 
     def __init__(self, core: Core, keyring: Keyring) -> None:
         self._core = core

@@ -1,4 +1,6 @@
-"""Work out which namespaces workload policies let tasks read, for the DNS servers and proxies of the nodes."""
+"""Compute which namespaces workload policies let tasks read, for the nodes' DNS servers and
+proxies.
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""Choose the root key whose authority signs the certificates of tasks, and say how long that authority is needed.
+"""Choose which root key's CA signs task certificates, and how long each CA must be kept.
 
-A new root key encrypts variables and signs identities at once, but its authority has to wait: a task trusts the
-authorities that it received with its certificate, so a task that was started earlier would refuse a certificate of the
-new one. Every new certificate comes with all authorities, and a task has to load its next certificate before the
-present one expires. So after one lifetime of a certificate all tasks know the new authority, and it starts to sign. No
-state is stored for this: it follows from the keys.
+A new root key encrypts variables and signs identities immediately, but its CA must wait. A task
+trusts the CAs that it received with its certificate, so an older task would reject certificates
+from the new CA. Every new certificate comes with all CAs, and tasks reload before their
+certificate expires. After one certificate lifetime, all tasks therefore trust the new CA and it
+starts signing. This is derived from the keys and needs no extra state.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Which agents are too old to check tokens: while there is one, access control protects nothing that it serves."""
+"""Find clients that are too old to check tokens. ACLs do not protect anything that such a client
+serves.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Say which task shows a signed identity (JWT), and what it may do."""
+"""Resolve a workload identity (JWT) to its task and permissions."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ MOST_KEPT = 10_000
 
 
 class Workloads:
-    """Keeps the signatures that were checked, since that takes a tenth of a millisecond."""
+    """Caches verified signatures, because verification takes about 0.1 ms."""
 
     def __init__(self, core: Core, keyring: Keyring, shared: SharedRights) -> None:
         self._core = core

@@ -1,1 +1,1 @@
-"""Policies as code: expressions in CEL that decide whether a job may be registered."""
+"""Policy as code: CEL expressions that decide whether a job can be registered."""

@@ -1,4 +1,4 @@
-"""Apply the policies to a job that is submitted: which of them warn, and which refuse it."""
+"""Apply policies to a submitted job, producing warnings or a rejection."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ IDLE_S = 600.0
 
 
 class Enforcement:
-    """One for each server. A cluster without policies starts no process, and no caller waits."""
+    """Enforces policies on one server. Without policies, it starts no process and adds no latency."""
 
     def __init__(self) -> None:
         self._workers = WorkerPool(

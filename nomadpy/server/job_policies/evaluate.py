@@ -1,6 +1,6 @@
-"""Evaluate one policy. Run as a module, this is the process that does it for a server.
+"""Evaluate one policy. When run as a module, this is the server's policy worker process.
 
-The library has no limit of cost and holds the interpreter while it computes, so servers never import it.
+The CEL library has no cost limit and holds the GIL while it runs, so servers never import it.
 """
 
 from __future__ import annotations

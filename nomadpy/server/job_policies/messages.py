@@ -1,4 +1,4 @@
-"""What a server and the process that evaluates policies send each other."""
+"""Messages between a server and its policy worker process."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ from nomadpy.models.namespace import Namespace
 
 
 class Submitter(Wire, frozen=True, kw_only=True):
-    """Who submits a job; never the secret. policies: those that the token has itself, not through roles."""
+    """The job's submitter, without the token secret. `policies` excludes those granted through
+    roles.
+    """
 
     name: str = ""
     management: bool = False
@@ -18,7 +20,7 @@ class Submitter(Wire, frozen=True, kw_only=True):
 
 
 class Variables(msgspec.Struct, frozen=True, kw_only=True):
-    """What a policy can read, by these names."""
+    """The variables that a policy can read."""
 
     job: Job
     existing_job: Job | None = None
@@ -27,14 +29,18 @@ class Variables(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Question(msgspec.Struct, frozen=True):
-    """variables: encoded once for all policies; None only checks the source."""
+    """An evaluation request. `variables` is encoded once for all policies; None only validates the
+    source.
+    """
 
     source: str
     variables: bytes | None = None
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """reason: why it did not pass; "" when the policy only says false."""
+    """An evaluation result. `reason` explains a failure, and is "" if the policy simply returned
+    false.
+    """
 
     passed: bool
     reason: str = ""

@@ -1,1 +1,1 @@
-"""What only the leader does; started on winning, stopped on losing leadership."""
+"""Leader-only duties, started on election and stopped when leadership is lost."""

@@ -1,8 +1,9 @@
-"""Manage the members of the quorum: admit new servers, make them voters, remove dead ones.
+"""Manage Raft membership: add new servers, promote them to voters, and remove dead ones.
 
-A server that sends a hello and is not in the configuration first gets the log as a learner. It becomes a voter when it
-has kept up with the log for `ServerStabilizationTime`. A server whose id an operator removed is not admitted again.
-Each step makes at most one change, and none that would leave the cluster without a majority of live voters.
+A server that sends a hello and is not in the configuration joins as a learner. It becomes a
+voter after keeping up with the log for `ServerStabilizationTime`. A server ID that an operator
+removed is never readmitted. Each step makes at most one change, and never one that would lose
+quorum.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ DEFAULT_TRAILING = 250
 
 
 class Autopilot(Duty):
-    """One leadership's view of the servers."""
+    """Tracks the servers during one leadership term."""
 
     name = "autopilot"
 

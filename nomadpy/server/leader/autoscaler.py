@@ -1,9 +1,10 @@
-"""Scale task groups by their policies.
+"""Scale task groups according to their policies.
 
-Each enabled policy is evaluated when it is due, beside the others: its checks are measured (server/measures/), and
-scheduler/scaling/decide.py says what follows. A change is made like that of a user (server/group_scaling.py), with the
-reason as a scaling event. Cool-downs follow from these events, so a new leader keeps them; what earlier evaluations asked for it must first
-see anew, and takes nothing away until then.
+Enabled policies are evaluated concurrently as they come due: server/measures/ collects the
+check values, and scheduler/scaling/decide.py picks the count. Changes take the same path as a
+user's (server/group_scaling.py) and record the reason in a scaling event. Cooldowns are derived
+from these events, so they survive a leader change. Earlier evaluation results do not, so a new
+leader does not scale in until it has collected its own.
 """
 
 from __future__ import annotations
@@ -65,9 +66,11 @@ GroupKey = tuple[str, str, str]
 
 
 class _Watched(msgspec.Struct):
-    """A group with a policy. due_s: when it is next evaluated. again: at once after the evaluation under way.
+    """A group with a scaling policy. `due_s` is its next evaluation; `again` requests one right
+    after the current one.
 
-    failures: in a row, by check; said: those with an event; worked: those that have had a value.
+    `failures` counts consecutive failures per check. `said` holds the checks that have emitted
+    an event, and `worked` those that have returned a value.
     """
 
     policy: Policy
@@ -84,7 +87,7 @@ class _Watched(msgspec.Struct):
 
 
 class Autoscaler(Duty):
-    """The evaluations of all policies."""
+    """Evaluates all scaling policies."""
 
     name = "autoscaler"
 

@@ -1,12 +1,11 @@
-"""Hold evaluations that wait for capacity, and release them when something changes that may help.
+"""Hold evaluations that are waiting for capacity, and unblock them when a change might help. Pure.
 
-In:      blocked evaluations; the computed classes of nodes that gained room, and quotas that did.
-Out:     evaluations that may be able to place now.
-Not here: the order in which evaluations are processed (eval_broker.py).
+The inputs are blocked evaluations, and the computed node classes and quotas that gained
+capacity. eval_broker.py decides the processing order.
 
-Pure. Behaviour matched: a job has one blocked evaluation. It is released by a class that it found eligible or never
-saw, and by any class when its constraints escape classes. Capacity that appears between the snapshot of an evaluation
-and the moment when it is blocked is not missed.
+As in Nomad, a job has at most one blocked evaluation. It is unblocked by a class that it found
+eligible or has never seen, or by any class if its constraints escape computed classes. Capacity
+that appears between an evaluation's snapshot and the time it blocks is not missed.
 """
 
 from __future__ import annotations

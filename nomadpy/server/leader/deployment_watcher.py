@@ -1,7 +1,9 @@
-"""Advance deployments: evaluate the job again when allocations become healthy, promote canaries, end what cannot succeed.
+"""Advance deployments: reevaluate jobs as allocations become healthy, promote canaries, and fail
+stuck deployments.
 
-What is to be done is decided in server/deployments/progress.py and server/deployments/rollback.py, which are pure; the watcher asks
-them after changes and at deadlines. Behaviour matched: Nomad's deployment watcher.
+The pure logic is in server/deployments/progress.py and server/deployments/rollback.py. The
+watcher calls it after changes and at deadlines. The behavior matches Nomad's deployment
+watcher.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ AGAIN_NS = 15_000_000_000
 
 
 class DeploymentWatcher(Duty):
-    """Follows every active deployment."""
+    """Watches every active deployment."""
 
     name = "deployment-watcher"
 

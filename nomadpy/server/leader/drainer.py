@@ -1,5 +1,6 @@
-"""Carry drains of nodes out: the steps that nomadpy/server/draining.py decides, when allocations or nodes change and at
-deadlines."""
+"""Run the drain steps from nomadpy/server/draining.py when allocations or nodes change, and at
+deadlines.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +27,7 @@ GATHER_S = 0.25
 
 
 class Drainer(Duty):
-    """Follows every draining node."""
+    """Watches every draining node."""
 
     name = "drainer"
 

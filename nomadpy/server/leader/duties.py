@@ -1,8 +1,8 @@
-"""The leader's duties: started when this server is elected, stopped when it no longer leads.
+"""The leader's duties, started when this server is elected and stopped when it loses leadership.
 
-A duty is a subclass of Duty (duty.py) and an entry of one list: in `LeaderDuties` below, or added by the owner of the
-server when it needs what the owner has. The duties follow the ordered change feed of the state and do not call each
-other.
+A duty subclasses Duty (duty.py). It is listed in `LeaderDuties` below, or added by the server's
+owner if it needs the owner's dependencies. Duties consume the state's ordered change feed and
+never call each other.
 """
 
 from __future__ import annotations
@@ -35,7 +35,9 @@ from nomadpy.state.changes import ChangeSet
 
 
 class LeaderDuties:
-    """All duties, and by name those that endpoints and metrics use. `run` lasts as long as one leadership."""
+    """All duties, with attributes for those that endpoints and metrics use. `run` lasts for one
+    leadership term.
+    """
 
     def __init__(
         self,

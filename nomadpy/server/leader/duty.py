@@ -1,4 +1,4 @@
-"""What every duty of the leader has in common; the list of duties is in duties.py."""
+"""The base class for leader duties. duties.py lists them."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from nomadpy.state.snapshot import Snapshot
 
 
 class Duty:
-    """Something that only the leader does.
+    """Work that only the leader does.
 
-    When a leadership begins, `restore` is called, then `run` is started, and `changed` is called for every entry that is
-    applied from then on. When the leadership ends, `run` is cancelled and `stop` is called.
+    When a term begins, `restore` is called and `run` is started. `changed` is then called for
+    every applied entry. When the term ends, `run` is canceled and `stop` is called.
     """
 
     name: str

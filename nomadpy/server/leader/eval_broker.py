@@ -1,11 +1,11 @@
-"""Queue evaluations for the workers: ready, unacknowledged, delayed and failed ones.
+"""Queue evaluations for the workers, tracking ready, unacknowledged, delayed and failed ones.
 
-In:      pending evaluations.
-Out:     to workers, one evaluation of a job at a time, fairly between namespaces and by priority within one
-         (fair_queue.py). An evaluation that a worker does not acknowledge is queued again.
-Not here: evaluations that wait for capacity (blocked_evals.py); writing to the log (eval_queue.py).
+Workers get one evaluation per job at a time, fairly across namespaces and by priority within
+each (fair_queue.py). Unacknowledged evaluations are requeued. See blocked_evals.py for
+evaluations that wait for capacity, and eval_queue.py for log writes.
 
-Pure: `now` (monotonic seconds) and tokens are arguments. Behaviour matched: Nomad's evaluation broker.
+Pure: `now` (monotonic seconds) and tokens are arguments. The behavior matches Nomad's
+evaluation broker.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class _Unacked(msgspec.Struct):
 
 
 class BrokerStats(msgspec.Struct, frozen=True, kw_only=True):
-    """How many evaluations stand where."""
+    """The number of evaluations in each state."""
 
     ready: int
     unacked: int
@@ -44,7 +44,7 @@ class BrokerStats(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EvalBroker:
-    """The queues of the leader. Disabled (and empty) on every other server."""
+    """The leader's evaluation queues. Disabled and empty on followers."""
 
     def __init__(
         self,

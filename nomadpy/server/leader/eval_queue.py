@@ -1,8 +1,8 @@
-"""Feed the broker with the evaluations of the state, and wake blocked ones when there is room for them.
+"""Feed evaluations from the state to the broker, and unblock them when capacity becomes available.
 
-In:      evaluations, allocations and nodes as the change feed shows them.
-Out:     evaluations in the broker, from which the workers take them; an evaluation that failed too often, marked so.
-Not here: the order of evaluations (eval_broker.py); which blocked one a change may help (blocked_evals.py).
+This duty follows evaluations, allocations and nodes in the change feed, and marks evaluations
+that reach the delivery limit as failed. See eval_broker.py for ordering, and blocked_evals.py
+for which changes unblock which evaluations.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ RETRY_HELD_BACK_S = 0.5
 
 
 class EvalQueue(Duty):
-    """The broker and the blocked evaluations, kept as the state has them."""
+    """Keeps the broker and the blocked evaluations in sync with the state."""
 
     name = "eval-queue"
 

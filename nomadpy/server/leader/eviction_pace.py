@@ -1,7 +1,8 @@
-"""When many nodes fall silent at once: whether they are marked down slowly.
+"""Decide whether to throttle marking nodes down when many miss heartbeats at once.
 
-A switch, a power line or a slow leader makes healthy nodes look dead. To replace the work of all of them at once would
-overload those that are left, and be for nothing when the silent ones return.
+A switch failure, a power outage or a slow leader can make healthy nodes look dead. Rescheduling
+all of their work at once would overload the remaining nodes, and be wasted if the silent ones
+return.
 """
 
 from __future__ import annotations
@@ -10,9 +11,11 @@ import msgspec
 
 
 class EvictionPace(msgspec.Struct, frozen=True, kw_only=True):
-    """silent_share: of all nodes that were ready, above which it is slow. window_s: silent within this time.
+    """Throttling settings.
 
-    min_nodes: smaller clusters are never slow. interval_s: from one node to the next while it is slow.
+    Throttling starts when more than `silent_share` of the ready nodes go silent within
+    `window_s`, unless the cluster has fewer than `min_nodes`. One node is then marked down
+    every `interval_s`.
     """
 
     silent_share: float = 0.3

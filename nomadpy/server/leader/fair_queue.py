@@ -1,11 +1,18 @@
-"""Order ready evaluations: fair between namespaces, by priority and age within one.
+"""Order ready evaluations fairly across namespaces, and by priority and age within each.
 
-Each namespace has a virtual clock. It advances with every evaluation that is handed out; the advance is smaller for a
-greater weight of the namespace and a higher priority of the evaluation. The namespace whose clock would be lowest is
-next. A namespace that was idle starts at the time of the others: it cannot save up turns, and does not wait behind a
-thousand evaluations of another namespace.
+Each namespace has a virtual clock that advances whenever one of its evaluations is dequeued.
+Higher namespace weights and evaluation priorities advance it less. The namespace whose clock
+would be lowest goes next. An idle namespace restarts at the current virtual time, so it can
+neither bank credit nor get stuck behind another namespace's backlog.
 
-Pure. Source: start-time fair queueing (Goyal, Vin, Cheng, 1996); dominant shares (Ghodsi and others, NSDI 2011).
+Each namespace has a virtual clock. It advances with every evaluation that is handed out; the
+advance is smaller for a greater weight of the namespace and a higher priority of the
+evaluation. The namespace whose clock would be lowest is next. A namespace that was idle starts
+at the time of the others: it cannot save up turns, and does not wait behind a thousand
+evaluations of another namespace.
+
+Pure. Source: start-time fair queueing (Goyal, Vin, Cheng, 1996); dominant shares (Ghodsi and
+others, NSDI 2011).
 """
 
 from __future__ import annotations
@@ -37,7 +44,9 @@ def weighted(weights: dict[str, float], share: Callable[[str], float] | None = N
 
 
 class FairQueue:
-    """Ready evaluations by kind of scheduler and namespace. Without a cost: by priority and age over all namespaces."""
+    """Ready evaluations by scheduler type and namespace. Without a cost function, order is by
+    priority and age only.
+    """
 
     def __init__(self, cost: Cost | None = None) -> None:
         self.cost = cost

@@ -1,8 +1,11 @@
-"""A worker of the leader whose decisions are computed by a follower (the other side: endpoints/planning.py).
+"""A leader worker that offloads scheduling to a follower. See endpoints/planning.py for the
+follower's side.
 
-The evaluations stay with the leader. It sends a batch with its own applied index, and submits the plans of the reply
-itself. So the follower's snapshot contains every earlier plan of these jobs, a late reply has no receiver, and a new leader
-has nothing to take over. When the follower fails, the batch goes back to the broker at once; that counts as no delivery.
+The leader keeps ownership of the evaluations. It sends a batch with its applied index and
+submits the returned plans itself. As a result, the follower's snapshot includes every earlier
+plan for these jobs, late responses are dropped, and a new leader has nothing to take over. If
+the follower fails, the batch returns to the broker immediately and does not count as a
+delivery.
 """
 
 from __future__ import annotations
@@ -31,7 +34,9 @@ PAUSE_S = 5.0
 
 
 class FollowerWorker(Worker):
-    """Takes evaluations while they queue up, and those of types that the leader does not schedule."""
+    """Takes evaluations when there is a backlog, and those of types that the leader does not
+    schedule.
+    """
 
     planner = "follower"
 

@@ -1,8 +1,8 @@
-"""Delete old objects: finished evaluations and their allocations, dead jobs, ended deployments, nodes that are down, and
-tokens that have expired.
+"""Garbage collect finished evaluations and their allocations, dead jobs, finished deployments, down
+nodes and expired tokens.
 
-`collect` decides and is pure; `Garbage` calls it on an interval and when an operator asks. Ages are computed from the
-objects' own times, so every leader decides alike.
+`collect` is the pure decision; `Garbage` calls it periodically and on operator request. Ages
+come from the objects' own timestamps, so every leader reaches the same result.
 """
 
 from __future__ import annotations
@@ -54,7 +54,9 @@ T = TypeVar("T")
 
 
 class Collected(msgspec.Struct, frozen=True, kw_only=True):
-    """Ids of what may go; jobs as (namespace, id), tokens by accessor. one_time_tokens, join_tokens: how many have expired."""
+    """The IDs to delete: jobs as (namespace, ID), and tokens by accessor. `one_time_tokens` and
+    `join_tokens` count expired ones.
+    """
 
     evals: list[str] = []
     allocs: list[str] = []
@@ -218,7 +220,7 @@ def _pieces(ids: list[T]) -> Iterator[list[T]]:
 
 
 class Garbage(Duty):
-    """The leader's sweep, and the removal of what purged jobs leave."""
+    """Runs periodic garbage collection and cleans up after purged jobs."""
 
     name = "garbage"
 

@@ -1,7 +1,8 @@
-"""Track which nodes are alive: each heartbeat gives a node a time to live (TTL), and a node whose TTL expires is down.
+"""Track node liveness. Each heartbeat grants a TTL, and a node whose TTL expires is down.
 
-TTL = max(min_ttl, nodes / heartbeats_per_second), plus a random part of up to the same length, which keeps the
-heartbeats of many nodes apart. A new leader does not know the last heartbeats and gives each node the failover TTL.
+TTL = max(min_ttl, nodes / heartbeats_per_second), plus random jitter of up to the same length
+to spread out heartbeats. A new leader does not know the last heartbeats, so it gives each node
+the failover TTL.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ OUTDATED_AT_ONCE = 500
 
 
 class Heartbeats:
-    """Timers of the leader, one a node. `run` waits for the first to pass and reports the nodes."""
+    """The leader's heartbeat timers, one per node. `run` reports nodes as their timers expire."""
 
     def __init__(
         self, settings: ServerSettings, expired: Expired, *, clock: Clock, entropy: Entropy

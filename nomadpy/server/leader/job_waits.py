@@ -1,10 +1,11 @@
-"""Hold the evaluations of jobs that wait for other jobs, and release each as soon as what it waits for has changed.
+"""Hold evaluations that are waiting for other jobs, and release each one when its dependencies
+change.
 
-In:      blocked evaluations that say what they wait for; the changes of the state.
-Out:     evaluations that may place now, or fail, or wait for something else.
-Not here: evaluations that wait for capacity (blocked_evals.py); what a dependency has come to (scheduler/dependencies.py).
+A released evaluation may place, fail, or block on something else. See blocked_evals.py for
+evaluations that wait for capacity, and scheduler/dependencies.py for dependency status.
 
-Pure. A change costs as much as there are jobs that wait for the jobs in it, however many others there are.
+Pure. The cost of a change is proportional to the number of jobs that depend on the changed
+jobs.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""Manage root keys: create, publish and rotate them, encrypt variables with the new one, delete unused ones.
+"""Manage root keys: create, publish and rotate them, re-encrypt variables, and delete unused keys.
 
-In:      the root keys of the state, and what uses them.
-Out:     commands that create, activate and delete keys, and variables encrypted with another key.
-Not here: rotation and removal by an operator (endpoints/keyring.py); ciphers (pki/keyring.py).
+See endpoints/keyring.py for operator-initiated rotation and removal, and pki/keyring.py for the
+ciphers.
 
-A key also signs identities and task certificates. So it is deleted only when it has been retired for longer than the
-life of any certificate it signed (task_authority.py), no allocation of its time is left, and no variable uses it.
+A key also signs identities and task certificates. It is deleted only when it has been retired
+for longer than the lifetime of any certificate it signed (task_authority.py), no allocation
+from its active period remains, and no variable uses it.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ MakeKey = Callable[[], Awaitable[RootKey]]
 
 
 class KeyRotation(Duty):
-    """Looks after the keys while this server leads."""
+    """Maintains the root keys while this server is the leader."""
 
     name = "key-rotation"
 

@@ -1,4 +1,4 @@
-"""Write what the state of a new cluster lacks: its id, the settings of scheduler and autopilot, the first root key."""
+"""Initialize a new cluster's ID, scheduler and autopilot configuration, and first root key."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _AUTOPILOT = AutopilotConfiguration(
 
 
 class NewCluster(Duty):
-    """Runs once at the beginning of each leadership."""
+    """Runs once at the start of each leadership term."""
 
     name = "establish-leadership"
 

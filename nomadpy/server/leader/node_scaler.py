@@ -1,6 +1,7 @@
-"""Add and remove the nodes of pools: carry out the steps of scheduler/pools/pool_decision.py.
+"""Scale node pools by running the steps from scheduler/pools/pool_decision.py.
 
-Each call of the script follows a commit by this server, so one that has lost the leadership starts none.
+This server commits a log entry before each script call, so a deposed leader never runs the
+script.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ LONGEST_REST_S = 120.0
 
 
 class NodeScaler(Duty):
-    """One task for each pool of the configuration."""
+    """Runs one task per configured pool."""
 
     name = "node-scaler"
 

@@ -1,7 +1,7 @@
-"""Launch periodic jobs when their time has come.
+"""Launch periodic jobs on schedule.
 
-Each launch is a job of its own, named after its time. So a launch that a former leader has made is not made again. What was
-due while nobody led is launched once when somebody does.
+Each launch is a separate job named after its launch time, so a new leader never repeats one. A
+launch that came due while there was no leader runs once after the election.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _NS = 1_000_000_000
 
 
 class PeriodicJobs(Duty):
-    """The launches that are to come, one for each job."""
+    """Tracks the next launch of each periodic job."""
 
     name = "periodic-jobs"
 

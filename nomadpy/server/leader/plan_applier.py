@@ -1,12 +1,14 @@
-"""Check each plan on the newest state, and commit the parts that still fit.
+"""Verify each plan against the latest state, and commit the parts that still fit.
 
-Workers decide on snapshots, optimistically. The plan applier is the one place that checks a plan against everything
-that was committed since. Nodes that no longer fit are left out, and the worker is told to schedule again. Plans that
-wait together share a log entry; each is checked as if those before it had been applied.
+Workers schedule optimistically on snapshots. The plan applier is the only place that checks a
+plan against everything committed since. It drops nodes that no longer fit and tells the worker
+to retry. Queued plans share a log entry, and each is checked as if the earlier ones had been
+applied.
 
-A plan carries the evaluations that it concludes. They are written in the same transaction as its placements, and only
-when the whole plan was accepted. So even if the leader dies, no evaluation is complete without its placements, nor the
-reverse. Evictions are checked too: a node is left out when an allocation there may no longer be evicted.
+A plan carries the evaluations that it completes. They are written in the same transaction as
+its placements, and only if the whole plan is accepted. Even if the leader dies, an evaluation
+is never complete without its placements, or vice versa. Evictions are checked too: a node is
+dropped if one of its allocations can no longer be evicted.
 """
 
 from __future__ import annotations
@@ -59,7 +61,7 @@ class _Queued(msgspec.Struct):
 
 
 class PlanApplier(Duty):
-    """The leader's plan queue and the task that empties it."""
+    """The leader's plan queue and its consumer."""
 
     name = "plan-applier"
 

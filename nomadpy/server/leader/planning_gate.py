@@ -1,4 +1,4 @@
-"""Let workers plan side by side, or one of them alone: a readers-writer lock in order of arrival."""
+"""A FIFO readers-writer lock that lets workers plan either concurrently or exclusively."""
 
 from __future__ import annotations
 
@@ -8,9 +8,11 @@ from contextlib import asynccontextmanager
 
 
 class PlanningGate:
-    """A worker holds it for one round, from its snapshot until its plans are applied.
+    """The lock that a worker holds for one round, from taking its snapshot until its plans are
+    applied.
 
-    sharing: rounds that run side by side now. helping: ids of the followers that are expected to take evaluations.
+    `sharing` counts the concurrent rounds. `helping` holds the IDs of the followers that are
+    expected to take evaluations.
     """
 
     def __init__(self) -> None:

@@ -1,11 +1,10 @@
-"""Choose which evaluations are woken when a quota has room.
+"""Choose which evaluations to unblock when quota becomes available.
 
-Thousands may wait for one quota, as batch jobs do, and each end of an allocation lets in a few of them. So only those are
-woken that fit, the most important first, each as if those before it had taken their part. When a woken one has been decided,
-whatever it came to, the others are looked at again. None is tried twice for the same room (blocked_evals.py).
-
-In:      the change feed, and the evaluations that wait.
-Out:     evaluations for the broker.
+Thousands of batch jobs may be waiting on one quota, and each finished allocation makes room for
+only a few. Only evaluations that fit are sent to the broker, highest priority first, each
+assuming that the earlier ones use their share. Once an unblocked evaluation finishes, whatever
+the outcome, the rest are reconsidered. None is tried twice for the same capacity
+(blocked_evals.py).
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ _NEEDS_KEPT = 1_000
 
 
 class QuotaWaits:
-    """Who was woken for a quota and has yet to be decided."""
+    """Tracks evaluations that were unblocked for a quota and have not finished yet."""
 
     def __init__(self, blocked: BlockedEvals) -> None:
         self._blocked = blocked
@@ -106,7 +105,7 @@ def quotas_with_room(snapshot: Snapshot, changes: ChangeSet) -> list[str]:
 
 
 class _Chooser:
-    """Says of one waiting job after the other whether it may place something now."""
+    """Decides, one waiting job at a time, whether the job can place anything now."""
 
     def __init__(self, snapshot: Snapshot, quota: QuotaSpec, needs: Needs) -> None:
         self._snapshot = snapshot

@@ -1,8 +1,9 @@
-"""Sample the tasks that have a `scaling` block, and write what scheduler/scaling/sizing.py recommends for them.
+"""Sample tasks that have a `scaling` block, and store the recommendations from
+scheduler/scaling/sizing.py.
 
-The cost does not grow with the cluster: a few allocations of each group are asked, at a limited rate, so a round takes
-longer when there are many groups. Usage goes to the log once an hour and with each change of a recommendation; a new
-leader continues from there.
+The load is independent of cluster size: a few allocations per group are sampled at a limited
+rate, so more groups only make a round longer. Usage is written to the log hourly and whenever a
+recommendation changes, and a new leader resumes from there.
 """
 
 from __future__ import annotations
@@ -41,7 +42,9 @@ _STEP = 1000
 
 
 class _History(msgspec.Struct):
-    """The usage of one job's tasks. offered: targets that had a recommendation at the last look."""
+    """The usage history of one job's tasks. `offered` holds the targets that had a recommendation
+    at the last check.
+    """
 
     create_index: int
     sampled_s: float
@@ -51,7 +54,7 @@ class _History(msgspec.Struct):
 
 
 class Recommender(Duty):
-    """Takes the jobs in turn."""
+    """Samples jobs in round-robin order."""
 
     name = "recommender"
 

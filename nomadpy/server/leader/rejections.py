@@ -1,6 +1,8 @@
-"""Find nodes whose plans are rejected repeatedly: the state that servers have of such a node must be wrong.
+"""Detect nodes whose plans are rejected repeatedly, which indicates that the servers' view of them
+is wrong.
 
-Pure: `now` is an argument. Behaviour matched: Nomad's plan rejection tracker, with its limit on nodes made ineligible.
+Pure: `now` is an argument. The behavior matches Nomad's plan rejection tracker, including its
+limit on how many nodes are marked ineligible.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ _REFILL_S = 360.0
 
 
 class Rejections:
-    """Counts refusals by node within a window. threshold 0 counts nothing."""
+    """Counts rejections per node within a time window. A threshold of 0 disables tracking."""
 
     def __init__(self, *, threshold: int, window_s: float) -> None:
         self._threshold = threshold

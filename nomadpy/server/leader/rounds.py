@@ -1,4 +1,4 @@
-"""Remember what each of the leader's duties did last, for `operator loops`."""
+"""Record each leader duty's most recent activity, for `operator loops`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nomadpy.server.core import Core
 
 
 class Rounds:
-    """How often one duty worked, and how that went, since this server's process began."""
+    """One duty's run count and results since this process started."""
 
     def __init__(self) -> None:
         self._count = self._failures = 0

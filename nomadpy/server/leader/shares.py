@@ -1,7 +1,7 @@
-"""Compute the dominant share of each owner: the largest of its shares of the cluster's cpu, memory and disk.
+"""Compute each owner's dominant share: its largest share of the cluster's CPU, memory or disk.
 
-Updated from the change feed; used only when evaluations are ordered by the shares of namespaces
-(`fair_share { mode = "dominant" }`), and while there are frameworks.
+Shares are updated from the change feed. They are used only with `fair_share { mode = "dominant"
+}` or when frameworks are registered.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ K = TypeVar("K")
 
 
 class Shares(Generic[K]):
-    """Sums over live allocations by owner, and over all nodes."""
+    """Resource totals for each owner's live allocations, and for all nodes."""
 
     def __init__(self, owner_of: Callable[[Allocation], K]) -> None:
         self._owner_of = owner_of

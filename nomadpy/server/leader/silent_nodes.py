@@ -1,7 +1,7 @@
-"""Mark nodes that miss their heartbeats down or disconnected, and have their jobs scheduled anew.
+"""Mark nodes that miss heartbeats as down or disconnected, and reschedule their jobs.
 
-When many fall silent at once (eviction_pace.py), they wait in a line. One leaves it at each interval and is marked; one
-that is heard again leaves it as if nothing had happened, and keeps its allocations.
+When many go silent at once (eviction_pace.py), they are queued and marked one per interval. A
+queued node that sends a heartbeat leaves the queue and keeps its allocations.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Save snapshots on a schedule, on the leader only, and delete the oldest.
+"""Save scheduled snapshots on the leader, and prune the oldest.
 
-Each destination has its own schedule, so an unreachable bucket does not stop local snapshots. The time of the next snapshot
-follows from the newest one at the destination, so restarts and elections do not move it. A local directory belongs to one
-server: after a leader change, new snapshots are on another host.
+Each destination has its own schedule, so an unreachable bucket does not stop local snapshots.
+The next snapshot time is derived from the newest snapshot at the destination, so restarts and
+elections do not shift it. A local directory belongs to one server, so after a leader change new
+snapshots are on another host.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ MAX_ERROR_LENGTH = 500
 
 
 class SnapshotAgent(Duty):
-    """Saves snapshots on a schedule. Its counters and errors outlast a leadership."""
+    """Saves snapshots on a schedule. Its counters and errors persist across leadership terms."""
 
     name = "snapshots"
 

@@ -1,8 +1,9 @@
-"""Deploy jobs anew whose templates have changed inputs and `change_mode = "deploy"`.
+"""Redeploy jobs when the inputs of a template with `change_mode = "deploy"` change.
 
-Agents report the change as an event of each task. The leader answers all reports for one change with one new version of
-the job, so that its update block holds: steps, canaries, promotion, going back. A version that was begun for this is never
-begun again for the same reports, however it ends.
+Clients report the change as a task event. The leader creates one new job version for all
+reports of the same change, so the update block applies, including rolling steps, canaries,
+promotion and rollback. The same reports never trigger a second version, however the deployment
+ends.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ def with_new_inputs(job: Job, groups: list[str]) -> Job:
 
 
 class TemplateDeployments(Duty):
-    """Jobs of which agents have reported something, to be looked at."""
+    """Tracks jobs with template change reports that still need to be processed."""
 
     name = "template-deployments"
 

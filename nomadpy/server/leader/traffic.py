@@ -1,4 +1,6 @@
-"""Requests and connections of services, as the proxies of the nodes last reported them. Only the leader's are current."""
+"""Per-service request and connection counts from the nodes' proxies. Only the leader's copy is
+current.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +32,7 @@ class _Report(msgspec.Struct, frozen=True):
 
 
 class Traffic:
-    """The newest report of each node. `now_s` is a monotonic time that never goes back."""
+    """The latest report from each node. `now_s` is monotonic time."""
 
     def __init__(self) -> None:
         self._reports: dict[str, _Report] = {}

@@ -1,9 +1,9 @@
-"""Expire locks of variables by the leader's monotonic clock.
+"""Expire variable locks using the leader's monotonic clock.
 
-A lock that is not renewed within its TTL expires. Then its delay begins, and after the delay the lock is deleted. Both
-steps are proposed, so every server sees the same order of holders. A new leader does not know the last renewals: it
-gives each lock its full TTL and each running delay its full length. So a lease may last longer than asked for, never
-shorter.
+A lock that is not renewed within its TTL expires, and is deleted after its lock delay. Both
+steps go through the log, so every server sees the same sequence of holders. A new leader does
+not know the last renewals, so it restarts every TTL and delay in full. A lease can therefore
+last longer than requested, but never shorter.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _NS = 1e9
 
 
 class _Timer(msgspec.Struct):
-    """What is to happen to one lock. waiting: its end has not been proposed yet."""
+    """The pending expiration of one lock. `waiting` means that it has not been proposed yet."""
 
     lock_id: str
     ttl_s: float
@@ -42,7 +42,7 @@ class _Timer(msgspec.Struct):
 
 
 class VariableLocks(Duty):
-    """Timers of the leader, one a lock. `run` proposes the ends of those whose time has passed."""
+    """The leader's lock timers, one per lock. `run` proposes expirations as they come due."""
 
     name = "variable-locks"
 

@@ -1,4 +1,4 @@
-"""The scheduling workers of one leadership."""
+"""The scheduler workers for one leadership term."""
 
 from __future__ import annotations
 
@@ -23,7 +23,9 @@ LOOK_AT_SERVERS_S = 1.0
 
 
 class WorkerPool(Duty):
-    """As many local workers as the settings say, or one that is paused; with `plan_on_followers`, one for each follower."""
+    """Runs the configured number of local workers (or one paused worker), plus one per follower
+    with `plan_on_followers`.
+    """
 
     name = "workers"
 

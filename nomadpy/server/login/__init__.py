@@ -1,1 +1,1 @@
-"""Log in with an identity that somebody else vouches for: claims to rights, keys of providers, the steps of OIDC."""
+"""Single sign-on: claim mapping, identity provider keys and the OIDC flow."""

@@ -1,4 +1,4 @@
-"""What a login gets: binding rules applied to its claims. Pure."""
+"""Apply binding rules to a login's claims to determine its permissions. Pure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _PREFIXES = ("failed to create result paginator: failed to read filter expressio
 
 
 class Bindings(msgspec.Struct, frozen=True):
-    """policies: names; roles: ids. management: everything, and then neither of them."""
+    """The policy names and role IDs that a login gets. Both are empty if `management` is set."""
 
     management: bool = False
     policies: list[str] = []

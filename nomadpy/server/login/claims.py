@@ -1,6 +1,7 @@
-"""From the claims of a verified identity to the names that selectors and bind names use. Pure.
+"""Map verified claims to the variables that selectors and bind names use. Pure.
 
-A mapping names its claim, or points to one within others as a JSON pointer: `/user/team`, `/groups/0`.
+A mapping refers to a claim by name, or to a nested claim by JSON pointer, such as `/user/team`
+or `/groups/0`.
 """
 
 from __future__ import annotations
@@ -18,7 +19,9 @@ Raw = Mapping[str, Any]
 
 
 class Claims(msgspec.Struct, frozen=True):
-    """What selectors see: `value.NAME` is a text, `list.NAME` a list of texts."""
+    """The values available to selectors: `value.NAME` is a string, and `list.NAME` is a list of
+    strings.
+    """
 
     value: dict[str, str] = {}
     lists: dict[str, list[str]] = msgspec.field(default_factory=dict, name="list")

@@ -1,4 +1,6 @@
-"""How this cluster proves to a provider who it is when it exchanges a code: by a secret, or by a signed assertion."""
+"""Authenticate this cluster to a provider during the code exchange, with a client secret or a
+signed assertion.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,7 @@ MAX_FILE = 65_536
 
 
 class Proof(msgspec.Struct, frozen=True):
-    """What is added to the request. Its repr hides it."""
+    """The credentials to add to the request. They are hidden from the repr."""
 
     form: dict[str, str] = {}
     headers: dict[str, str] = {}

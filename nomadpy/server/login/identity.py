@@ -1,6 +1,7 @@
-"""Whether the claims of a signed identity are for this cluster, and good at this moment. Pure.
+"""Validate the issuer, audience and validity period of a signed identity. Pure.
 
-The leeways are those of Nomad's auth methods: 0 is the default, a negative one is none.
+Leeways follow Nomad's auth methods: 0 selects the default, and a negative value disables the
+leeway.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Public keys that sign identities, from PEM or a JSON Web Key Set, and the check of a signature by them."""
+"""Load public keys from PEM or a JSON Web Key Set, and verify signatures with them."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ DEFAULT_ALGORITHMS = ("RS256",)
 
 
 class UnknownKeyError(LoginDeniedError):
-    """None of the known keys has signed the token; the provider may have new ones."""
+    """The token was not signed by a known key. The provider may have rotated its keys."""
 
 
 class Key(msgspec.Struct, frozen=True):
-    """A public key. id: its `kid`, "" without one."""
+    """A public key. `id` is its `kid`, or "" if it has none."""
 
     id: str
     public: Any

@@ -1,8 +1,9 @@
-"""The `state` of an OIDC login: all that servers must know of it, encrypted, so that any server can complete it.
+"""The encrypted OIDC `state` parameter, which lets any server complete a login.
 
-A login begins on one server and may end on another, or under another leader. So no server remembers it: what has to be known at
-the end travels in the URL, encrypted by the cluster's root key, and is good for EXPIRY_NS. That it is used once is ensured where
-its token is written: the id of the state is the id of that write (fsm/dedup.py).
+A login can start on one server and finish on another, or under a new leader, so servers store
+nothing. The required data travels in the URL, encrypted with the cluster's root key and valid
+for EXPIRY_NS. The state's ID is also the request ID of the token write (fsm/dedup.py), which
+makes it single-use.
 """
 
 from __future__ import annotations
@@ -28,7 +29,9 @@ _AGAIN = "log in again with `nomadpy login`"
 
 
 class LoginState(msgspec.Struct, frozen=True):
-    """id: of this login. verifier: of PKCE, "" without it. expires_ns: since 1970."""
+    """One login in progress. `verifier` is the PKCE verifier, or "" without PKCE. `expires_ns` is
+    Unix time.
+    """
 
     id: str
     method: str

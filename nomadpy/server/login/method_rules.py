@@ -1,4 +1,4 @@
-"""What an auth method and a binding rule must hold to be stored. Pure."""
+"""Validate auth methods and binding rules. Pure."""
 
 from __future__ import annotations
 

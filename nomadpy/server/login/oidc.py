@@ -1,4 +1,6 @@
-"""The steps of an OIDC login that servers take: the URL to visit, and the identity that the code from there stands for."""
+"""The server side of an OIDC login: build the authorization URL, and exchange the code for an
+identity.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +42,7 @@ _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 
 
 class OidcLogins:
-    """Begins and completes logins by OIDC."""
+    """Starts and completes OIDC logins."""
 
     def __init__(
         self, core: Core, keyring: Keyring, providers: Providers, run_blocking: RunBlocking

@@ -1,7 +1,7 @@
-"""What identity providers publish: their discovery documents and keys, kept for a while.
+"""Fetch and cache identity providers' discovery documents and keys.
 
-A key that is not known makes the keys be fetched again, since providers rotate them; but at most once in REFETCH_S, so that
-tokens with invented key ids cost the provider nothing.
+Providers rotate keys, so an unknown key triggers a refetch. This happens at most once per
+REFETCH_S, so tokens with bogus key IDs cannot flood the provider.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ T = TypeVar("T")
 
 
 class WebReply(msgspec.Struct, frozen=True):
-    """An answer of a provider. body: whole."""
+    """A provider's HTTP response, with the complete body."""
 
     status: int
     body: bytes
 
 
 class Web(Protocol):
-    """Calls to identity providers and to sources of metrics; the daemon has the real one."""
+    """An HTTP client for identity providers and metrics sources. The daemon supplies the real one."""
 
     async def __call__(
         self,
@@ -68,7 +68,7 @@ async def no_web(url: str, **_: Any) -> WebReply:
 
 
 class Discovery(msgspec.Struct, frozen=True):
-    """What the steps of a login need of a provider's discovery document."""
+    """The fields of a discovery document that a login needs."""
 
     issuer: str
     jwks_uri: str
@@ -81,7 +81,9 @@ class Discovery(msgspec.Struct, frozen=True):
 
 
 class _Kept(msgspec.Struct):
-    """A document. error: of the last try, when that failed; what an earlier one brought is used until it is too old."""
+    """A cached document. `error` is set if the last fetch failed; the previous copy is used until
+    it expires.
+    """
 
     value: Any = None
     error: str = ""
@@ -94,7 +96,7 @@ class _Kept(msgspec.Struct):
 
 
 class Providers:
-    """The documents of all providers that logins have needed."""
+    """Caches the documents of every provider used for a login."""
 
     def __init__(self, web: Web, clock: Clock) -> None:
         self.web = web

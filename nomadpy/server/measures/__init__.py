@@ -1,1 +1,1 @@
-"""Where the checks of scaling policies get their values: one module for each kind of source."""
+"""Metric sources for scaling policy checks, one module per source type."""

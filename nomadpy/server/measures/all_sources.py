@@ -1,4 +1,4 @@
-"""The sources that these servers have, by the name that checks call them."""
+"""The available metric sources, keyed by the name that checks use."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`nomad-apm`: CPU and memory that a group's allocations use, asked from their agents."""
+"""`nomad-apm`: the CPU and memory usage of a group's allocations, queried from their clients."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _MIB = 1 << 20
 
 
 class NodeCaller(Protocol):
-    """Reaches the agents of nodes without a token; server/forward.py has it."""
+    """Calls clients without a token. Implemented in server/forward.py."""
 
     async def call_node(
         self, node_id: str, method: Method[Q, R], request: Q, *, timeout_s: float

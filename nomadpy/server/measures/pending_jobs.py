@@ -1,4 +1,4 @@
-"""`dispatch`: how many dispatched jobs of a parameterized job wait to be placed."""
+"""`dispatch`: the number of a parameterized job's dispatches that are waiting for placement."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`proxy`: requests and connections of a group's services, as the proxies of the nodes report them."""
+"""`proxy`: request and connection counts for a group's services, as reported by the nodes' proxies."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ from nomadpy.server.measures.source import Group, services_of
 
 
 class ProxyTraffic:
-    """A Source (source.py). `began` is called when a leadership begins: reports are then on their way."""
+    """A Source (source.py). `began` is called at the start of a leadership term, before reports
+    have arrived.
+    """
 
     def __init__(self, traffic: Traffic, clock: Clock) -> None:
         self._traffic = traffic

@@ -1,4 +1,4 @@
-"""What a source is asked with, and what every source can do."""
+"""The interface and query types for metric sources."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from nomadpy.state.snapshot import Snapshot
 
 
 class Group(msgspec.Struct, frozen=True):
-    """A task group whose policy is evaluated, in the state at its beginning. running: its allocations that are to run and do."""
+    """A task group at the start of a policy evaluation. `running` holds its allocations that are
+    both desired and running.
+    """
 
     job: Job
     group: TaskGroup

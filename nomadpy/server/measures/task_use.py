@@ -1,4 +1,4 @@
-"""CPU and memory of single tasks, for recommendations."""
+"""Per-task CPU and memory usage, for recommendations."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Values from outside the cluster: a Prometheus server, or a document with a number.
+"""External metric sources: a Prometheus server, or a URL that returns a number.
 
-The address, its headers and its certificate authority are the operator's (`server { autoscaler { apm "NAME" { ... } } }`).
-A job chooses what is asked there, never where, and redirects are not followed: else a job file could make a server call
-whatever the server can reach.
+The operator configures the address, headers and CA (`server { autoscaler { apm "NAME" { ... } }
+}`). A job controls the query but never the address, and redirects are not followed. Otherwise a
+job file could make a server send requests to anything it can reach.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _NS = 1_000_000_000
 
 
 class PrometheusQuery:
-    """A Source (source.py) of one Prometheus server."""
+    """A Source (source.py) backed by one Prometheus server."""
 
     def __init__(self, settings: ApmSettings, web: Web, clock: Clock) -> None:
         self._settings = settings
@@ -54,7 +54,9 @@ class PrometheusQuery:
 
 
 class DocumentNumber:
-    """A Source (source.py) of one document: a number, or JSON in which the query names the place, such as `queues.0.depth`."""
+    """A Source (source.py) backed by one URL that returns a number or JSON. The query is a path
+    such as `queues.0.depth`.
+    """
 
     def __init__(self, settings: ApmSettings, web: Web) -> None:
         self._settings = settings

@@ -1,7 +1,8 @@
-"""Decide which server an address belongs to: the one that answers when the address is dialed.
+"""Decide which server owns an address, based on which one responds when it is dialed.
 
-An incoming hello names an address that has not been checked: a copied `advertise.rpc` names the address of another
-server. So an address stays with the server that is known there until a dial finds a different one.
+The address in an incoming hello is unverified: a copied `advertise.rpc` setting points to
+another server. An address therefore stays with its known owner until a dial reaches a different
+server.
 """
 
 from __future__ import annotations
@@ -15,14 +16,16 @@ log = logs.get(__name__)
 
 
 class _Claim(msgspec.Struct):
-    """What a server says of its address while another one is known there. refusal: "" until a dial has found the other."""
+    """A server's claim to an address that another server owns. `refusal` is "" until a dial
+    confirms the other owner.
+    """
 
     rpc: str
     refusal: str = ""
 
 
 class AddressClaims:
-    """What dials have found, and the claims that contradict it."""
+    """Tracks dial results and the claims that conflict with them."""
 
     def __init__(self) -> None:
         self._found: dict[str, str] = {}

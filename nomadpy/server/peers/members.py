@@ -1,12 +1,14 @@
-"""Track the servers of the cluster: each sends a hello to the others every second, and silence means failure.
+"""Track cluster membership. Each server sends a hello to the others every second, and silence means
+failure.
 
-Each address is greeted by a task of its own, so a host that does not answer delays no other. An incoming hello is a
-sign of life; where its sender can be reached is decided by a dial (address_claims.py).
+Each address has its own task, so an unresponsive host does not delay the others. An incoming
+hello proves that its sender is alive, but only a dial confirms its address (address_claims.py).
 
-The first cluster forms when exactly `bootstrap_expect` servers know exactly each other and expect the same number:
-all of them then start raft from the same list. So two halves cannot form two clusters, and with more servers than
-expected none is formed. A server that comes later finds the others initialized and waits. Their leader adds it
-(leader/autopilot.py), or sends it the log if it is on the list already.
+The cluster bootstraps when exactly `bootstrap_expect` servers all know each other and expect
+the same number. They then start Raft from the same peer list. This prevents two halves from
+forming separate clusters, and no cluster forms if there are more servers than expected. A
+server that starts later finds the others initialized and waits for the leader to add it
+(leader/autopilot.py), or to send it the log if it is already a peer.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ GOODBYE = "left"
 
 
 class Outgoing(Protocol):
-    """What members needs of rpc.pool.Pool."""
+    """The subset of rpc.pool.Pool that Members uses."""
 
     async def call(
         self, address: str, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
@@ -52,7 +54,9 @@ Bootstrap = Callable[[list[ServerAddress]], Awaitable[None]]
 
 
 class Member(msgspec.Struct):
-    """A server as last heard of. seen: monotonic seconds. status: alive | failed | left."""
+    """A server's last known state. `seen` is in monotonic seconds, and `status` is alive, failed or
+    left.
+    """
 
     hello: ServerHello
     seen: float

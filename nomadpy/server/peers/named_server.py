@@ -1,4 +1,4 @@
-"""Find a server by what operators call it."""
+"""Look up a server by its operator-facing name."""
 
 from __future__ import annotations
 

@@ -1,16 +1,16 @@
-"""Check that all servers have the same state: they exchange checksums of the same log entries.
+"""Verify that all servers have the same state by comparing checksums at the same log index.
 
-The leader writes a Checkpoint every `state_check_interval_s`. Each server then reads its state of that entry, a few
-rows at a time between other work, and sends the checksums with its hellos. A server that receives a different checksum
-for the same index reports it in the log, in a metric, in /v1/agent/self and in the autopilot's health. Nothing is
-repaired: an operator has to examine the server that differs. It does not stop either, because it may be the one that
-is right.
+The leader writes a Checkpoint every `state_check_interval_s`. Each server checksums its state
+at that entry, a few rows at a time, and sends the result with its hellos. A mismatch is
+reported in the log, a metric, /v1/agent/self and autopilot health. Nothing is repaired
+automatically; an operator must examine the diverged server. That server keeps running, because
+it may be the correct one.
 
-Of two checksums the one that the majority has counts as right; without a majority, the leader's. Servers whose versions
-store rows with different fields are not compared.
+The majority's checksum is treated as correct, or the leader's if there is no majority. Servers
+whose versions store different row fields are not compared.
 
-Checksums that every transaction updates would make each write slower, and would miss a row that changed without a
-transaction, as in faulty memory.
+Updating checksums in every transaction would slow down writes and miss rows that change outside
+a transaction, such as through memory corruption.
 """
 
 from __future__ import annotations
@@ -42,7 +42,9 @@ Walk = Generator[None, None, Sums]
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """What the newest index showed at which others could be compared. odd: server id to the tables in which it differs."""
+    """The result at the latest comparable index. `odd` maps each diverged server's ID to the tables
+    that differ.
+    """
 
     index: int = 0
     compared: int = 0
@@ -50,7 +52,7 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 class StateCheck:
-    """One server's part of it. `run` lasts as long as the server."""
+    """Runs the state check for the lifetime of one server."""
 
     def __init__(self, core: Core, members: Members, run_blocking: RunBlocking) -> None:
         self._run_blocking = run_blocking

@@ -1,12 +1,12 @@
-"""Remember, across restarts, since when this server has seen every server run the new version.
+"""Persist the time since which this server has seen all servers running the new version.
 
-The time cannot be replicated, because the log is still in the old format. Each server keeps it in a file and sends it to
-its peers instead.
+The time cannot be replicated because the log is still in the old format. Instead, each server
+stores it in a file and sends it to its peers.
 
-An older version neither reads nor deletes that file, so after a downgrade the file would claim a waiting period that was
-interrupted. Peers notice the downgrade of a server. When all servers are downgraded together there is no peer to notice,
-but there is an election. So the file also holds the Raft term, and is ignored if the term rose while this version was
-not running.
+Older versions neither read nor delete that file, so after a downgrade it would describe a
+waiting period that was interrupted. Peers notice when one server is downgraded. If all are
+downgraded together, no peer notices, but an election occurs. The file therefore also stores the
+Raft term, and is ignored if the term increased while this version was not running.
 """
 
 from __future__ import annotations

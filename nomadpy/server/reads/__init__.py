@@ -1,1 +1,1 @@
-"""Answer reads: consistency, blocking, filters, pages and visibility."""
+"""The read path: consistency, blocking queries, filters, pagination and visibility."""

@@ -1,7 +1,7 @@
-"""Rows and whole answers that were encoded once and are shared by all who ask for the same.
+"""Cache encoded rows and responses so that identical requests share them.
 
-A row is encoded again only when it changed, an answer only when one of the tables that it depends on did. Both are kept
-below a limit of bytes; what does not fit is made anew each time.
+A row is re-encoded only when it changes, and a response only when one of its tables changes.
+Both caches have a size limit; anything that does not fit is encoded on every request.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def itself(value: Any) -> Any:
 
 
 class EncodedRows:
-    """Encoded rows by kind and key, each with the values that it was made of."""
+    """Encoded rows by kind and key, each with the values it was built from."""
 
     def __init__(self, max_bytes: int = MAX_ROW_BYTES) -> None:
         self._max = max_bytes
@@ -75,14 +75,14 @@ def _same(one: object, other: object) -> bool:
 
 
 class Body(msgspec.Struct, frozen=True):
-    """An encoded answer, and the token of the page after it."""
+    """An encoded response and its next-page token."""
 
     body: bytes
     next_token: str = ""
 
 
 class _Entry:
-    """A body, or the promise of one that is being made."""
+    """A response body, or a future for one that is being encoded."""
 
     __slots__ = ("body", "versions", "waiting")
 
@@ -93,7 +93,7 @@ class _Entry:
 
 
 class SharedBodies:
-    """Whole answers by what was asked. Those who ask for the same at the same time wait for one encoding."""
+    """Encoded responses by request. Concurrent identical requests share one encoding."""
 
     def __init__(self, max_bytes: int = MAX_BODY_BYTES) -> None:
         self._max = max_bytes

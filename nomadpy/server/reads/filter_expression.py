@@ -37,7 +37,7 @@ _OPERATORS = '"!=", "==", "contains", "in", "is", "matches", "not" or [ \\t\\r\\
 
 
 class Filter:
-    """A predicate. It has no state, so that all requests with the same text share it."""
+    """A stateless predicate, shared by all requests with the same expression."""
 
     def __init__(self, test: Test, names: int) -> None:
         self._test = test
@@ -78,7 +78,7 @@ def _parse_cached(text: str) -> Filter:
 
 
 class _Parser:
-    """names: how many names of `any` and `all` there are."""
+    """Parses a filter. `names` counts the variables bound by `any` and `all`."""
 
     def __init__(self, text: str) -> None:
         self._text = text

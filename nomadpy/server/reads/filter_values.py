@@ -1,6 +1,7 @@
-"""What the selectors of a filter find in an object, and how it compares with text. Pure.
+"""Resolve filter selectors against an object, and compare the results with literals. Pure.
 
-A comparison that makes no sense for the kind of value is an error that says which operator fits, never just "no match".
+Using an operator on the wrong type raises an error that suggests the right operator, instead of
+silently not matching.
 """
 
 from __future__ import annotations
@@ -33,13 +34,15 @@ _SHOWN = 60
 
 
 class SlowMatchError(Exception):
-    """A filter that has to be quick may take long for this object."""
+    """A filter on the fast path could be slow for this object."""
 
 
 class Scope:
-    """values: the object that is looked at, and after it what the names of `any` and `all` stand for.
+    """The evaluation context. `values` holds the object, followed by the variables bound by `any`
+    and `all`.
 
-    work: comparisons. matching: the most steps that regular expressions may have taken. quick: they may take only a few.
+    `work` counts comparisons, and `matching` is an upper bound on regular expression steps.
+    `quick` allows only a few such steps.
     """
 
     __slots__ = ("matching", "quick", "values", "work")
@@ -74,9 +77,10 @@ Test = Callable[[Scope], bool]
 
 
 class Selector(NamedTuple):
-    """text: as it was written. parts: its names; the first may stand for a value of `any` or `all`, which slot says.
+    """A selector, with its source `text` and its path `parts`.
 
-    slot: in Scope.values; 0 is the object, in which all parts are looked up.
+    `slot` is an index into Scope.values. Slot 0 is the object itself; any other slot means that
+    the first part is a variable bound by `any` or `all`.
     """
 
     text: str
@@ -128,7 +132,9 @@ class Selector(NamedTuple):
 
 
 class Absent:
-    """Equal to nothing, "" included, and empty. kind: what would be there, "" for whatever it is."""
+    """A missing value. It is empty and equals nothing, not even "". `kind` is the expected type, or
+    "" for any.
+    """
 
     def __init__(self, kind: str = "") -> None:
         self.kind = kind
@@ -208,7 +214,7 @@ def _unfit(selector: Selector, operator: str, value: Any, text: str) -> NoReturn
 
 
 class Text:
-    """A value of the expression: as text, and as a number or boolean if it is one."""
+    """A literal in the expression, as a string and, if applicable, as a number or boolean."""
 
     __slots__ = ("boolean", "decimal", "number", "text")
 

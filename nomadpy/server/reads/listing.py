@@ -1,7 +1,7 @@
-"""One page of a list: begin at the token, filter, stop when the page is full.
+"""Build one page of a list: start at the token, filter, and stop when the page is full.
 
-The next token names the first object of the next page, so a page starts at it, inclusively. Tokens made of an index and an
-id are compared by number.
+The next token identifies the first object of the next page, inclusive. Tokens that combine an
+index and an ID are compared numerically.
 """
 
 from __future__ import annotations

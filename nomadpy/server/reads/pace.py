@@ -1,7 +1,7 @@
-"""Let all lists that are being made share a few milliseconds of each iteration of the event loop.
+"""Limit all in-progress lists to a shared budget of a few milliseconds per event loop iteration.
 
-One step of a list is short. But a write can wake a hundred different lists, and a request needs several iterations. If each
-list took a step in each of them, the request would wait for seconds.
+Each list step is short, but one write can wake a hundred lists, and a request takes several
+iterations. If every list ran a step in every iteration, the request would take seconds.
 """
 
 from __future__ import annotations
@@ -23,7 +23,9 @@ _Waiting = tuple[Steps, "asyncio.Future[Work | None]"]
 
 
 class Pace:
-    """Takes the steps of many lists in turns. First steps go first, because most pages need only one."""
+    """Interleaves the steps of many lists. First steps have priority, because most pages need only
+    one.
+    """
 
     def __init__(self, clock: Clock, run_beside: Callable[[Work], Awaitable[None]]) -> None:
         self._clock = clock

@@ -1,12 +1,12 @@
-"""Answer reads: consistent or stale, immediately or after a change, filtered and in pages.
+"""Serve reads: consistent or stale, immediate or blocking, with filtering and pagination.
 
-A default read is linearizable on any server: the leader confirms its leadership by a round of messages
-(raft.read_index), a follower asks the leader for that index and waits until it has applied it. `stale` answers from
-what is here.
+A default read is linearizable on any server. The leader confirms its leadership with a round of
+messages (raft.read_index); a follower requests that index from the leader and waits until it
+has applied it. A `stale` read uses the local state.
 
-Nomad's default reads may be answered by a leader that was deposed and does not know it yet. Here one round of messages
-excludes that and serves all reads that wait at that moment; no clocks are involved. A blocking query confirms once, at
-its start: applied entries, which answer it later, never go back.
+In Nomad, a deposed leader that has not noticed yet can serve default reads. Here, one round of
+messages rules that out for all pending reads, without relying on clocks. A blocking query
+confirms only once, at the start, because applied entries are never rolled back.
 """
 
 from __future__ import annotations
@@ -58,9 +58,10 @@ _encoder = msgspec.json.Encoder(order=None)
 
 
 class Found(msgspec.Struct, frozen=True, kw_only=True):
-    """What a read found. index: of the tables or the object. missing: the 404's text when there is nothing.
+    """The result of a read. `index` is that of the tables or the object, and `missing` is the 404
+    message.
 
-    value is encoded only when it is sent; bytes are sent as they are.
+    `value` is encoded only when it is sent; bytes are sent unchanged.
     """
 
     index: int
@@ -69,7 +70,7 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LeaderCalls(Protocol):
-    """Calls the leader's own rpc address."""
+    """Sends RPCs directly to the leader."""
 
     async def call_leader(
         self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
@@ -77,7 +78,9 @@ class LeaderCalls(Protocol):
 
 
 class _JsonList:
-    """A JSON array that is joined while its rows are made: to join a hundred megabytes at the end would hold others up."""
+    """A JSON array that is joined incrementally, because joining 100 MB at the end would block the
+    event loop.
+    """
 
     def __init__(self) -> None:
         # Its value is handed out without another copy.

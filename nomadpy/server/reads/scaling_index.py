@@ -1,7 +1,8 @@
-"""Find scaling policies by their ids.
+"""Look up scaling policies by ID.
 
-Policies are parts of jobs, and an index of a table has one key for each row. So this index follows the change feed. It is
-built at its first use: most clusters never ask for a policy.
+Policies are embedded in jobs, and a table index supports only one key per row, so this index
+follows the change feed instead. It is built on first use, because most clusters never query a
+policy.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _Key = tuple[str, str]
 
 
 class OwnedPolicy(NamedTuple):
-    """A policy and the job that has it."""
+    """A policy and the job that owns it."""
 
     job: Job
     policy: ScalingPolicy
@@ -43,7 +44,7 @@ _SPEC: TableSpec[_Key, OwnedPolicy] = TableSpec(
 
 
 class ScalingIndex:
-    """The policies of a store's newest state."""
+    """Indexes the policies in a store's latest state."""
 
     def __init__(self, store: StateStore) -> None:
         self._store = store

@@ -1,6 +1,6 @@
-"""Which rows a list or a search shows to its caller: one decision for all of them. For events see events/view.py.
+"""Decide which rows a caller can see in lists and searches. For events, see events/view.py.
 
-Rows are chosen before a list is cut into pages, so that a page is full whatever the caller may not see.
+Rows are filtered before pagination, so hidden rows do not result in short pages.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class InNamespace(Protocol):
 
 
 class Named(Protocol):
-    """A row that is a place of its own: a namespace or a node pool."""
+    """A row that is its own ACL scope: a namespace or a node pool."""
 
     @property
     def name(self) -> str:
@@ -45,9 +45,9 @@ N = TypeVar("N", bound=Named)
 
 
 class Visible(msgspec.Struct, frozen=True):
-    """The rows of one namespace, or of all (None), as far as the caller may read them.
+    """The rows that the caller can read in one namespace, or in all of them (None).
 
-    permits: whether one of these rows may be seen; None: all of them.
+    `permits` tests one row; None allows every row.
     """
 
     namespace: str | None

@@ -1,1 +1,1 @@
-"""Federation: other regions, calls to them, replication from the authoritative one, and multi-region jobs."""
+"""Federation: region discovery, request forwarding, replication and multi-region jobs."""

@@ -1,6 +1,7 @@
-"""Decide which rows of the authoritative region are copied into this one, and which copies are removed. Pure.
+"""Decide which rows to replicate from the authoritative region, and which replicas to delete. Pure.
 
-A row that this region wrote itself is never replaced by a different one. That is a conflict, which an operator resolves.
+A locally written row is never overwritten by a different one. That is a conflict for an
+operator to resolve.
 """
 
 from __future__ import annotations
@@ -27,7 +28,9 @@ _BOOKKEEPING = frozenset({"create_index", "modify_index", "create_time", "modify
 
 
 class Difference(msgspec.Struct, kw_only=True):
-    """conflicts: rows that are not copied. kept: copies of deleted rows that this region still uses."""
+    """The changes to replicate. `conflicts` are not copied, and `kept` are deleted upstream but
+    still in use here.
+    """
 
     put: list[tuple[RowKey, Any]] = []
     drop: list[RowKey] = []

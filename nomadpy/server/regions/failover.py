@@ -1,8 +1,9 @@
-"""Decide which regions of a job are lost, from what their leaders have answered. Pure.
+"""Decide which of a job's regions are lost, based on their leaders' responses. Pure.
 
-A region is lost when neither this region nor one that it reaches has had an answer for the job's `after`. It stays lost until
-it has answered for as long again and runs its own count, so that a link that flaps does not move counts back and forth.
-A new leader begins both times anew, and keeps what was taken over until then.
+A region is lost when neither this region nor any reachable one has heard from it for the job's
+`after` duration. It stays lost until it has responded for the same duration and is running its
+own count, so a flapping link does not move counts back and forth. A new leader restarts both
+timers and keeps existing failovers in the meantime.
 """
 
 from __future__ import annotations
@@ -20,10 +21,11 @@ FRESH_S = 8.0
 
 
 class Contact(msgspec.Struct, kw_only=True):
-    """What the leader knows of one other region. Times are monotonic seconds.
+    """The leader's contact history with another region, in monotonic seconds.
 
-    alive_s: when it answered this or a third region, or was first asked. answered_s: when it answered this one.
-    steady_s: since when it has answered without a gap.
+    `alive_s` is when it last responded to any region, or was first queried. `answered_s` is
+    when it last responded to this one. `steady_s` is when its current streak of responses
+    began.
     """
 
     alive_s: float

@@ -1,4 +1,6 @@
-"""Add the parts of federation to a server. Without `federated_regions` nothing runs, and no other region has a path."""
+"""Add federation to a server. Without `federated_regions`, nothing runs and other regions are
+unreachable.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,7 @@ from nomadpy.server.worker import RunBlocking
 
 
 class Federation:
-    """Built before the endpoints, since it surrounds some of their handlers."""
+    """Built before the endpoints, because it wraps some of their handlers."""
 
     def __init__(
         self, services: Services, dispatcher: Dispatcher, pool: Pool, run_blocking: RunBlocking

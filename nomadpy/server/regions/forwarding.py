@@ -1,7 +1,7 @@
-"""Region.Forward: send a call of the API to another region, and serve one that comes from there.
+"""Region.Forward: forward API requests to other regions, and serve requests from them.
 
-A call from another region is served with the role of the command line. So it reaches only methods of the API, and its token
-is checked here. It is never sent on to a third region.
+A forwarded request runs with the CLI role, so it can reach only API methods and its token is
+checked here. It is never forwarded to a third region.
 """
 
 from __future__ import annotations

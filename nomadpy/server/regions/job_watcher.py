@@ -1,7 +1,7 @@
-"""Follow the other regions of multi-region jobs: advance this region's deployments, and fail over.
+"""Watch the other regions of multi-region jobs, to advance local deployments and fail over.
 
-Every second the leader asks each region once, about all jobs that deploy or have a failover block. The decisions are in
-rollout.py and failover.py.
+Every second, the leader sends each region one query covering all jobs that are deploying or
+have a failover block. The decision logic is in rollout.py and failover.py.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ STEP_JOBS = 100
 
 
 class MultiregionWatcher(Duty):
-    """Asks the other regions, and answers them."""
+    """Queries the other regions and responds to their queries."""
 
     name = "multiregion-watcher"
 

@@ -1,9 +1,11 @@
-"""Register, plan and stop a job in all regions of its multiregion block.
+"""Register, plan and stop a job in every region of its multiregion block.
 
-A registration has two steps, both with the caller's token: every region checks its copy, then every region registers it.
-So only a failure between the two leaves a job in some regions and not in others, and the error says which.
+Registration has two phases, both using the caller's token: every region validates its copy,
+then every region registers it. Only a failure after validation can leave the job partially
+registered, and the error lists the affected regions.
 
-A job that has a `Rollout` is one region's copy already, such as the output of `job inspect`. It stays in that region.
+A job with a `Rollout`, such as the output of `job inspect`, is already one region's copy and
+stays in that region.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ from nomadpy.state.jobs import enforce, same_spec
 
 
 class MultiregionWrites:
-    """Surrounds the handlers of jobs, on the leader."""
+    """Wraps the job handlers on the leader."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core

@@ -1,10 +1,11 @@
-"""Track the servers of the other regions, and call them.
+"""Track and call the servers in other regions.
 
-Every server greets every server of the other regions. A hello lists the sender's region and names one address in each
-further region, so one join connects all. The leader stores the lists, and a server that restarts begins with those.
+Every server sends hellos to every server in the other regions. A hello lists the servers in the
+sender's region and one address for each other region, so a single join connects them all. The
+leader stores these lists for servers to use after a restart.
 
-Calls of users have connections of their own: a connection serves a limited number of calls at a time, and blocking queries
-must not hold up the hellos.
+User requests use separate connections, because each connection has a concurrency limit and
+blocking queries must not delay hellos.
 """
 
 from __future__ import annotations

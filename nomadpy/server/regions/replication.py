@@ -1,7 +1,7 @@
-"""Replicate shared objects: the authoritative region offers them, and the leader of each other region fetches them.
+"""Replicate shared objects from the authoritative region to the leader of each other region.
 
-One blocking query returns all tables from one snapshot, so a token never arrives before its role, and nothing is lost
-when a leader changes. A query that fails changes nothing.
+One blocking query returns all tables from the same snapshot, so a token never arrives before
+its role and a leader change loses nothing. A failed query changes nothing.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class SharedSource:
 
 
 class Replication(Duty):
-    """Keeps the copies of a region that is not the authoritative one."""
+    """Keeps a non-authoritative region's replicas up to date."""
 
     name = "region-replication"
 

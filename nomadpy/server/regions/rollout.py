@@ -1,7 +1,9 @@
-"""Decide the next status of this region's deployment from those of the job's other regions. Pure.
+"""Derive the next status of this region's deployment from its status in the job's other regions.
+Pure.
 
-pending: it waits for its turn. running: as any deployment. blocked: it is healthy, and waits for the others.
-Each region decides only for itself, so no coordinator can be lost.
+A pending deployment is waiting for its turn, a running one behaves as usual, and a blocked one
+is healthy and waiting for the others. Each region decides for itself, so there is no
+coordinator to lose.
 """
 
 from __future__ import annotations

@@ -84,7 +84,9 @@ _WRITES: dict[Method[Any, Answer], _IsLocal] = {
 
 
 class SharedWrites:
-    """Surrounds the handlers of these writes. It runs on the leader, after the caller's rights were checked here."""
+    """Wraps the handlers for these writes. It runs on the leader, after the caller is authorized
+    locally.
+    """
 
     def __init__(self, services: Services, replication: Replication) -> None:
         self._core = services.core

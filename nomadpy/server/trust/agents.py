@@ -1,4 +1,4 @@
-"""Combine the recorded certificates with what is known about the agents that use them. Pure."""
+"""Join certificate records with the agents that use them. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Cluster.Revoke and Cluster.ListRevocations."""
+"""Cluster.Revoke and Cluster.ListRevocations: manage certificate revocations."""
 
 from __future__ import annotations
 
@@ -25,7 +25,9 @@ log = logs.get(__name__)
 
 
 class Revocations:
-    """Handlers. Create them before those of Node.*, whose registration they guard."""
+    """Revocation handlers. Create them before the Node.* handlers, because they guard node
+    registration.
+    """
 
     def __init__(self, services: Services) -> None:
         self._core = services.core

@@ -1,4 +1,5 @@
-"""The leader's part in a CA rotation: start it, report on it, and finish each phase when the agents are ready.
+"""The leader's side of a CA rotation: start it, report progress, and finish each phase when the
+agents are ready.
 
 All progress is in the replicated state, so a new leader continues where the last one stopped.
 """
