@@ -104,7 +104,7 @@ def test_a_dry_run_writes_nothing(capsys: pytest.CaptureFixture[str], tmp_path: 
     ("words", "reason"),
     [
         (("cluster", "init", "-client"), "add -server"),
-        (("join", "nonsense"), "one begins with nomadpy1_"),
+        (("join", "nonsense"), "it must start with nomadpy1_"),
         (("join", encode(SAID), "-server"), "nomadpy cluster token create -server"),
         (("cluster", "init", "-advertise", "10.0.0.1:4646"), "must not include a port"),
         (("cluster", "init", "-advertise", "0.0.0.0"), "other hosts can connect to"),

@@ -98,9 +98,9 @@ def test_what_cannot_work_is_refused_with_its_place(inner: str, fault: str) -> N
     ("name", "inner", "fault"),
     [
         ("a", 'command = "scale.sh"\nmax = 1', "absolute path"),
-        ("a", 'command = "/s"', "max must be set"),
+        ("a", 'command = "/s"', "max is required"),
         ("a", 'command = "/s"\nmin = 3\nmax = 2', "no less than min"),
-        ("a", 'command = "/s"\nmax = 1\ntimeout = "0s"', "timeout must be 1s"),
+        ("a", 'command = "/s"\nmax = 1\ntimeout = "0s"', "timeout must be between 1s"),
         ("all", 'command = "/s"\nmax = 1', "nodes can join"),
     ],
 )

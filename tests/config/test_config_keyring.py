@@ -38,7 +38,7 @@ def test_a_block_names_the_provider(text: str, settings: KeyringSettings) -> Non
         ('keyring "file" { path = "relative" }', "the absolute path"),
         ('keyring "file" { path = 7 }', "the absolute path"),
         ('keyring "awskms" { active = true }', "provider is not supported"),
-        ('keyring "files" { path = "/k" }', "providers are aead, file"),
+        ('keyring "files" { path = "/k" }', "must be one of aead, file"),
         ('keyring "file" {\n path = "/k"\n pth = "/k"\n}', "no setting 'pth'"),
         ('keyring "aead" { active = "yes" }', "active must be true or false"),
         (FILE + 'keyring "aead" { active = true }', "only one keyring block can be active"),

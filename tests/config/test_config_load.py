@@ -124,8 +124,8 @@ def test_what_is_left_out_has_nomads_defaults() -> None:
     [
         (SERVER + "\nprot { }", ["a.hcl:5,1", "unknown setting 'prot'", 'Did you mean "ports"?']),
         (SERVER + "server { bootstrap_expct = 1 }", ["a.hcl:4,10", "in server", 'Did you mean "bootstrap_expect"?']),
-        (SERVER + 'ports { http = "many" }', ["a.hcl:4,16", "ports.http must be a whole number"]),
-        (SERVER + "ports { http = 1.5 }", ["ports.http must be a whole number"]),
+        (SERVER + 'ports { http = "many" }', ["a.hcl:4,16", "ports.http must be an integer"]),
+        (SERVER + "ports { http = 1.5 }", ["ports.http must be an integer"]),
         (SERVER + "leave_on_interrupt = yes", ["leave_on_interrupt must be true or false"]),
         (SERVER + "datacenter = dc2", ["unknown name 'dc2'", '"dc2"']),
         (SERVER + 'server { heartbeat_grace = "10" }', ['time: missing unit in duration "10"']),
@@ -134,8 +134,8 @@ def test_what_is_left_out_has_nomads_defaults() -> None:
         (SERVER + "acl = true", ["'acl' is a block, not a setting"]),
         (SERVER + "region { }", ["region is a setting, not a block"]),
         (SERVER + "plugin { config { } }", ["block 'plugin' requires a label"]),
-        (SERVER + 'server "x" { }', ["the block 'server' takes no label"]),
-        (SERVER + 'client { meta { a = ["x", "y"] } }', ["client.meta.a must be text"]),
+        (SERVER + 'server "x" { }', ["block 'server' does not take a label"]),
+        (SERVER + 'client { meta { a = ["x", "y"] } }', ["client.meta.a must be a string"]),
         ('data_dir = "/x"', ["Must specify either server, client or dev mode for the agent"]),
         ("server { enabled = true }", ['Must specify "data_dir"']),
         ('data_dir = "x"\nserver { enabled = true }', ["a.hcl:1: data_dir must be given as an absolute path"]),
@@ -145,10 +145,10 @@ def test_what_is_left_out_has_nomads_defaults() -> None:
         (SERVER + 'log_level = "LOUD"', ["a.hcl:4: log_level 'LOUD' is not one of"]),
         (SERVER + "ports { http = 5 rpc = 5 }", ["ports.http and ports.rpc are both 5"]),
         (SERVER + "ports { http = 70000 }", ["between 0 and 65535, not 70000"]),
-        (SERVER + 'client { reserved { reserved_ports = "22,90-80,x" } }', ["'90-80' is not within", "'x' is not a port"]),
+        (SERVER + 'client { reserved { reserved_ports = "22,90-80,x" } }', ["'90-80' must be within", "'x' is not a port"]),
         (SERVER + 'client { host_volume "v" { path = "x" } }', ["client.host_volume.v requires an absolute path"]),
         (SERVER + "server { raft_multiplier = 11 }", ["server.raft_multiplier must be between 1 and 10"]),
-        (SERVER + 'server { enabled_schedulers = ["cron"] }', ["names 'cron'"]),
+        (SERVER + 'server { enabled_schedulers = ["cron"] }', ["unknown scheduler 'cron'"]),
         (SERVER + "server { job_default_priority = 101 }", ["must be between 1 and job_max_priority (100)"]),
     ],
 )  # fmt: skip
@@ -170,7 +170,7 @@ def test_json_faults_have_a_place_too() -> None:
 
 def test_flags_are_checked_like_files() -> None:
     assert refused(SERVER, bootstrap_expect="three").startswith(
-        "-bootstrap-expect must be a whole number"
+        "-bootstrap-expect must be an integer"
     )
     assert refused(SERVER, meta=["rack"]).startswith("-meta must be key=value")
     assert 'Did you mean "region"?' in refused(SERVER, regionn="x")
@@ -281,7 +281,7 @@ def test_what_others_reach_is_refused_without_certificates_and_says_how_to_make_
 
 
 def test_tls_without_its_files_is_refused() -> None:
-    with pytest.raises(ConfigError, match=r"tls\.key_file is missing"):
+    with pytest.raises(ConfigError, match=r"tls\.key_file is required"):
         tls(SERVER + 'tls { rpc = true\n ca_file = "/c"\n cert_file = "/d" }')
 
 

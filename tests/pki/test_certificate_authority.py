@@ -105,7 +105,7 @@ def test_no_text_is_read_as_another_name_than_it_is(text: str) -> None:
 
 def test_two_common_names_in_a_certificate_are_ambiguous_and_refused() -> None:
     subject = ((("commonName", "client.global.nomad"),), (("commonName", "server.global.nomad"),))
-    with pytest.raises(PermissionDeniedError, match="2 common names"):
+    with pytest.raises(PermissionDeniedError, match="one common name, but has 2"):
         identity_of({"subject": subject})
     with pytest.raises(PermissionDeniedError):
         identity_of({"subject": ()})
@@ -241,7 +241,7 @@ def test_nothing_is_overwritten(tmp_path: Path) -> None:
 
 
 def test_missing_files_are_named(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match=r"no-ca\.pem: cannot be read"):
+    with pytest.raises(ConfigError, match=r"cannot read .*no-ca\.pem"):
         write_certificate(tmp_path, tmp_path / "no-ca.pem", tmp_path / "key", "server", now_ns=NOW)
     with pytest.raises(ConfigError, match="cannot write"):
         write_ca(tmp_path / "no" / "folder", now_ns=NOW)
@@ -497,5 +497,5 @@ def test_two_tasks_never_have_one_uri(
 
 
 def test_an_authority_cannot_outlast_the_calendar() -> None:
-    with pytest.raises(ConfigError, match="99999999 days"):
+    with pytest.raises(ConfigError, match="days, not 99999999"):
         create_ca(days=99_999_999, now_ns=0)

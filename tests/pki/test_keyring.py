@@ -153,7 +153,7 @@ def test_a_tampered_wrapping_and_an_unknown_provider_are_refused() -> None:
     wrapped = Keyring().wrap(ROOT, ENTROPY)
     assert wrapped.wrapped is not None
     stolen = msgspec.structs.replace(wrapped, key_id="k2")
-    with pytest.raises(CorruptionError, match="root key k2 cannot be decrypted"):
+    with pytest.raises(CorruptionError, match="cannot decrypt root key k2"):
         Keyring().open(stolen)
     changed = msgspec.structs.replace(wrapped.wrapped, data=wrapped.wrapped.data[:-1] + b"\x00")
     with pytest.raises(CorruptionError):
@@ -195,7 +195,7 @@ def test_a_file_that_holds_no_key_is_refused(tmp_path: Path, content: str) -> No
     file = tmp_path / "kek"
     file.write_text(content)
     file.chmod(0o600)
-    with pytest.raises(ConfigError, match="does not hold 32 bytes"):
+    with pytest.raises(ConfigError, match="must contain 32 base64-encoded bytes"):
         load_key_file(file)
 
 

@@ -60,7 +60,7 @@ def test_these_policies_are_accepted_and_pass(source):
         ("job.Priorty < 70", 'at "Priorty": a field or key is missing'),
         ("job.Meta[job.Meta.word]", "a field or key is missing"),
         ("job.ID.matches(job.Meta.key)", 'at "matches"'),
-        ("job.ID.startsWith(1)", 'at "startsWith": a function cannot'),
+        ("job.ID.startsWith(1)", 'at "startsWith": a function received invalid'),
         ("job.Meta.key + 1", "wrong type"),
         ("1 / 0", "division by zero"),
     ],
@@ -75,7 +75,7 @@ def test_a_failure_has_its_reason_and_no_value_of_the_job(source, reason):
 @pytest.mark.parametrize(
     ("wrong", "message"),
     [
-        ({"source": "\nmain = rule { true }"}, "line 2, column 6.*in CEL"),
+        ({"source": "\nmain = rule { true }"}, "line 2, column 6.*CEL expression"),
         ({"source": "jbo.ID == ''"}, 'no variable "jbo"'),
         ({"source": "1" * 20_000}, "1 to 16384 characters"),
         ({"source": "job.ID.startswith('w')"}, 'no function "startswith".*startsWith'),

@@ -171,7 +171,7 @@ async def test_who_matches_no_rule_gets_nothing() -> None:
         ({"iat": 1 << 34, "nbf": 1, "exp": 1 << 35}, "token issued in the future"),
         ({"exp": None, "iat": None}, "no issued at"),
         ({"iat": None}, "valid only within NotBeforeLeeway of its expiration"),
-        ({"exp": "soon"}, "the claim exp is no time"),
+        ({"exp": "soon"}, "the exp claim is not a valid timestamp"),
         ({"sub": {"name": "alice"}}, "error converting claim 'sub'"),
     ],
 )
@@ -232,7 +232,9 @@ async def test_keys_come_from_the_provider_and_may_be_rotated() -> None:
         start_s = c.core.clock.monotonic()
         await c.world.until(lambda: c.core.clock.monotonic() > start_s + 11)
         await c.log_in(token=c.signed(new))
-        with pytest.raises(LoginDeniedError, match=r"no key that idp\.example publishes"):
+        with pytest.raises(
+            LoginDeniedError, match=r"not signed by any key published by idp\.example"
+        ):
             await c.log_in(token=c.signed(old))
         for number in range(20):
             with pytest.raises(LoginDeniedError, match="key ID 'invented"):

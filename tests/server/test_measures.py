@@ -105,7 +105,7 @@ def test_the_answers_of_prometheus_are_points() -> None:
         DefiniteError, match=r"returned 2 series instead of one; wrap it in sum\(\)"
     ):
         points_of(prometheus("matrix", [series, series]), "p")
-    with pytest.raises(DefiniteError, match="p refused the query: parse error at char 3"):
+    with pytest.raises(DefiniteError, match="p rejected the query: parse error at char 3"):
         points_of({"status": "error", "error": "parse error\n at char 3"}, "p")
 
 
@@ -166,7 +166,7 @@ async def test_a_document_has_a_number_or_names_its_place() -> None:
     with pytest.raises(DefiniteError):
         await document(site, "sum_value/http://elsewhere/../x?y")
     assert set(site.asked) == {"http://q/depth"}
-    with pytest.raises(DefiniteError, match="q answered with status 302"):
+    with pytest.raises(DefiniteError, match="q returned status 302"):
         await document(Site(1, status=302), "sum_value")
 
 

@@ -169,7 +169,7 @@ async def test_a_volume_that_is_too_large_for_the_quota_is_made_nowhere() -> Non
             'only region, "global"; found: none',
         ),
         ({"limits": spec(region="eu").limits}, 'found: "eu"'),
-        ({"limits": spec(secrets_mb=1).limits}, "limits of secrets are not supported"),
+        ({"limits": spec(secrets_mb=1).limits}, "limits on secrets are not supported"),
         ({"limits": spec(node_pools=[{"NodePool": "a"}]).limits}, "individual node pools"),
         ({"limits": spec(devices=[RequestedDevice(name="a//")]).limits}, 'invalid device "a//"'),
         ({"limits": spec(devices=[RequestedDevice(name="a")] * 2).limits}, "more than one limit"),

@@ -59,7 +59,7 @@ def test_all_reports_together_are_bounded(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(traffic, "MAX_ROWS", 3)
     kept = Traffic()
     kept.report("a", [of("x"), of("y")], now_s=0.0)
-    with pytest.raises(InvalidRequestError, match="more than 3 services together"):
+    with pytest.raises(InvalidRequestError, match="more than 3 services in total"):
         kept.report("b", [of("x"), of("y")], now_s=0.0)
     kept.report("a", [of("x"), of("y"), of("z")], now_s=0.0)
 

@@ -131,7 +131,7 @@ async def test_a_job_that_one_region_refuses_is_registered_nowhere() -> None:
                 'pool "x".*"west"',
             ),
             (web(Regions=[{"Name": "east"}] * 2), "twice"),
-            (web(1, 1, 1), 'names region "north"'),
+            (web(1, 1, 1), 'lists region "north"'),
             (web(), "1 to 32"),
             (web(1, -1), "negative"),
             (web(1, 1, Strategy={"OnFailure": "all"}), "fail_local"),
