@@ -72,7 +72,7 @@ def advertise_address(
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach the host."""
+    """Whether the address is reachable only from this host."""
     if host.lower() == "localhost":
         return True
     try:
@@ -91,7 +91,7 @@ def is_ip(host: str) -> bool:
 
 
 def is_any(host: str) -> bool:
-    """Whether the host stands for every address of the machine."""
+    """Whether this is a wildcard address."""
     try:
         return ipaddress.ip_address(host).is_unspecified
     except ValueError:

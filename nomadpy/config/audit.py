@@ -14,7 +14,7 @@ STAGES = ("*", "OperationReceived", "OperationComplete")
 
 
 def audit_faults(config: Config) -> list[str]:
-    """What is wrong with them, each with its place."""
+    """Return the errors in the audit settings, with their locations."""
     sinks = config.audit.sink
     faults = [fault for name, sink in sinks.items() for fault in _sink(config, name, sink)]
     if len(sinks) > 1:
@@ -59,6 +59,6 @@ def _filter(config: Config, name: str, one: AuditFilter) -> list[str]:
         place = config.origin(f"{path}.stages")
         faults.append(f"{place}{path}.stages: {unknown[0]!r} is not one of {', '.join(STAGES)}")
     if not (one.endpoints and one.stages and one.operations):
-        # An event must match in all three, so an empty list leaves nothing out.
+        # An event must match all three lists, so an empty list would filter nothing.
         faults.append(f"{config.origin(path)}{path} requires endpoints, stages and operations")
     return faults

@@ -18,7 +18,7 @@ from nomadpy.models.base import Duration
 _S = 1_000_000_000
 DRIVERS = ("prometheus", "url")
 RESERVED = ("nomad-apm", "proxy", "dispatch")
-"""Sources that are always there."""
+"""The built-in sources."""
 _CONFIG = ("address", "basic_auth_password", "basic_auth_user", "ca_cert")
 _HEADER = "header_"
 _POOL_TIMES = (
@@ -101,7 +101,7 @@ def headers_of(apm: Apm) -> dict[str, str]:
 
 
 def autoscaler_faults(block: AutoscalerBlock) -> list[tuple[str, str]]:
-    """Return what is wrong, each with the name of the setting within the block."""
+    """Return the errors, each with the setting's name within the block."""
     faults: list[tuple[str, str]] = []
     if block.default_cooldown < 0:
         faults.append(("default_cooldown", "must not be negative"))

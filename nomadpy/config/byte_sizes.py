@@ -9,7 +9,7 @@ _STEPS = " kmgtpe"
 
 
 def parse_size(text: str) -> int:
-    """Bytes. GB counts by 1,000 and GiB by 1,024, as in Nomad. Raises ValueError."""
+    """Return a size in bytes. As in Nomad, GB is decimal and GiB is binary. Raises ValueError."""
     found = _SIZE.fullmatch(text.strip())
     if found is None or (found[3] and not found[2]):
         raise ValueError(f'{text!r} is not a valid size; use a value such as "100GB" or "512MiB"')

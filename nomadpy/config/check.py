@@ -37,9 +37,10 @@ def check(config: Config) -> None:
 
 
 def check_tls(config: Config) -> list[str]:
-    """Return warnings about the protection of what this node opens to the network.
+    """Return warnings about the security of this agent's listeners.
 
-    Raises ConfigError when a service would be reachable from other machines without TLS, or TLS lacks a file.
+    Raises ConfigError if a listener would be reachable from other hosts without TLS, or a TLS
+    file is missing.
     """
     faults: list[str] = []
     exposed = [
@@ -339,7 +340,9 @@ def _client(config: Config) -> list[str]:
 
 
 def _network_fault(text: str, version: int) -> str:
-    """What is wrong with a range of addresses such as 10.0.0.0/16; version: 4, 6, or 0 for either, and for one address of it."""
+    """Return why a CIDR block is invalid. `version` is 4, 6, or 0 to accept either family and host
+    addresses.
+    """
     try:
         found = ipaddress.ip_network(text, strict=bool(version))
     except ValueError:

@@ -58,7 +58,7 @@ class DevicePlugin(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def device_faults(name: str, device: Device) -> list[str]:
-    """What is wrong with a declared device, each as a sentence that follows its place."""
+    """Return a declared device's errors, each worded to follow its setting path."""
     faults: list[str] = []
     parts = name.split("/")
     if len(parts) != 3 or not all(part.strip() for part in parts):
@@ -93,7 +93,7 @@ def device_faults(name: str, device: Device) -> list[str]:
 
 
 def plugin_faults(plugin: DevicePlugin) -> list[str]:
-    """What is wrong with a plugin that is a program."""
+    """Return an external plugin's errors."""
     faults: list[str] = []
     if not plugin.command.startswith("/"):
         faults.append(f"command must be an absolute path, not {plugin.command!r}")

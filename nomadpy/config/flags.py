@@ -51,14 +51,16 @@ WITHOUT_EFFECT = frozenset(
         "retry-max",
     )
 )
-"""Flags that make no setting here: handled by the caller, or for products that are not part of this."""
+"""Flags with no setting here, because the caller handles them or they configure unsupported
+products.
+"""
 
 
 def read_flags(flags: Mapping[str, Any]) -> Said:
-    """Return the settings that flags make. None, False and empty values are flags that were not given.
+    """Return the settings from flags. None, False and empty values count as unset.
 
-    flags: by name, with "-" or "_" between words; a dotted name is the path of a setting itself.
-    Raises ConfigError for an unknown flag or a value that its setting cannot have.
+    Flag names use "-" or "_" between words, and a dotted name is a setting path. Raises
+    ConfigError for an unknown flag or an invalid value.
     """
     said = Said()
     for name, value in flags.items():

@@ -12,7 +12,7 @@ from nomadpy.hcl.suggest import did_you_mean
 
 PROVIDERS = ("aead", "file")
 ELSEWHERE = ("awskms", "azurekeyvault", "gcpckms", "transit")
-"""Key stores that Nomad knows and this version does not."""
+"""Key providers that Nomad supports and nomadpy does not."""
 _FIELDS = {"aead": ("active", "name"), "file": ("active", "path")}
 
 
@@ -26,7 +26,7 @@ class KeyringSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def keyring_settings(config: Config) -> KeyringSettings:
-    """Return the settings. Raises ConfigError that names the first fault."""
+    """Return the settings. Raises ConfigError with the first error."""
     faults = keyring_faults(config)
     if faults:
         raise ConfigError(faults[0])

@@ -71,10 +71,10 @@ def load(
     *,
     planned: Mapping[Path, str] | None = None,
 ) -> Config:
-    """Return the checked configuration.
+    """Return the validated configuration.
 
-    paths: files (`.json`, else HCL) and folders. flags: by name, see flags.py. planned: see `read_paths`.
-    Raises ConfigError with file, line and what to do.
+    `paths` are files (JSON if `.json`, otherwise HCL) and directories. See flags.py for
+    `flags`, and `read_paths` for `planned`. Raises ConfigError with the file, line and fix.
     """
     said = _base(dev)
     said.merge(read_paths(paths, planned))
@@ -127,9 +127,10 @@ def _base(dev: bool) -> Said:
 
 
 def _keep_on(said: Said) -> None:
-    """A false or zero in a file does not switch off what -dev switches on, as in Nomad's merging.
+    """As in Nomad, false or zero in a file does not disable what -dev enables.
 
-    What a file says of a driver does hold: a plugin's `config` is the operator's as a whole.
+    Driver settings are the exception, because a plugin's `config` block replaces the default
+    entirely.
     """
     switched_on = {name: value for name, value in DEV.items() if name != "plugin"}
     for name, value in switched_on.items():
@@ -149,7 +150,7 @@ def _loopback() -> str:
 
 
 def _files(path: str) -> list[Path]:
-    """The files that a path stands for: itself, or what a folder holds (not its folders), by name."""
+    """Return the path itself, or the files directly inside a directory, sorted by name."""
     place = Path(path)
     if not place.exists():
         raise ConfigError(f"configuration file or directory {path!r} does not exist")
@@ -163,7 +164,7 @@ def _files(path: str) -> list[Path]:
 
 
 def _temporary(name: str) -> bool:
-    """Whether an editor left it there."""
+    """Whether this is an editor's temporary file."""
     return (
         name.startswith((".", "#"))
         or name.endswith("~")
@@ -243,7 +244,7 @@ def _complete(config: Config) -> Config:
 
 
 def _join(join: Any, start: list[str], retry: list[str]) -> Any:
-    """One place for the addresses to join: server_join also holds the older spellings."""
+    """Merge the older join settings into server_join."""
     return msgspec.structs.replace(
         join,
         start_join=[*join.start_join, *(one for one in start if one not in join.start_join)],

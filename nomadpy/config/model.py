@@ -102,6 +102,6 @@ class Config(Settings, frozen=True, kw_only=True):
         return tuple(sorted(set(named) - {self.region}))
 
     def origin(self, path: str) -> str:
-        """Where a setting was made, as the start of an error text: "server.hcl:3: " or ""."""
+        """Return where a setting was set, as an error prefix such as "server.hcl:3: ", or ""."""
         place = self.origins.get(path, "")
         return f"{place}: " if place else ""

@@ -26,7 +26,7 @@ from nomadpy.hcl.lenient import Document, Entry, Part, integer
 from nomadpy.hcl.suggest import did_you_mean
 
 Layer = dict[str, Any]
-"""Settings that were made, nested by name; nothing that was not."""
+"""The explicitly set settings, nested by name."""
 
 APPENDED = frozenset(
     (
@@ -37,7 +37,7 @@ APPENDED = frozenset(
         "client.servers",
     )
 )
-"""Lists to which later layers add, where all other values are replaced."""
+"""Lists that later sources append to. All other values are replaced."""
 
 ZERO_IS_UNSET = frozenset(
     """
@@ -67,13 +67,13 @@ class Said:
         self.origins[path] = origin
 
     def merge(self, later: Said) -> None:
-        """Lay a later source over this one."""
+        """Merge a later source over this one."""
         _merge(self.settings, later.settings, "")
         self.origins.update(later.origins)
 
 
 def read_settings(document: Document) -> Said:
-    """Return what the file says. Raises HclFaultsError with file, line and a suggestion."""
+    """Return the file's settings. Raises HclFaultsError with the file, line and a suggestion."""
     said = Said()
     _Reader(document, said).block(Settings, document.body, "", said.settings)
     return said

@@ -149,11 +149,13 @@ REASONS: dict[str, str] = {
     "ui.vault": _CONSUL,
     "vault": _CONSUL,
 }
-"""Dotted path (or the start of one) to why it has no effect."""
+"""Maps a dotted path, or a prefix of one, to the reason it has no effect."""
 
 
 def unused_settings(config: Config) -> list[str]:
-    """Return one line for each setting that was made and has no effect: where it stands, and why."""
+    """Return one line for each configured setting that has no effect, with its location and the
+    reason.
+    """
     lines: list[str] = []
     for path, origin in sorted(config.origins.items()):
         reason = _reason(path)
@@ -176,5 +178,5 @@ def _reason(path: str) -> str | None:
 
 
 def _is_outer(path: str, config: Config) -> bool:
-    """Whether a part of it is listed anyway."""
+    """Whether a nested setting is already listed."""
     return any(other.startswith(path + ".") for other in config.origins)

@@ -20,7 +20,9 @@ from nomadpy.models.host_ports import (
 
 
 def own_ports(config: Config, proxy: Table, dns: DnsSettings | None) -> list[AgentPort]:
-    """Return them. proxy: the node's proxy settings. dns: None where cluster DNS is disabled."""
+    """Return the ports. `proxy` holds the node's proxy settings, and `dns` is None if cluster DNS
+    is disabled.
+    """
     ports = [
         # An address template could resolve to any address.
         AgentPort(

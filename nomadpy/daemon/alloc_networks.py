@@ -30,12 +30,16 @@ class NodeNetworks:
         self._networks = AllocNetworks(self._settings.run_dir, self._plugins, self._firewall, clock)
 
     def fingerprinters(self) -> dict[str, Fingerprinter]:
-        """All of a node, with the one that tries networks of allocations."""
+        """Return all of the node's fingerprinters, including the one that probes allocation
+        networking.
+        """
         look = NetworkFingerprint(self._settings, self._plugins, self._firewall)
         return {"alloc-networks": look, **FINGERPRINTERS}
 
     def hook(self, node: Callable[[], Node], residents: Residents) -> NetworkHook:
-        """The hook that makes them. node: as the servers know it. residents: see NetworkHook."""
+        """Return the hook that creates allocation networks. `node` is as the servers know it; see
+        NetworkHook for `residents`.
+        """
         return NetworkHook(
             self._settings, self._networks, node, region=self._region, residents=residents
         )

@@ -29,7 +29,9 @@ from nomadpy.rpc.methods import joining
 log = logs.get(__name__)
 
 LOOK_S = 3600.0
-"""The longest pause: a machine that slept, or whose clock was set, is not told."""
+"""The maximum sleep, because there is no notification when the host suspends or its clock is
+changed.
+"""
 RETRY_S = 60.0
 ANSWER_S = 15.0
 _NS = 1_000_000_000
@@ -62,7 +64,7 @@ class CertificateRenewal:
         self._clock = clock
 
     async def run(self) -> None:
-        """Renew at once if the host's address has changed, and then whenever it is time."""
+        """Renew immediately if the host's address has changed, and then whenever renewal is due."""
         await self._follow_address()
         while True:
             material = self._material()
@@ -107,7 +109,7 @@ class CertificateRenewal:
         return Names(dns=tuple(dict.fromkeys((*current.dns, *dns))), ips=ips)
 
     async def renew(self) -> None:
-        """Ask for the next certificate and use it. Raises NomadError and OSError; then the old one stays."""
+        """Request and install a new certificate. Raises NomadError or OSError, keeping the old one."""
         material = self._material()
         key = read_pem(material.key_file)
         names = self._wanted(names_of_certificate(read_pem(material.certificate_file)))

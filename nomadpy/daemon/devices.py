@@ -21,7 +21,7 @@ from nomadpy.entropy import Entropy
 from nomadpy.errors import ConfigError
 
 NVIDIA_NAMES = ("nvidia", "nomad-device-nvidia", "nvidia-gpu")
-"""What the plugin block of Nomad's NVIDIA plugin has been called."""
+"""The names that Nomad's NVIDIA plugin block has had."""
 
 
 class _NvidiaConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,7 +62,7 @@ def driver_plugins(plugins: Mapping[str, dict[str, Any]]) -> dict[str, dict[str,
 
 
 def nvidia_settings(plugins: Mapping[str, dict[str, Any]]) -> NvidiaSettings:
-    """What is said about NVIDIA's GPUs. Raises ConfigError."""
+    """Return the NVIDIA GPU settings. Raises ConfigError."""
     for name in NVIDIA_NAMES:
         if name in plugins:
             try:
@@ -113,7 +113,7 @@ def declared(blocks: Mapping[str, Device]) -> list[DeclaredDevices]:
 
 
 def numa_nodes(blocks: Mapping[str, Device]) -> dict[str, int]:
-    """The NUMA node of each bus of which the operator says it."""
+    """Return the configured NUMA node for each bus."""
     return {
         bus_id(instance.pci_bus_id): instance.numa_node
         for block in blocks.values()

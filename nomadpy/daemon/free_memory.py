@@ -20,9 +20,11 @@ from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.store import StateStore
 
 PAUSES_S = (2.0, 8.0, 20.0, 60.0)
-"""When to look after a restore: requests, the check of the state and a snapshot that is being written hold the old state on."""
+"""When to trim after a restore. Requests, state checks and snapshots in progress keep the old state
+alive.
+"""
 MANY_ROWS = 5_000
-"""After so many rows have changed, an old state is freed in a thread."""
+"""The number of changed rows after which an old state is freed in a thread."""
 LOOK_S = 1.0
 
 
@@ -54,7 +56,7 @@ class FreeMemory:
         store.subscribe(self._changed)
 
     async def run(self) -> None:
-        """Free memory until cancelled."""
+        """Free memory until canceled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._release_old(), name="release-states")
             tasks.create_task(self._trim_after_restores(), name="trim-memory")
@@ -89,7 +91,7 @@ class FreeMemory:
 
 
 def trim() -> bool:
-    """Return free memory to the system; whether there was any, and the C library can."""
+    """Return free memory to the OS. The result is whether any was released."""
     try:
         return bool(ctypes.CDLL(None).malloc_trim(0))
     except (OSError, AttributeError):

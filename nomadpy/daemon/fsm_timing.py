@@ -127,7 +127,7 @@ class MeasuredStateMachine:
         metrics.observe("nomad.raft.fsm.apply", took_ms)
         command = self._inner.last_command
         if command is not None:
-            # A figure without a name of its own must not stop the log.
+            # An unnamed metric must not stop the log from being applied.
             metrics.observe(TIMERS.get(command, "nomad.nomad.fsm.other"), took_ms)
         return result
 

@@ -26,10 +26,13 @@ from collections.abc import Callable, Iterator, Mapping
 from nomadpy.clock import Clock
 
 NEW_OBJECTS = 5_000
-"""After so many, the collector looks at them. With Python's own 700 it looks all the time while a large plan is applied."""
+"""The allocation count that triggers a collection. With Python's default of 700, it runs constantly
+during a large plan.
+"""
 YOUNGER_FIRST = (1, 0)
-"""How many collections of a younger generation come before one of an older. With Python's own 10 and 10 the last one scans a
-million objects at once, for a third of a second."""
+"""Younger-generation collections per older one. With Python's defaults of 10 and 10, the oldest
+scans a million objects at once, taking a third of a second.
+"""
 EVERYTHING_EVERY_S = 3600.0
 GROWTH = 1.25
 """The heap must grow by this factor before everything is scanned again."""
@@ -39,16 +42,18 @@ YOUNG_EVERY_S = 0.1
 FULL_AFTER_S = 0.005
 """When young collections have taken this long together, a full one follows."""
 SLOW_S = 0.008
-"""Processor time of a full collection after which the survivors are frozen."""
+"""The CPU time of a full collection above which its survivors are frozen."""
 SLOW_WITHOUT_STATE_S = 0.04
-"""The same on a node that is no server. Its survivors are the runners of allocations, which end as cycles."""
+"""The same threshold for a client. Its survivors are allocation runners, which end up as cycles."""
 _OLDEST = 2
 
 
 def collect_what_is_new(
     clock: Clock, rows: Callable[[], int] = lambda: 0, *, has_state: bool = True
 ) -> Callable[[], None]:
-    """Begin, with all that lives now set aside; returns what ends it. rows: counts those of the state, in any thread."""
+    """Freeze all live objects and start tuning. Returns a function that stops it. `rows` counts
+    state rows from any thread.
+    """
     before = gc.get_threshold()
     gc.set_threshold(NEW_OBJECTS, *YOUNGER_FIRST)
     looked_at_all, smallest = clock.monotonic(), sys.getallocatedblocks()
@@ -82,7 +87,8 @@ def collect_what_is_new(
 
 @contextlib.contextmanager
 def without_cycles() -> Iterator[None]:
-    """Freeze what the block makes without scanning it. For large changes of the state, where a scan costs as much again.
+    """Freeze the objects that the block creates without scanning them. Use it for large state
+    changes, where a scan doubles the cost.
 
     Does nothing without `collect_what_is_new`.
     """
@@ -99,7 +105,7 @@ def without_cycles() -> Iterator[None]:
 
 
 async def collect_steadily(clock: Clock) -> None:
-    """Collect new objects in short pauses, until cancelled. Does nothing without `collect_what_is_new`."""
+    """Collect new objects in short pauses, until canceled. Does nothing without `collect_what_is_new`."""
     spent_s = 0.0
     while gc.get_threshold()[0] == NEW_OBJECTS:
         await asyncio.sleep(YOUNG_EVERY_S)

@@ -15,10 +15,10 @@ class HeldAllocations(NoObjects):
     """
 
     def __init__(self, runners: Mapping[str, AllocRunner]) -> None:
-        """runners: the agent's own table, by allocation id."""
+        """runners: the agent's own table, by allocation ID."""
         self._runners = runners
 
     def alloc(self, alloc_id: str) -> Allocation | None:
-        """An allocation by its whole id."""
+        """An allocation by its whole ID."""
         runner = self._runners.get(alloc_id)
         return None if runner is None else runner.alloc

@@ -31,7 +31,9 @@ _HARMLESS = re.compile(
 
 
 def host_data() -> HostData:
-    """The facts of this moment. It reads files and asks every mounted file system, so it belongs into a thread."""
+    """Collect current host details. This reads files and queries every mount, so call it in a
+    thread.
+    """
     system = platform.uname()
     return HostData(
         os=f"{system.system} {system.node} {system.release} {system.version} {system.machine}",
@@ -80,9 +82,9 @@ def _disks() -> dict[str, DiskUsage]:
             continue
         try:
             usage = psutil.disk_usage(part.mountpoint)
-        except OSError:  # not ours to see, or gone meanwhile
+        except OSError:  # permission denied, or already gone
             continue
-        # Like Nomad, what only root may still use counts as used.
+        # As in Nomad, space reserved for root counts as used.
         found[part.mountpoint] = DiskUsage(
             disk_mb=usage.total // MEBIBYTE, used_mb=(usage.total - usage.free) // MEBIBYTE
         )

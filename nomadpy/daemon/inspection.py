@@ -28,7 +28,7 @@ from nomadpy.server.peers.named_server import address_of
 from nomadpy.server.server import Server
 
 HOST_TIMEOUT_S = 20.0
-"""A file system that does not answer holds up a look at all disks."""
+"""An unresponsive file system would otherwise block the whole disk scan."""
 
 _OF_GO = frozenset("allocs block heap mutex profile threadcreate trace".split())
 
@@ -71,7 +71,7 @@ class Inspection:
         self._debug = debug
 
     def serve_node(self, node_id: Callable[[], str]) -> None:
-        """Answer for the client agent of this process."""
+        """Register the handlers for this process's client."""
 
         async def host(context: CallContext, _: Inspect) -> Answer:
             return await self._host(context, node_id())
@@ -80,7 +80,7 @@ class Inspection:
         self._dispatcher.register(inspection.NODE_PROFILE, self._profile)
 
     def serve_server(self, server: Server) -> None:
-        """Answer for the server of this process, and pass on what is for another one."""
+        """Register the handlers for this process's server, forwarding requests for other servers."""
 
         async def host(context: CallContext, _: Inspect) -> Answer:
             return await self._host(context, server.settings.member_name)
@@ -123,7 +123,7 @@ Q = TypeVar("Q", Inspect, FaultStart)
 def passed_on(
     server: Server, method: Method[Q, Answer], handler: Handler[Q, Answer]
 ) -> Handler[Q, Answer]:
-    """A handler that answers for this server, and passes on what names another one."""
+    """Return a handler that serves requests for this server and forwards the rest."""
 
     async def routed(context: CallContext, request: Q) -> Any:
         address = address_of(server.core, server.members, request.server_id)

@@ -25,7 +25,7 @@ FILE = "node-authority"
 
 
 def keep_authority(process: ServerProcess, folder: Path) -> None:
-    """Read the copy in `folder`, and write it again whenever the state's authority changes."""
+    """Read the CA copy in `folder`, and rewrite it whenever the state's CA changes."""
     file = folder / FILE
     try:
         process.server.core.kept_authority = msgspec.msgpack.decode(file.read_bytes(), type=RootKey)

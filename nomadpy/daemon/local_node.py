@@ -73,7 +73,7 @@ class LocalNode:
 
     @property
     def node_id(self) -> str:
-        """The agent's node id, "" without one."""
+        """The agent's node ID, "" without one."""
         return self._agent.node_id if self._agent is not None else ""
 
     @property
@@ -83,7 +83,7 @@ class LocalNode:
 
     @property
     def metrics(self) -> Registry:
-        """This process's figures."""
+        """Return this process's metrics."""
         return self._metrics
 
     def config(self) -> dict[str, Any]:
@@ -91,7 +91,7 @@ class LocalNode:
         return shown_config(self._config, self._http, self._rpc)
 
     def stats(self) -> dict[str, dict[str, str]]:
-        """Figures by part, all as text, under the names that tools know."""
+        """Return statistics by component, as strings under Nomad's names."""
         found = {"runtime": _runtime()}
         if self._server is not None:
             found["raft"] = self._raft()
@@ -128,7 +128,7 @@ class LocalNode:
             for peer, votes in raft.peers()
         )
         return {
-            # How often it went round and to the disk is shown among the metrics.
+            # Its loop and disk sync counts are exposed as metrics.
             **{k: v for k, v in raft.stats().items() if k not in ("rounds", "syncs")},
             "last_contact": "0" if raft.is_leader else raft.stats()["last_contact"],
             "latest_configuration": f"[{servers}]",
@@ -142,7 +142,7 @@ class LocalNode:
         }
 
     def _serf(self) -> dict[str, str]:
-        """Membership under the names of Nomad's gossip. What a gossip protocol alone has is 0."""
+        """Return membership under Nomad's Serf names. Gossip-only statistics are 0."""
         assert self._server is not None
         members = self._server.server.members.all()
         return {
@@ -161,7 +161,7 @@ class LocalNode:
         return agent_member(Member(self._server.server.members.me(), 0.0))
 
     async def health(self) -> AgentHealthResponse:
-        """Whether the parts here do their work."""
+        """Return the health of this agent's components."""
         server = client = None
         if self._server is not None:
             known = self._server.raft.leader is not None
@@ -249,7 +249,7 @@ class LocalNode:
         )
 
     def set_scheduler_config(self, asked: SchedulerWorkerConfig) -> SchedulerWorkerConfig:
-        """Turn its worker on or off, and choose the types of jobs; unknown types are passed over."""
+        """Enable or disable the worker and set its job types. Unknown types are ignored."""
         named = asked.enabled_schedulers or []
         if asked.num_schedulers < 0 or CORE_TYPE not in named:
             raise InvalidRequestError("Invalid request")

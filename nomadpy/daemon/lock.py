@@ -14,7 +14,7 @@ LOCK_FILE = "agent.lock"
 
 
 def lock_data_dir(home: Path) -> IO[str]:
-    """Take the directory for this process and return what holds it; closing that, or the process's end, gives it back.
+    """Lock the directory and return the handle. Closing it, or exiting, releases the lock.
 
     Raises ConfigError when another process holds it.
     """

@@ -26,11 +26,11 @@ class LogExporter:
         self._path = path
 
     def serve_node(self, dispatcher: Dispatcher) -> None:
-        """Answer for the client agent of this process."""
+        """Register the handlers for this process's client."""
         dispatcher.register_stream(inspection.NODE_LOG, self._send)
 
     def serve_server(self, server: Server) -> None:
-        """Answer for the server of this process, and pass on what is for another one."""
+        """Register the handlers for this process's server, forwarding requests for other servers."""
 
         async def routed(context: CallContext, request: LogExport, stream: Stream) -> None:
             address = address_of(server.core, server.members, request.server_id)
@@ -44,7 +44,7 @@ class LogExporter:
         server.router.register_stream(inspection.LOG, routed)
 
     async def _send(self, _: CallContext, request: LogExport, stream: Stream) -> None:
-        """The file as it is now. What is written meanwhile is not in it."""
+        """Send the file's current contents, excluding anything written in the meantime."""
         path = self._path()
         if path is None:
             raise InvalidRequestError(

@@ -26,7 +26,7 @@ class LogFile(logging.Handler):
         self._failed = False
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Write one record; say once when that begins to fail."""
+        """Write one record, and report only the first of consecutive failures."""
         try:
             self._file.write((self.format(record) + "\n").encode("utf-8", "replace"))
         except OSError as error:

@@ -38,7 +38,7 @@ class LoopClock:
         return now_s - self._stalled_s - max(0.0, now_s - self._expected_s)
 
     async def run(self) -> None:
-        """Measure stalls until cancelled."""
+        """Measure stalls until canceled."""
         try:
             while True:
                 self._expected_s = self._clock.monotonic() + TICK_S + TOLERATED_S

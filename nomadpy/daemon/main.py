@@ -29,8 +29,9 @@ from nomadpy.timeouts import repair_timeouts
 log = logs.get(__name__)
 
 SWITCH_INTERVAL_S = 0.0005
-"""How long a thread keeps the interpreter while others wait for it. With Python's own 5 ms the event loop loses 5 ms after
-each wait for a socket while a thread schedules or simulates."""
+"""The GIL switch interval. With Python's default of 5 ms, the event loop loses 5 ms after every
+socket wait while a thread is scheduling or simulating.
+"""
 
 
 def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> int:

@@ -115,7 +115,7 @@ class Node:
             if config.server.enabled
             else None
         )
-        # A call of this node's API that ends at its own agent is counted where it came in.
+        # An API call handled by this agent's own client is counted at the API.
         self._agent_calls = Dispatcher(None if config.server.enabled else self.metrics)
         self._task_sockets = TaskSockets()
         client = self._build_client() if config.client.enabled else None
@@ -253,7 +253,7 @@ class Node:
             prometheus=config.telemetry.prometheus_metrics,
             metrics_require_token=config.telemetry.require_token,
             response_headers=tuple(config.http_api_response_headers.items()),
-            # Whoever has it listen elsewhere reaches it by names that it cannot know.
+            # If it listens on other addresses, callers use names that it cannot know.
             local_names_only=config.dev_mode
             and all(one.startswith(("127.", "[::1]")) for one in self._listen["http"]),
         )
@@ -296,7 +296,7 @@ class Node:
     # -- running ------------------------------------------------------------------------------------------
 
     async def run(self, started: Callable[[], None] = lambda: None) -> None:
-        """Serve until cancelled. `started` is called when every port is open."""
+        """Serve until canceled. `started` is called when every port is open."""
         self._runtime.open()
         watchdog = Watchdog(self.metrics, self._clock)
         watchdog.start()
@@ -363,7 +363,7 @@ class Node:
             log.info("left the cluster")
 
     async def _attach_locally(self) -> None:
-        """Let the server reach the agent in this process, as soon as the node has its id."""
+        """Let the server reach the agent in this process, as soon as the node has its ID."""
         assert self.agent is not None
         assert self.server is not None
         while not self.agent.node_id:  # noqa: ASYNC110 - once, for a few milliseconds
@@ -381,7 +381,9 @@ class Node:
             self.read_certificates_again()
 
     def read_certificates_again(self) -> str:
-        """New connections use them; those open stay. Returns what was done. Raises ConfigError."""
+        """Reload the certificates for new connections, and return a description of the result.
+        Raises ConfigError.
+        """
         if self._tls.material is None:
             return (
                 "nothing to reload: this agent has no certificates; restart it to change its "
@@ -412,7 +414,7 @@ def _metric_labels(config: Config) -> dict[str, str]:
 
 
 def discard_temporary(config: Config) -> None:
-    """Remove the directory that a development agent was given because it named none."""
+    """Remove a dev agent's temporary data directory."""
     if config.dev_mode and "data_dir" not in config.origins:
         shutil.rmtree(config.data_dir, ignore_errors=True)
 
@@ -442,7 +444,7 @@ async def serve(node: Node, started: Callable[[], None]) -> int:
         if leaves[signal.Signals(number)] and not leaving:
             leaving.append(loop.create_task(leave(), name="leave"))
         else:
-            # A second signal does not wait for the first one's goodbye.
+            # A second signal skips the graceful shutdown.
             main.cancel()
 
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -457,7 +459,7 @@ async def serve(node: Node, started: Callable[[], None]) -> int:
 
 
 def describe(node: Node) -> list[tuple[str, str]]:
-    """What a start shows of the node."""
+    """Return the startup summary."""
     config = node.config
     rows: list[tuple[str, Any]] = [
         ("Client", str(config.client.enabled).lower()),

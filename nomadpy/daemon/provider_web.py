@@ -41,7 +41,7 @@ async def provider_web(
     host = peer + host_of(url)
     try:
         async with asyncio.timeout(ANSWER_S):
-            # The system's authorities are some hundred, which takes a while to read.
+            # Loading the system's hundred or so CAs takes a while.
             context = await asyncio.to_thread(_trusting, ca_pem) if _is_tls(url) else None
             timeout = aiohttp.ClientTimeout(total=ANSWER_S)
             async with aiohttp.ClientSession(timeout=timeout) as session:
@@ -50,7 +50,7 @@ async def provider_web(
     except TimeoutError as cause:
         raise ProviderError(f"{host} did not respond within {ANSWER_S:g} seconds") from cause
     except aiohttp.ClientHttpProxyError as cause:
-        # Not the cause's text: it has the proxy's URL, which may hold a password.
+        # Omit the cause's text, because the proxy URL in it may contain a password.
         raise ProviderError(
             f"cannot reach {host}: the proxy in HTTPS_PROXY returned status {cause.status}"
         ) from None
@@ -129,7 +129,9 @@ def _is_tls(url: str) -> bool:
 
 @functools.lru_cache(maxsize=32)
 def _trusting(ca_pem: str) -> ssl.SSLContext:
-    """Trust the given authorities, or with "" those of the system. Raises ValueError for a PEM without any."""
+    """Return a context that trusts these CAs, or the system's for "". Raises ValueError if the PEM
+    has no certificates.
+    """
     try:
         return verifying_context(cadata=plain_pem(ca_pem.encode()).decode("ascii") or None)
     except (ssl.SSLError, UnicodeError) as cause:

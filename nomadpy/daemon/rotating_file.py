@@ -24,10 +24,10 @@ class RotatingFile:
         mode: int = 0o600,
         ignore_umask: bool = False,
     ) -> None:
-        """max_bytes, max_age_ns: 0 is no limit. keep: how many files that were set aside stay, 0 all, -1 none.
-        mode: of new files; one that exists keeps its own.
+        """Open the file. Raises OSError if that fails.
 
-        Raises OSError when the file cannot be opened.
+        0 disables `max_bytes` or `max_age_ns`. `keep` is the number of rotated files to retain
+        (0 for all, -1 for none). `mode` applies only to new files.
         """
         self._path = path
         self._clock = clock
@@ -40,7 +40,7 @@ class RotatingFile:
         self._open()
 
     def write(self, line: bytes) -> None:
-        """Append a line, which ends with a line break. Raises OSError, and then nothing of it is in the file."""
+        """Append a newline-terminated line. Raises OSError, in which case none of it is written."""
         too_large = self._max_bytes and self._size and self._size + len(line) > self._max_bytes
         if too_large or 0 < self._max_age_ns <= self._clock.now_ns() - self._since_ns:
             self._set_aside()
@@ -62,7 +62,7 @@ class RotatingFile:
             self._file = os.open(self._path, flags, self._mode)
         else:
             if self._ignore_umask:
-                # Some file systems have no modes. The file then has no more rights than were asked for.
+                # Some file systems do not support modes. The file is then no more permissive than requested.
                 with contextlib.suppress(OSError):
                     os.fchmod(self._file, self._mode)
         self._size = os.fstat(self._file).st_size

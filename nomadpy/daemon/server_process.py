@@ -124,11 +124,11 @@ class ServerProcess:
         self.raft.require_format(self.store.snapshot().log_format())
 
     async def open(self) -> None:
-        """Bind the port. Raises ConfigError when that cannot be."""
+        """Bind the port. Raises ConfigError if that fails."""
         await self.listener.start(self._listen)
 
     async def run(self) -> None:
-        """Serve until cancelled; `open` must have been called."""
+        """Serve until canceled; `open` must have been called."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._clock.run(), name="loop-clock")
@@ -138,7 +138,7 @@ class ServerProcess:
             await self.pool.close()
 
     def configuration(self) -> list[ServerAddress]:
-        """The servers of raft's present configuration."""
+        """The servers of Raft's present configuration."""
         if not self.raft.initialized:
             return []
         return [

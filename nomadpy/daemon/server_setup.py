@@ -52,7 +52,8 @@ def build_server(
 ) -> ServerProcess:
     """rpc, http: the advertised addresses. Nothing is started. Raises ConfigError and CorruptionError."""
     _check_node_scripts(config)
-    # The id lies beside the log: who loses the log loses the id, and cannot vote a second time as the same server.
+    # The ID is stored next to the log, so a server that loses its log also loses its ID and cannot vote
+    # twice.
     home = Path(config.server.data_dir) / "raft"
     RealFiles().make_directory(str(home))
     server_id = _persistent_id(home / SERVER_ID_FILE, entropy.uuid)
@@ -76,7 +77,7 @@ def build_server(
 
 
 def _check_node_scripts(config: Config) -> None:
-    """Warn now, not when this server first leads; a missing script must not cost the cluster a server."""
+    """Warn at startup instead of on first election. A missing script must not take a server down."""
     for name, pool in config.server.autoscaler.node_pool.items():
         if not os.access(pool.command, os.X_OK):
             log.warning("node script is missing or not executable", pool=name, script=pool.command)
@@ -90,12 +91,12 @@ def _keyring(config: Config) -> Keyring:
 
 
 async def _make_root_key(config: Config, entropy: Entropy, clock: Clock) -> RootKey:
-    # An RSA key takes a tenth of a second or more, which the event loop does not have.
+    # Generating an RSA key takes at least 100 ms, which is too long for the event loop.
     return await asyncio.to_thread(create_root_key, config.region, entropy, clock)
 
 
 def _persistent_id(path: Path, make: Callable[[], str]) -> str:
-    """The id in the file, made at the first start and durable before it is used."""
+    """The ID in the file, made at the first start and durable before it is used."""
     with contextlib.suppress(FileNotFoundError):
         found = path.read_bytes().strip()
         if _SERVER_ID.fullmatch(found):

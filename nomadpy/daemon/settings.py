@@ -54,13 +54,15 @@ def with_port(address: str, port: int) -> str:
 
 
 def rpc_address(address: str, ports: Ports) -> str:
-    """Where a server that an operator named answers: at its rpc port, also when the address has the one for gossip."""
+    """Return the RPC address for an operator-supplied server address, translating a Serf port to
+    the RPC port.
+    """
     host, port = split_host_port(address)
     return join_host_port(host, ports.rpc if port in (0, ports.serf) else port)
 
 
 def server_settings(config: Config, server_id: str, rpc: str, http: str) -> ServerSettings:
-    """What the server runs by."""
+    """Build the server settings."""
     server = config.server
     preemption = server.default_scheduler_config.preemption_config
     tracker = server.plan_rejection_tracker
@@ -124,7 +126,7 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         namespace_weights={
             name: share.weight for name, share in server.fair_share.namespace.items()
         },
-        # Without a word about it certificates decide, as they do for every node.
+        # If this is not configured, certificates decide, as they do for every node.
         introduction_enforcement=(
             server.client_introduction.enforcement
             if config.origin("server.client_introduction.enforcement")
@@ -180,7 +182,7 @@ def _autoscaler(config: Config) -> AutoscalerSettings | None:
 
 
 def pool_rules(name: str, said: ScaledPool) -> PoolRules:
-    """What a node pool is scaled by."""
+    """Build a node pool's scaling rules."""
     return PoolRules(
         name=name,
         command=(said.command, *said.args),
@@ -198,7 +200,7 @@ def pool_rules(name: str, said: ScaledPool) -> PoolRules:
 
 
 def raft_config(config: Config, server_id: str, rpc: str) -> RaftConfig:
-    """What raft runs by. raft_multiplier stretches its timeouts, as in Nomad."""
+    """Build the Raft settings. raft_multiplier scales the timeouts, as in Nomad."""
     stretch = max(1, config.server.raft_multiplier)
     extra: dict[str, Any] = {}
     if config.server.raft_snapshot_threshold:
@@ -220,7 +222,7 @@ def raft_config(config: Config, server_id: str, rpc: str) -> RaftConfig:
 
 
 def agent_config(config: Config, http: str, servers: list[str]) -> AgentConfig:
-    """What the client agent runs by."""
+    """Build the client settings."""
     client = config.client
     reserved = client.reserved
     private = private_paths(config)
@@ -340,7 +342,7 @@ def _listed(options: Mapping[str, str], name: str, usual: tuple[str, ...]) -> tu
 
 
 def fingerprint_config(config: Config, http: str) -> FingerprintConfig:
-    """What the operator says about the host."""
+    """Build the operator's fingerprint overrides."""
     client = config.client
     reserved = client.reserved
     return FingerprintConfig(
@@ -374,7 +376,7 @@ def fingerprint_config(config: Config, http: str) -> FingerprintConfig:
 
 
 def network_settings(config: Config) -> NetworkSettings:
-    """What the operator says about networks of allocations."""
+    """Build the allocation network settings."""
     client = config.client
     folders = [one for one in client.cni_path.split(":") if one]
     return NetworkSettings(

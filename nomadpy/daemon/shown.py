@@ -92,7 +92,7 @@ def shown_config(config: Config, http: str, rpc: str) -> dict[str, Any]:
         "Plugins": [
             {
                 "Name": name,
-                # A program's arguments have no names that would tell which of them are secret.
+                # Program arguments are unnamed, so there is no way to tell which are secret.
                 "Args": [REDACTED for _ in plugin.args] or None,
                 "Config": without_secrets(plugin.config),
             }
@@ -138,9 +138,10 @@ def shown_config(config: Config, http: str, rpc: str) -> dict[str, Any]:
 
 
 def without_secrets(value: Any, name: str = "") -> Any:
-    """The same with REDACTED for every value whose name says that it is secret, and no user in a URL.
+    """Redact every value with a secret-looking name, and strip credentials from URLs.
 
-    What is empty, a number or a switch stays: whether there is a secret may be seen.
+    Empty values, numbers and booleans are kept, because whether a secret is set is not
+    sensitive.
     """
     if isinstance(value, dict):
         if value and name and _SECRET_NAME.search(name):
@@ -158,7 +159,7 @@ def _acl(config: Config) -> dict[str, Any]:
     return {
         **_pick(acl, "Enabled TokenTTL PolicyTTL RoleTTL"),
         "ReplicationToken": REDACTED if acl.replication_token else "",
-        # Nomad shows what was said here, not what holds.
+        # Nomad shows the configured value here, not the effective one.
         **{
             name: getattr(acl, field) if f"acl.{field}" in config.origins else 0
             for name, field in (
@@ -232,7 +233,7 @@ def _join(join: Any) -> dict[str, Any]:
 
 
 def _files(config: Config) -> list[str]:
-    """The files that said anything, out of origins such as `client.hcl:3`."""
+    """Return the files that set anything, from origins such as `client.hcl:3`."""
     places = (origin.rpartition(":") for origin in config.origins.values())
     return sorted({file for file, colon, line in places if colon and line.isdigit()})
 

@@ -97,7 +97,7 @@ class TrustSync:
         pool, servers = self._servers
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._report_through(pool, servers), name="tls-reports")
-            # Every server is watched, because the one that is cut off or being revoked has no news to give.
+            # Watch every server, because one that is partitioned or being revoked has no updates.
             watches = OneForEach(tasks, functools.partial(self._watch, pool), name="trust-watch")
             while True:
                 watches.start(servers.ordered())

@@ -27,7 +27,7 @@ STALL_S = 0.05
 ASK_EVERY_S = 0.05
 LOG_EVERY_S = 10.0
 LONGER = 3
-"""A stall so many times as long as the last one in the log is logged at once."""
+"""A stall that is this many times longer than the last logged one is logged immediately."""
 METRIC = "nomad.runtime.event_loop_stall"
 FRAMES_SHOWN = 8
 UNKNOWN = "unknown: a single call held the GIL"
@@ -80,7 +80,8 @@ class Watchdog:
             answered_s, cpu_after_s = self._clock.monotonic(), time.process_time()
             answered.set()
 
-        # The pause is the loop's own: a call that holds the interpreter would pass unseen while this thread sleeps.
+        # Sleep on the loop itself, because a call that holds the GIL would go unnoticed while this thread
+        # sleeps.
         loop.call_soon_threadsafe(loop.call_later, ASK_EVERY_S, answer)
         task, work = "", UNKNOWN
         if not answered.wait(ASK_EVERY_S + STALL_S):
@@ -131,7 +132,9 @@ def other_frames() -> dict[int, FrameType]:
 
 
 def beside(frames: Mapping[int, FrameType], known: int) -> str:
-    """What other threads are doing, since one of them may have held the interpreter; "" when all are idle."""
+    """Describe what other threads are doing, because one may have held the GIL. Returns "" if all
+    are idle.
+    """
     busy = [
         describe(frame)
         for thread_id, frame in frames.items()

@@ -29,8 +29,8 @@ UNREADABLE = (
 )
 """What `cryptography` raises for a malformed certificate or request. Extensions are parsed when they are first read."""
 
-# A certificate is valid from a little before its making: clocks of a cluster differ. A short-lived one gets less, for
-# its holder renews it at two thirds of its span, which must not lie in the past.
+# Backdate certificates slightly to allow for clock skew. Short-lived ones are backdated less, because they
+# are renewed at two thirds of their lifetime, which must not be in the past.
 BACKDATE = timedelta(minutes=5)
 
 SUBJECT_PARTS = {
@@ -42,10 +42,10 @@ SUBJECT_PARTS = {
     "organization": NameOID.ORGANIZATION_NAME,
     "organizational-unit": NameOID.ORGANIZATIONAL_UNIT_NAME,
 }
-"""What the name of an authority may have besides its common name."""
+"""The optional fields of a CA's subject."""
 
 CASigner = ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey
-"""The kinds of key a CA may have; ours are EC, a foreign CA may be brought along."""
+"""The supported CA key types. Generated CAs use EC, but users can bring their own."""
 
 PublicKey = ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey | rsa.RSAPublicKey
 """The kinds of key that get a certificate."""
@@ -60,10 +60,10 @@ def create_ca(
     subject: Mapping[str, str] | None = None,
     domains: Sequence[str] = (),
 ) -> tuple[bytes, bytes]:
-    """Return (certificate, private key) of a new self-signed authority, both PEM.
+    """Return the PEM (certificate, private key) of a new self-signed CA.
 
-    uri: the trust domain it signs for (`spiffe://global.nomad`), of an authority of tasks.
-    subject: further parts of its name, by the keys of SUBJECT_PARTS. domains: the only ones that it can sign for.
+    `uri` is a workload CA's trust domain (`spiffe://global.nomad`). `subject` adds the fields
+    in SUBJECT_PARTS. `domains` restricts the names that it can sign for.
     """
     if not 0 < days <= MOST_DAYS:
         raise ConfigError(f"CA validity must be between 1 and {MOST_DAYS:,} days, not {days}")
@@ -91,7 +91,7 @@ def create_ca(
 
 
 def load_ca(ca_cert: bytes, ca_key: bytes) -> tuple[x509.Certificate, CASigner]:
-    """Parse an authority's PEM pair. Raises ConfigError when they do not belong together or cannot sign."""
+    """Parse a CA's PEM certificate and key. Raises ConfigError if they do not match or cannot sign."""
     try:
         certificate = x509.load_pem_x509_certificate(ca_cert)
     except UNREADABLE as cause:
@@ -139,7 +139,9 @@ def certificate_builder(
 
 
 def key_usage(*, authority: bool, encipher: bool = False) -> x509.KeyUsage:
-    """Signatures; of certificates too for an authority. encipher: RSA keys in old TLS need it."""
+    """Allow digital signatures, plus certificate signing for a CA. RSA keys need `encipher` in
+    older TLS versions.
+    """
     return x509.KeyUsage(
         digital_signature=True,
         key_cert_sign=authority,

@@ -90,9 +90,10 @@ def certify(
     days: float = CERTIFICATE_DAYS,
     now_ns: int,
 ) -> bytes:
-    """Return the certificate (PEM) of a node that made its key itself; the rest is as for `issue_certificate`.
+    """Return a PEM certificate for an agent that generated its own key. See `issue_certificate` for
+    the arguments.
 
-    It ends with the authority at the latest.
+    It never outlives the CA.
     """
     name = common_name(role, region)
     authority, signer = load_ca(ca_cert, ca_key)
@@ -121,7 +122,7 @@ def write_ca(
     domains: Sequence[str] = (),
     now_ns: int,
 ) -> tuple[Path, Path]:
-    """Make an authority and write `<domain>-agent-ca.pem` and `-key.pem`; return both paths.
+    """Create a CA, write `<domain>-agent-ca.pem` and `-key.pem`, and return both paths.
 
     Raises ConflictError when either exists: a CA is never overwritten.
     """

@@ -31,7 +31,7 @@ KEY_BITS = 2048
 
 _NANOSECONDS = 1_000_000_000
 
-# Clocks of those who check a token differ from ours; Nomad's own leeway.
+# Allow for clock skew on the verifier, with the same leeway as Nomad.
 LEEWAY_S = 60
 
 
@@ -47,7 +47,7 @@ class SigningKey:
 
     @classmethod
     def load(cls, key_id: str, pem: bytes) -> SigningKey:
-        """From the PEM of a RootKey. Raises ConfigError when that is no RSA key."""
+        """Load a RootKey's PEM. Raises ConfigError if it is not an RSA key."""
         try:
             # The key comes out of our own state; its full check costs 50 ms and proves nothing new.
             private = serialization.load_pem_private_key(
@@ -65,7 +65,7 @@ class SigningKey:
         return cls(key_id, rsa.generate_private_key(public_exponent=65537, key_size=KEY_BITS))
 
     def pem(self) -> bytes:
-        """The private key as PKCS#8 PEM: it belongs into the replicated state and nowhere else."""
+        """The private key as PKCS#8 PEM. Store it only in the replicated state."""
         return self._private.private_bytes(
             serialization.Encoding.PEM,
             serialization.PrivateFormat.PKCS8,
@@ -147,7 +147,7 @@ def sign_identity(
         claims["iss"] = issuer
     expires = 0
     if identity.ttl > 0:
-        # Never in the second it was made, however short the ttl.
+        # Never expire in the second it was issued, however short the TTL.
         claims["exp"] = expires = now + max(1, identity.ttl // _NANOSECONDS)
     token = signing_key(key).sign(claims)
     return SignedIdentity(name=name, jwt=token, expires_ns=expires * _NANOSECONDS)
@@ -156,7 +156,7 @@ def sign_identity(
 def sign_node_identity(
     key: RootKey, node: Node, *, region: str, ttl_ns: int, now_ns: int, token_id: str
 ) -> str:
-    """The token that says which node holds it."""
+    """Sign a node's identity token."""
     subject = ("node", region, node.node_pool, node.id, DEFAULT_IDENTITY)
     facts = {
         **({"nomad_node_class": node.node_class} if node.node_class else {}),
@@ -208,9 +208,9 @@ def _sign(
 def verify_identity(
     token: str, keys: Iterable[RootKey], *, now_ns: int, audience: str = DEFAULT_AUDIENCE
 ) -> dict[str, Any]:
-    """Return the claims of a token that one of `keys` signed and that holds now, for `audience`.
+    """Return the claims of a currently valid token for `audience` that one of `keys` signed.
 
-    Raises PermissionDeniedError for any other; the message does not say what was wrong with it.
+    Raises PermissionDeniedError otherwise, without revealing why.
     """
     try:
         key_id = jwt.get_unverified_header(token).get("kid")

@@ -46,7 +46,7 @@ def encode(said: JoinText) -> str:
 
 
 def decode(text: str) -> JoinText:
-    """What `encode` was given. Raises InvalidRequestError that says what to do."""
+    """Decode a join token. Raises InvalidRequestError with instructions."""
     text = text.strip()
     if not text.startswith(PREFIX):
         raise InvalidRequestError(
@@ -68,7 +68,7 @@ def decode(text: str) -> JoinText:
 
 
 def secret_hash(secret: str) -> str:
-    """How the state keeps a secret, which has 128 random bits: it needs no slow hash."""
+    """Hash a secret for storage. It has 128 random bits, so a fast hash is enough."""
     return hashlib.sha256(secret.encode()).hexdigest()
 
 

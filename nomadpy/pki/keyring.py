@@ -75,7 +75,7 @@ class Keyring:
         return self._file_key is None or key.wrapped.kek_id in ("", kek_id(self._file_key))
 
     def wrap(self, key: RootKey, entropy: Entropy) -> RootKey:
-        """The key as the state has it. One without a data key gets one."""
+        """Wrap a key for storage, generating a data key if it has none."""
         kek = self._file_key if self.provider == FILE else entropy.token_bytes(KEY_BYTES)
         assert kek is not None
         secrets = _Secrets(
@@ -97,9 +97,10 @@ class Keyring:
         )
 
     def open(self, key: RootKey) -> RootKey:
-        """The key with its secrets; one that is not wrapped as it is.
+        """Return the key with its secrets unwrapped. A key that is not wrapped is returned as is.
 
-        Raises ConfigError when this server lacks the key-encryption key, CorruptionError when the key does not open.
+        Raises ConfigError if this server lacks the key-encryption key, or CorruptionError if
+        decryption fails.
         """
         wrapped = key.wrapped
         if wrapped is None:
@@ -193,7 +194,7 @@ class Keyring:
 
 
 def kek_id(kek: bytes) -> str:
-    """Sixteen hexadecimal digits that tell a key-encryption key from others and nothing about it."""
+    """Return 16 hexadecimal digits that identify a key-encryption key without revealing it."""
     return hashlib.blake2b(_KEK_ID, key=kek, digest_size=8).hexdigest()
 
 

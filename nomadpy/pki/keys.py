@@ -14,7 +14,7 @@ from nomadpy.pki.workload import create_workload_ca, trust_domain
 def create_root_key(region: str, entropy: Entropy, clock: Clock) -> RootKey:
     """A new active key for a region. Takes some hundred milliseconds of CPU: call it in a thread.
 
-    Its key material comes from the operating system even when `entropy` is seeded; only the id follows the seed.
+    Its key material comes from the operating system even when `entropy` is seeded; only the ID follows the seed.
     """
     now_ns = clock.now_ns()
     key_id = entropy.uuid()
@@ -30,5 +30,5 @@ def create_root_key(region: str, entropy: Entropy, clock: Clock) -> RootKey:
 
 
 def with_new_id(key: RootKey, entropy: Entropy) -> RootKey:
-    """The same material under another id; for simulations, where making keys would cost more than the run."""
+    """The same material under another ID; for simulations, where making keys would cost more than the run."""
     return msgspec.structs.replace(key, key_id=entropy.uuid())

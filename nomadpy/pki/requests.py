@@ -37,7 +37,7 @@ def new_key() -> bytes:
 
 
 def signing_request(key_pem: bytes, names: Names) -> bytes:
-    """Ask for a certificate for this key, PEM. Raises ConfigError when key or names cannot be used."""
+    """Return a PEM signing request for this key. Raises ConfigError for an invalid key or name."""
     try:
         key = serialization.load_pem_private_key(key_pem, password=None)
     except (ValueError, TypeError, UnsupportedAlgorithm) as cause:
@@ -91,9 +91,10 @@ def names_of_certificate(certificate_pem: bytes) -> Names:
 
 
 def names_granted(asked: Names, taken: Iterable[str]) -> Names:
-    """Return the names that a node may have of those that it asks for.
+    """Return the requested names that an agent is allowed to have.
 
-    taken: hosts of others, which it must not pose as. Names below `.nomad` say who a node is, and are never granted.
+    `taken` lists other agents' hosts, which it must not impersonate. Names under `.nomad`
+    convey identity and are never granted.
     """
     others = {name.lower() for name in taken}
     return Names(
@@ -109,13 +110,13 @@ def names_granted(asked: Names, taken: Iterable[str]) -> Names:
 
 
 def key_digest(csr_pem: bytes) -> str:
-    """Tells the key of a request from others: 32 hexadecimal digits. Raises InvalidRequestError."""
+    """Return 32 hexadecimal digits that identify a request's key. Raises InvalidRequestError."""
     form = serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     return hashlib.sha256(key_of_request(csr_pem).public_bytes(*form)).hexdigest()[:32]
 
 
 def fingerprint(certificate_pem: bytes) -> bytes:
-    """SHA-256 of a certificate. Raises ConfigError when it is none."""
+    """Return a certificate's SHA-256. Raises ConfigError if it is not a certificate."""
     try:
         return x509.load_pem_x509_certificate(certificate_pem).fingerprint(hashes.SHA256())
     except UNREADABLE as cause:
@@ -128,7 +129,9 @@ def public_key_of(key_pem: bytes) -> PublicKey:
 
 
 def key_of_request(csr_pem: bytes) -> PublicKey:
-    """The key that a request is for. Raises InvalidRequestError unless it is signed by that key, and strong."""
+    """Return a request's public key. Raises InvalidRequestError if the key is weak or did not sign
+    the request.
+    """
     request = _request(csr_pem)
     try:
         holds = request.is_signature_valid

@@ -54,7 +54,9 @@ def common_name(role: str, region: str) -> str:
 
 
 def parse_common_name(name: str, *, fingerprint: str = "") -> Identity:
-    """Return whose name it is. Raises PermissionDeniedError unless it is `<role>.<region>.nomad`."""
+    """Parse a name into an identity. Raises PermissionDeniedError unless it is
+    `<role>.<region>.nomad`.
+    """
     match = _COMMON_NAME.fullmatch(name)
     if match is None:
         raise PermissionDeniedError(
@@ -67,7 +69,7 @@ def parse_common_name(name: str, *, fingerprint: str = "") -> Identity:
 def admitted(peer: Identity, region: str, federated: Collection[str]) -> Identity:
     """Return a peer as a node of `region` sees it. Raises PermissionDeniedError for one that may not connect.
 
-    A server of a federated region loses the role "server", so every check for that role refuses it, raft's included.
+    A server of a federated region loses the role "server", so every check for that role refuses it, Raft's included.
     """
     if peer.region == region:
         return peer

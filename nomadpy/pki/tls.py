@@ -76,9 +76,9 @@ def load_material(
     now_ns: int | None = None,
     ca_changes: CaChanges = _UNCHANGED,
 ) -> TLSMaterial:
-    """Read and check the files; every fault is a ConfigError with file and reason.
+    """Read and validate the files. Every problem raises ConfigError with the file and the reason.
 
-    now_ns: when given, a certificate that has expired or does not yet hold is a fault too.
+    If `now_ns` is given, a certificate that has expired or is not valid yet is also an error.
     """
     authorities = ca_changes.apply(_certificates(ca_file, read_pem(ca_file)))
     chain = _certificates(certificate_file, read_pem(certificate_file))
@@ -107,7 +107,7 @@ def load_material(
 
 
 def rpc_server_context(material: TLSMaterial, minimum: str = RPC_MINIMUM) -> ssl.SSLContext:
-    """Accepts peers that show a certificate of our CA, and nobody else. minimum: tls12 | tls13."""
+    """Accept only peers with a certificate from our CA. `minimum` is tls12 or tls13."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     _arm(context, material, minimum)
     context.verify_mode = ssl.CERT_REQUIRED
@@ -118,7 +118,9 @@ def rpc_server_context(material: TLSMaterial, minimum: str = RPC_MINIMUM) -> ssl
 
 
 def rpc_client_context(material: TLSMaterial, minimum: str = RPC_MINIMUM) -> ssl.SSLContext:
-    """Shows our certificate; dial with server_hostname=common_name(role, region) to demand the role."""
+    """Present our certificate. Dial with server_hostname=common_name(role, region) to verify the
+    peer's role.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     _arm(context, material, minimum)
     context.check_hostname = True
@@ -142,10 +144,12 @@ def https_server_context(
 
 
 def renew_https(context: ssl.SSLContext, material: TLSMaterial) -> None:
-    """Serve these certificates, and trust this CA alone, in handshakes from now on. Raises ConfigError; then all stays.
+    """Use these certificates, and only this CA, for future handshakes. Raises ConfigError without
+    changing anything.
 
-    `context` is what the open ports hold. It hands each handshake on to a new context: one that is loaded twice would keep its
-    former certificate when the new one has another type of key, and trust its former CA.
+    `context` is the one that the listeners hold. It delegates each handshake to a new context,
+    because a reloaded context would keep trusting its old CA, and keep its old certificate if
+    the key type changed.
     """
     renewed = https_server_context(
         material,
@@ -213,7 +217,7 @@ def _arm(context: ssl.SSLContext, material: TLSMaterial, minimum: str) -> None:
     context.minimum_version = minimum_version(minimum)
     context.set_ciphers(_CIPHERS)
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
-    # The CA file may hold an intermediate authority alone: what it names is trusted, without its issuer.
+    # The CA file may contain only an intermediate CA, which is then trusted without its issuer.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
         load_certificate(context, material.certificate_file, material.key_file)
@@ -237,7 +241,7 @@ def _certificates(path: Path, pem: bytes) -> list[x509.Certificate]:
 
 
 def _what_it_is(data: bytes) -> str:
-    """What other tools make of such a file, and how to get PEM from it; "" when that is not to be seen."""
+    """Identify a non-PEM file and explain how to convert it. Returns "" if the format is unknown."""
     if not data.strip():
         return "the file is empty"
     if data[:1] == b"\x30":

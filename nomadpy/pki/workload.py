@@ -37,10 +37,12 @@ TTL_S = 24 * 3600
 
 MAX_URI = 2048
 MAX_SEGMENT = 448
-"""Of names in a URI that would be too long; four of them leave room for the rest."""
+"""The limit for a name in an oversized URI. Four such names leave room for the rest."""
 
 _ENCODED = re.compile(r"[^A-Za-z0-9._-]+|_(?=x(?:[0-9A-F]{2}|SHA256_))")
-"""What is written as `_xHEX_`: all that SPIFFE does not allow, and an underscore that would look like the beginning of it."""
+"""Characters escaped as `_xHEX_`: those that SPIFFE disallows, and underscores that would look like
+an escape.
+"""
 
 _LABEL = r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
 _HOST = re.compile(rf"(?=.{{1,253}}$){_LABEL}(\.{_LABEL})*")
@@ -62,7 +64,7 @@ def spiffe_id(region: str, namespace: str, job: str, group: str, task: str) -> s
 
 
 def job_identity(region: str, namespace: str, job: str) -> str:
-    """How the URIs of all tasks of a job begin, but those with names of kilobytes."""
+    """Return the URI prefix of a job's tasks, unless their names are long enough to be shortened."""
     return _uri(region, {"ns": _segment(namespace), "job": _segment(job)}) + "/"
 
 
@@ -74,7 +76,9 @@ def _uri(region: str, segments: dict[str, str]) -> str:
 def create_workload_ca(
     domain: str, *, now_ns: int, days: int = AUTHORITY_DAYS
 ) -> tuple[bytes, bytes]:
-    """Return (certificate, private key), PEM, of an authority for the tasks of a trust domain (`global.nomad`)."""
+    """Return the PEM (certificate, private key) of a workload CA for a trust domain such as
+    `global.nomad`.
+    """
     return create_ca(
         f"Nomad workload CA {domain}"[:64], days, now_ns=now_ns, uri=f"spiffe://{domain}"
     )
@@ -90,11 +94,12 @@ def sign_task_certificate(
     ttl_s: float = TTL_S,
     now_ns: int,
 ) -> bytes:
-    """Return a certificate (PEM) for a client and a server, named by the URI `spiffe_id`.
+    """Return a PEM certificate for client and server use, identified by the URI `spiffe_id`.
 
-    dns_names: further names, for clients that check a host; one that is not a plain host name (a wildcard, other
-    scripts) is left out, because the URI is what counts. The certificate never outlives the authority. Raises InvalidRequestError for an unusable signing request, ConfigError when
-    the authority or a name is.
+    `dns_names` are extra names for clients that verify hostnames. Anything but a plain hostname
+    (a wildcard or non-ASCII name) is omitted, because the URI is authoritative. The certificate
+    never outlives the CA. Raises InvalidRequestError for an invalid signing request, and
+    ConfigError for an invalid CA or name.
     """
     public = key_of_request(csr_pem)
     authority, signer = load_ca(ca_cert, ca_key)

@@ -45,7 +45,7 @@ class Admitted(msgspec.Struct, frozen=True):
 
     @property
     def warnings(self) -> str:
-        """The notes as the text of the reply, "" none."""
+        """Return the notes as response text, or "" if there are none."""
         return format_warnings(self.notes)
 
 
@@ -58,9 +58,11 @@ def admit(
     new_id: Callable[[], str] | None = None,
     rights: Rights = NOTHING,
 ) -> Admitted:
-    """Return the complete job. Raises InvalidRequestError (400) or ValidationError (500) naming all faults.
+    """Return the job with defaults applied. Raises InvalidRequestError (400) or ValidationError
+    (500) listing every error.
 
-    namespace: wins over the job's own, "" leaves it. rights: the caller's; errors name only those jobs of other namespaces that it may read.
+    A non-empty `namespace` overrides the job's own. Errors mention jobs in other namespaces
+    only if the caller's `rights` allow reading them.
     """
     if not raw.get("ID"):
         raise InvalidRequestError("Job ID hasn't been provided")
@@ -79,7 +81,7 @@ def admit(
     if job.multiregion is not None and federated:
         faults += region_faults(job.multiregion, job.type, settings)
     elif job.multiregion is not None:
-        # A copy out of a federation would wait for regions that this cluster does not have.
+        # A copy from another federation would wait for regions that this cluster does not have.
         block = Multiregion(strategy=job.multiregion.strategy, regions=job.multiregion.regions)
         job = msgspec.structs.replace(job, multiregion=block)
     faults += _too_new(job, snapshot, federated=federated)
@@ -112,13 +114,13 @@ def admit(
 
 
 def check_registration_enabled(snapshot: Snapshot) -> None:
-    """Raise ValidationError while the operator refuses new and changed jobs."""
+    """Raise ValidationError if the operator has disabled job registration."""
     if snapshot.scheduler_config().reject_job_registration:
         raise ValidationError("job registration is currently disabled by the operator")
 
 
 def region_faults(block: Multiregion, job_type: str, settings: ServerSettings) -> list[str]:
-    """What is wrong with a multiregion block in this federation."""
+    """Return the errors in a multiregion block for this federation."""
     known = (settings.region, *settings.federated_regions)
     if block.rollout is not None and settings.region not in block.names:
         return [

@@ -28,7 +28,7 @@ from nomadpy.server.core import Core
 from nomadpy.state.snapshot import Snapshot
 
 ENTRY_BYTES = 96 << 10
-"""A larger report has an entry of its own, so that no other fails with it."""
+"""A larger report gets its own entry, so that its failure cannot affect others."""
 _ENDLESS = ("service", "system")
 
 
@@ -61,11 +61,11 @@ class AllocReports:
         try:
             return await written
         finally:
-            # An agent that has stopped waiting sends its updates again.
+            # A client that timed out sends its updates again.
             self._waiting.pop(number, None)
 
     async def run(self) -> None:
-        """Write reports until cancelled."""
+        """Write reports until canceled."""
         while True:
             await self._wake.wait()
             self._wake.clear()
@@ -106,9 +106,11 @@ class AllocReports:
 def evaluations_after(
     snapshot: Snapshot, updates: Iterable[Allocation], *, entropy: Entropy, now_ns: int
 ) -> list[Evaluation]:
-    """Return an evaluation of each job with an allocation that ended although it is to run, or whose node is back.
+    """Return an evaluation for each job with an allocation that ended unexpectedly or whose node
+    reconnected.
 
-    A service that is complete is such a case: the state was restored to a time before it was stopped.
+    This includes a completed service, which happens after restoring a snapshot from before it
+    was stopped.
     """
     made: dict[tuple[str, str], Evaluation] = {}
     for update in updates:

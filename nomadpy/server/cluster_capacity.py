@@ -16,7 +16,9 @@ from nomadpy.scheduler.capacity.fit import capacity
 
 
 def cluster_capacity(nodes: Iterable[Node], taken: Use) -> ClusterCapacity:
-    """Add up. taken: what the allocations of all namespaces take; whole cores count with the mean clock rate."""
+    """Compute the totals. `taken` is the usage of all namespaces; reserved cores count at the mean
+    clock rate.
+    """
     total = ready = eligible = draining = cpu = memory_mb = cores = core_mhz = 0
     for node in nodes:
         total += 1

@@ -26,7 +26,7 @@ from nomadpy.state.store import StateStore
 log = logs.get(__name__)
 
 THREAD_BYTES = 1 << 20
-"""A longer command, such as a job with large templates, is compressed beside the event loop."""
+"""Larger commands, such as jobs with big templates, are compressed off the event loop."""
 PROPOSE_TIMEOUT_S = 10.0
 
 
@@ -95,7 +95,7 @@ class Core:
         metrics: Registry | None = None,
         codec: EntryCodec | None = None,
     ) -> None:
-        """codec: the state machine's, which then need not decode what is proposed here."""
+        """Sharing the state machine's `codec` lets it skip decoding commands proposed here."""
         self.settings = settings
         self.store = store
         self.raft = raft
@@ -105,11 +105,13 @@ class Core:
         # Set by log_format.py, which knows the other servers.
         self.common_format: Callable[[], int] = lambda: settings.log_formats[1]
         self.kept_authority: RootKey | None = None
-        """What signed for nodes when this server ran last; signs its own certificate while it has no state."""
+        """The CA from this server's previous run. It signs the server's own certificate until the
+        state is available.
+        """
         self._codec = codec or EntryCodec()
 
     def snapshot(self) -> Snapshot:
-        """The state as applied here, at this moment."""
+        """Return the current locally applied state."""
         return self.store.snapshot()
 
     def log_format(self) -> int:
@@ -122,12 +124,12 @@ class Core:
     async def propose(
         self, command: Command, *, request_id: str = "", timeout_s: float = PROPOSE_TIMEOUT_S
     ) -> Applied:
-        """Write one command to the log and return what applying it gave.
+        """Write one command to the log and return the result of applying it.
 
-        request_id: a command with an id that was applied before returns that result and changes nothing. Without one it
-        is not remembered, for nobody could repeat it.
-        Raises the state machine's NomadError; NotLeaderError (definite); ProposalTimeoutError (indefinite); LogFormatError
-        until the upgrade that introduced the command is finalized (definite).
+        A command whose `request_id` was already applied returns the original result and changes
+        nothing. Commands without an ID are not deduplicated. Raises the state machine's
+        NomadError, NotLeaderError (definite), ProposalTimeoutError (indefinite), or
+        LogFormatError (definite) until the upgrade that introduced the command is finalized.
         """
         if not isinstance(command, LogFormatSet):
             self.require_format(type(command))
@@ -162,7 +164,7 @@ class Core:
         return compress(data)
 
     def require_leader(self) -> None:
-        """Raise NotLeaderError unless this server leads; nothing has been done then."""
+        """Raise NotLeaderError, before any side effect, unless this server is the leader."""
         if not self.raft.is_leader:
             leader = self.raft.leader
             raise NotLeaderError(

@@ -85,7 +85,7 @@ def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]
     others: list[Allocation] = []
     system: list[Allocation] = []
     for alloc in snapshot.allocs_by_node(node.id):
-        # What counts is that the tasks have ended on the node, not that servers want them to.
+        # What matters is that the tasks have exited on the node, not that the servers told them to.
         if alloc.client_status in CLIENT_TERMINAL or alloc.job is None:
             continue
         (system if alloc.job.type in new_evaluations.SYSTEM_TYPES else others).append(alloc)
@@ -97,7 +97,7 @@ def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]
         for alloc in others
     ]
     for alloc in system:
-        # System jobs serve the others, so they go when the others are gone.
+        # System jobs support the other allocations, so they stop last.
         leaves = forced or not others
         text = (
             "stopping now"
@@ -112,7 +112,7 @@ def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]
 
 
 def shown(one: Remaining, node: Node) -> DrainingAllocation:
-    """The same for the API."""
+    """Return the remaining allocations in API form."""
     alloc, strategy = one.alloc, node.drain_strategy
     told = one.leaves or one.reason in ("stopping", "replacing")
     group = find_group(alloc.job, alloc.task_group)
@@ -156,7 +156,7 @@ def _forced(node: Node, now_ns: int) -> bool:
 
 
 def _moving(node: Node, alloc: Allocation) -> Remaining | None:
-    """What is leaving already."""
+    """Describe an allocation that is already migrating."""
     if alloc.desired_status != "run":
         if node.status == "disconnected" or alloc.client_status == "unknown":
             text = "marked to stop, but its node is not responding"
@@ -197,7 +197,9 @@ def _waiting(
     forced: bool,
     now_ns: int,
 ) -> Remaining:
-    """What still runs: of each group as many leave as migrate.max_parallel has room for, over the whole job."""
+    """Describe a running allocation. Each group migrates up to migrate.max_parallel at a time
+    across the job.
+    """
     job = alloc.job
     assert job is not None
     if job.type == "batch" and forced:
@@ -251,16 +253,17 @@ def _room(snapshot: Snapshot, job: Job, group_name: str, *, now_ns: int) -> _Roo
         f"waiting for its group: {healthy} of {group.count} are healthy, and migrate.max_parallel "
         f"is {parallel}"
     )
-    # As many may be missing as max_parallel says; those in motion are missing already.
+    # At most max_parallel can be unavailable, including those already migrating.
     budget = budget_of(group, allocs, now_ns=now_ns)
     left = max(0, healthy - (group.count - parallel))
     return _Room(left, why, budget, min(opens, default=0))
 
 
 def _healthy_at_ns(snapshot: Snapshot, group: TaskGroup, alloc: Allocation) -> int:
-    """When a running allocation counts as healthy by the group's migrate block; 0 for at once.
+    """Return when a running allocation counts as healthy under the migrate block, or 0 for
+    immediately.
 
-    One that is not ready holds the drain up only until healthy_deadline, as in Nomad.
+    As in Nomad, an unhealthy allocation blocks the drain only until healthy_deadline.
     """
     migrate = group.migrate
     if alloc.deployment_id or migrate is None:

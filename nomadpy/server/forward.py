@@ -45,7 +45,9 @@ RETRY_S = 0.1
 LOOK_S = 0.25
 CATCH_UP_S = 2.0
 ATTACH_WAIT_S = 2.0
-"""A node is ready before all servers hold its connection; so long they wait for it."""
+"""How long to wait for a node's connection, because a node is ready before it has connected to
+every server.
+"""
 KEPT_BYTES = 1 << 20
 
 
@@ -113,7 +115,7 @@ class Router:
     def surround(
         self, method: Method[Q, R], around: Callable[[Handler[Q, R], CallContext, Q], Awaitable[R]]
     ) -> None:
-        """Serve a method by `around`, which gets the handler that is registered later."""
+        """Wrap a method's handler, which is registered later, with `around`."""
         self._around[method] = around
 
     def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
@@ -152,7 +154,9 @@ class Router:
     async def call_node(
         self, node_id: str, method: Method[Q, R], request: Q, *, timeout_s: float
     ) -> R:
-        """Call an agent that is connected here, as this server itself: no token is asked for. Raises NotFoundError for others."""
+        """Call a locally connected client as this server, without a token. Raises NotFoundError for
+        other clients.
+        """
         link = self._nodes.get(node_id)
         if link is None:
             raise _NotConnectedError(_no_path(node_id))
@@ -161,8 +165,10 @@ class Router:
     async def call_leader(
         self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
     ) -> R:
-        """Call a method of the leader's, once. Raises NoLeaderError when none is known, ConnectionLostError when
-        another server leads before it has answered: a leader that was cut off would keep us waiting.
+        """Call the leader once. Raises NoLeaderError if none is known.
+
+        Raises ConnectionLostError if the leader changes before it responds, because a
+        partitioned leader would never respond.
         """
         leader = self._core.raft.leader
         if leader is None or leader.id == self._core.settings.id:
@@ -217,17 +223,17 @@ class Router:
                     if self._core.raft.is_leader:
                         return await handler(context, request)
                     if from_server:
-                        # It looked for the leader and found us: it must look again.
+                        # The caller took this server for the leader, so it must look again.
                         self._core.require_leader()
                     return await self.call_leader(method, request, timeout_s=answer_s)
                 except (NotLeaderError, NoLeaderError, UnreachableError) as error:
                     if from_server:
                         raise
-                    # Definite: nothing happened in this try. An earlier one may still have happened.
+                    # This attempt definitely had no effect, but an earlier one may have.
                     failure = failure if isinstance(failure, IndefiniteError) else error
                 except DefiniteError as error:
                     if isinstance(failure, IndefiniteError):
-                        # It may be our own earlier try that this one has met.
+                        # This attempt may have conflicted with our own earlier one.
                         raise IndefiniteError(error.message, status=error.status) from error
                     raise
                 except (ConnectionLostError, DeadlineError, ProposalTimeoutError) as error:
@@ -260,7 +266,7 @@ class Router:
             )
         found = self._find_node(node_id, alloc_id)
         if not found and len(alloc_id or node_id) == 36:
-            # It may have been placed a moment ago, and this server not know it yet.
+            # It may have just been placed, and this server may not know yet.
             await self._catch_up()
             found = self._find_node(node_id, alloc_id)
         if not found:
@@ -328,7 +334,9 @@ class Router:
         return routed
 
     async def _soon(self, node_id: str) -> NodeLink:
-        """The connection of a node that has just come, or come back. Raises NotFoundError for one that has none."""
+        """Wait briefly for a new or reconnecting node's connection. Raises NotFoundError if it does
+        not connect.
+        """
         end = asyncio.get_running_loop().time() + ATTACH_WAIT_S
         while True:
             link = self._nodes.get(node_id)
@@ -397,7 +405,7 @@ class Splice:
                 await far.send(chunk)
             await far.finish()
         except NomadError as error:
-            # The far side's own end says why; this direction just stops.
+            # The remote side reports the reason when it closes, so this direction just stops.
             log.debug("upstream stream closed", error=error.message)
 
     def _keep(self, chunk: bytes) -> None:
@@ -406,7 +414,7 @@ class Splice:
         self._kept.append(chunk)
         self._kept_size += len(chunk)
         if self._kept_size > KEPT_BYTES:
-            # Whoever takes this much does hold the node.
+            # A server that accepts this much input does have the node.
             self._settle()
 
     def _settle(self) -> None:

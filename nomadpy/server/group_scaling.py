@@ -36,7 +36,7 @@ async def scale_group(
         try:
             return await _scaled(core, namespace, request, check, attempt)
         except ConflictError:
-            # The job changed meanwhile. Whoever named no index means the job as it is.
+            # The job changed in the meantime. A request without an index applies to the current job.
             if request.enforce_index is not None:
                 raise
     return await _scaled(core, namespace, request, check, ATTEMPTS)
@@ -45,7 +45,7 @@ async def scale_group(
 async def _scaled(
     core: Core, namespace: str, request: JobScale, check: Check | None, attempt: int
 ) -> tuple[Applied, Evaluation | None]:
-    """Scale the job as it is now, unless it changes before that is written. Raises ConflictError then."""
+    """Scale the current job. Raises ConflictError if it changes before the write."""
     snapshot = core.snapshot()
     job = snapshot.job(namespace, request.job_id)
     if job is None:
@@ -93,7 +93,7 @@ async def _scaled(
             evaluation=evaluation,
             enforce_index=enforced,
         ),
-        # The answer to an id stays the same, and that of the attempt before was a conflict.
+        # A request ID always gets the same result, and the previous attempt's was a conflict.
         request_id=f"{request_id}/{attempt}" if request_id and attempt else request_id,
     )
     return applied, evaluation

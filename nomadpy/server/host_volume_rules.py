@@ -25,7 +25,9 @@ _PLUGIN_PREFIX, _PLUGIN_SUFFIX = PLUGIN_ATTRIBUTE.split("{}")
 
 
 def check(volume: HostVolume, *, registering: bool) -> None:
-    """Raise InvalidRequestError with all that is wrong with the words of a volume, the cluster aside."""
+    """Raise InvalidRequestError listing the errors in a volume specification, without consulting
+    the cluster.
+    """
     faults: list[str] = []
     if not volume.name:
         faults.append("missing name: set it to the name that jobs use as the volume source")
@@ -94,7 +96,7 @@ def _capability_faults(volume: HostVolume) -> list[str]:
 
 
 def check_change(before: HostVolume, after: HostVolume) -> None:
-    """Raise InvalidRequestError for what cannot change of a volume that exists."""
+    """Raise InvalidRequestError if an update changes an immutable field."""
     faults = [
         f'{word} cannot be changed from "{was}" to "{now}"; create a new volume instead'
         for word, was, now in (
@@ -116,9 +118,10 @@ def check_change(before: HostVolume, after: HostVolume) -> None:
 
 
 def place(snapshot: Snapshot, volume: HostVolume, *, needs_plugin: bool = True) -> Node:
-    """Return the node for a new volume: the one it names, else the one with the fewest volumes of those that will do.
+    """Return the node for a new volume: the requested one, or else the suitable node with the
+    fewest volumes.
 
-    Raises InvalidRequestError that says why there is none.
+    Raises InvalidRequestError explaining why no node fits.
     """
     if volume.node_pool and snapshot.node_pool(volume.node_pool) is None:
         raise InvalidRequestError(
@@ -190,7 +193,7 @@ def why_not(
 
 
 def _free_bytes(node: Node, volumes: Iterable[HostVolume]) -> int:
-    """What the node's disk has beyond what other volumes were given."""
+    """Return the node's disk space that is not assigned to other volumes."""
     have, keep = node.node_resources, node.reserved_resources
     if have is None:
         return 0

@@ -25,14 +25,14 @@ class LongWork:
     """The work queue and its consumers. `do` returns only while `run` is running."""
 
     def __init__(self, run_blocking: RunBlocking) -> None:
-        """run_blocking: runs a function beside the event loop; the simulator runs it at once."""
+        """run_blocking: runs a function off the event loop; the simulator runs it inline."""
         self._run_blocking = run_blocking
         self._queue: asyncio.Queue[tuple[Callable[[], Any], asyncio.Future[Any]]] = asyncio.Queue(
             MOST_WAITING
         )
 
     async def run(self) -> None:
-        """Serve the queue until cancelled."""
+        """Serve the queue until canceled."""
         async with asyncio.TaskGroup() as tasks:
             for number in range(AT_ONCE):
                 tasks.create_task(self._serve(), name=f"long-work-{number}")
@@ -40,9 +40,9 @@ class LongWork:
     async def do(self, work: Callable[[], T]) -> T:
         """Run `work` and return its result, or raise its exception.
 
-        work: reads immutable values only. A caller that is cancelled takes its work out of the queue; work that has
-        begun goes on and keeps its place until it ends, because a thread cannot be stopped.
-        Raises DefiniteError with status 429 when too many wait.
+        `work` must read only immutable values. Canceling the caller dequeues it, but work that
+        has started keeps its slot until it finishes, because a thread cannot be stopped. Raises
+        DefiniteError with status 429 if the queue is full.
         """
         answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         try:

@@ -17,7 +17,7 @@ LOGGED_BYTES = 1024
 
 
 async def run_script(command: Sequence[str], variables: Mapping[str, str], timeout_s: float) -> str:
-    """Return why the script failed, or "". At the time limit, and when cancelled, its process group is killed."""
+    """Return why the script failed, or "". At the time limit, and when canceled, its process group is killed."""
     try:
         # Not a pipe: a process that the script leaves running would hold it open.
         with tempfile.TemporaryFile() as errors:

@@ -45,7 +45,7 @@ class Planner:
         """Take the changes of each entry as it is applied; from the planner's first moment on, none left out."""
         self._table.note(changes)
         if not self.deciding:
-            # A little at a time, rather than all of it when the next evaluation is there.
+            # Catch up incrementally instead of all at once when the next evaluation arrives.
             self._table.catch_up(self._core.snapshot())
 
     async def decide(

@@ -113,7 +113,7 @@ class RaftServer(Replication, Protocol):
     """The additional Raft methods that the server's owner needs."""
 
     async def run(self) -> None:
-        """Replicate until cancelled."""
+        """Replicate until canceled."""
         ...
 
 
@@ -184,7 +184,7 @@ class Server:
         job_checks: Sequence[BlockCheck] = (),
         gate: PeerGate | None = None,
     ) -> None:
-        """bootstrap starts raft from a list; configuration is the list raft has, [] when not initialized.
+        """bootstrap starts Raft from a list; configuration is the list Raft has, [] when not initialized.
 
         web: calls to identity providers and sources of metrics. job_checks: the client's checks of submitted jobs.
         gate: receives the revocations and trusted CAs of the replicated state.
@@ -273,7 +273,7 @@ class Server:
             self.duties.add(NodeScaler(self.core, settings.pools, self.long_work))
 
     async def run(self) -> None:
-        """Serve until cancelled."""
+        """Serve until canceled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.raft.run(), name="raft")
             tasks.create_task(self.members.run(), name="members")
@@ -308,7 +308,9 @@ class Server:
                 duties.cancel()
 
     async def _over(self) -> None:
-        """Wait until this server follows, or its whole state was replaced: the duties then begin anew."""
+        """Wait until this server loses leadership or its state is replaced. The duties then
+        restart.
+        """
         self._replaced.clear()
         async with asyncio.TaskGroup() as group:
             waits = [
@@ -324,9 +326,11 @@ class Server:
             self._replaced.set()
 
     async def leave(self) -> None:
-        """Take this server out of the configuration, so that it may stop for long and come back as the same.
+        """Leave the Raft configuration, so that this server can stay down and later rejoin with the
+        same ID.
 
-        Raises NomadError when the others do not agree in time; nothing is lost then, and this server stays a member.
+        Raises NomadError if the others do not confirm in time, in which case this server
+        remains a member.
         """
         if len(self.raft.peers()) < 2:
             return

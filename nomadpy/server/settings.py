@@ -110,7 +110,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     schedulers: int = 1
     scheduler_types: tuple[str, ...] = SCHEDULER_TYPES
     evaluations_at_once: int = 16
-    """In one batch: few enough that other work does not wait long for the decision."""
+    """The maximum batch size, small enough that other work does not wait long."""
     plan_on_followers: bool = False
     """Whether followers plan while a full batch waits; see leader/follower_worker.py."""
     heartbeat_grace_s: float = 10.0

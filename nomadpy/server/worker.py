@@ -113,7 +113,9 @@ class Worker(abc.ABC):
         return self._broker.ready_count() >= self._core.settings.evaluations_at_once
 
     def _take(self, types: list[str]) -> list[Held]:
-        """What is ready, as far as one batch goes; of different jobs, since the broker gives out one of a job."""
+        """Dequeue up to one batch. Each evaluation is for a different job, as the broker
+        guarantees.
+        """
         core = self._core
         token = core.entropy.uuid()
         taken: list[Held] = []
@@ -146,7 +148,9 @@ class Worker(abc.ABC):
             queue.ready.notify_all()
 
     async def _cancel_redundant(self, done: list[Evaluation]) -> None:
-        """Thin out what waits behind these. A job on a thousand lost nodes would otherwise be scheduled a thousand times."""
+        """Cancel redundant queued evaluations. Otherwise a job on a thousand lost nodes would be
+        scheduled a thousand times.
+        """
         core = self._core
         redundant = [
             waiting
@@ -219,14 +223,15 @@ class Worker(abc.ABC):
             again.remove(one)
             written.append((one, self._given_up(one.evaluation)))
         await self._write(written)
-        # Later decisions counted the room of the rejected plan as taken. No log entry frees it, so none would wake them.
+        # Later decisions counted the rejected plan's resources as used. No log entry frees them, so nothing
+        # would unblock those evaluations.
         for decision in decisions[first_rejected + 1 :]:
             if isinstance(decision, Decided):
                 self._parts.queue.unblock(made.id for made in decision.evaluations)
         return again
 
     async def _submit(self, one: Held, plan: Plan, again: list[Held], *, shared: bool) -> None:
-        """Hand in one plan; what held only in part is added to `again`."""
+        """Submit one plan. If it is only partially applied, add its evaluation to `again`."""
         metrics = self._core.metrics
         try:
             if not self._broker.extend(
@@ -312,7 +317,7 @@ class LocalWorker(Worker):
         return shown_worker(self._core, self._started_ns, busy=self._busy)
 
     async def run(self) -> None:
-        """Work until cancelled."""
+        """Work until canceled."""
         while True:
             if taken := self._take(self._types()):
                 await self._finish(taken)
@@ -363,13 +368,15 @@ def _attempts(evaluation: Evaluation) -> int:
 
 
 def _over(snapshot: Snapshot, evaluation: Evaluation) -> bool:
-    """Canceled or collected while it waited, or done by a plan whose answer was lost."""
+    """Whether it was canceled or collected while queued, or completed by a plan whose response was
+    lost.
+    """
     present = snapshot.eval(evaluation.id)
     return present is None or present.status in EVAL_TERMINAL
 
 
 def made_progress(plan: Plan, outcome: PlanOutcome) -> bool:
-    """Whether something was placed of a plan that did not hold as a whole: then the next one wants less."""
+    """Whether a partially applied plan placed anything, which leaves less for the next attempt."""
     if plan.all_at_once or not outcome.rejected_nodes:
         return False
     rejected = set(outcome.rejected_nodes)

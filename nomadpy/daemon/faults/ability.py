@@ -19,7 +19,7 @@ _CAP_NET_ADMIN = 1 << 12
 
 
 def this_agent(config: Config) -> AgentProcess:
-    """This process, as a fault needs to know it."""
+    """Describe this process for a fault."""
     return AgentProcess(
         pid=os.getpid(),
         lock_file=os.path.abspath(Path(config.data_dir) / LOCK_FILE),

@@ -81,7 +81,7 @@ class SelfFaults:
         clock: SkewedClock,
         entropy: Entropy,
     ) -> None:
-        """runners: of the allocations here. servers: the rpc addresses of all servers."""
+        """runners: of the allocations here. servers: the RPC addresses of all servers."""
         self._config = config
         self._node = config.name
         self._data_dir = os.path.abspath(config.data_dir)
@@ -91,12 +91,12 @@ class SelfFaults:
         self._entropy = entropy
 
     def serve_node(self, dispatcher: Dispatcher) -> None:
-        """Answer for the client agent of this process."""
+        """Register the handlers for this process's client."""
         dispatcher.register(faults.NODE_FAULT, self._begin)
         dispatcher.register(faults.NODE_CHECK, self._check)
 
     def serve_server(self, server: Server) -> None:
-        """Answer for the server of this process, and pass on what is for another one."""
+        """Register the handlers for this process's server, forwarding requests for other servers."""
         for method, handler in ((faults.FAULT, self._begin), (faults.CHECK, self._check)):
             server.router.register(method, passed_on(server, method, handler))
         serve_board(server)

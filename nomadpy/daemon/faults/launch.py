@@ -81,7 +81,7 @@ def _follow(
     code = _await_exit(order, process)
     log.info("fault ended", fault=order.fault.fault, id=order.fault.id, exit_code=code)
     if code < 0:
-        # A process that was killed, as for lack of memory, could not report its end.
+        # A process that was killed, for example by the OOM killer, could not report its exit.
         with contextlib.suppress(ConfigError):
             asyncio.run(Reporter(order.fault, order.contact, lambda: None).report_end())
 

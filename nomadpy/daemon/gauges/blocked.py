@@ -24,7 +24,7 @@ class BlockedGauges:
         self._nodes = registry.table(f"{name}.cpu", f"{name}.memory")
 
     def update(self, blocked: Iterable[Evaluation]) -> None:
-        """Take over the blocked evaluations; jobs have one at most."""
+        """Update the gauges from the blocked evaluations. Each job has at most one."""
         jobs = set()
         nodes: dict[tuple[str, str, str], list[float]] = collections.defaultdict(lambda: [0, 0])
         for evaluation in blocked:

@@ -55,7 +55,7 @@ class HostFigures:
             return latest
 
     async def refresh(self) -> None:
-        """`fresh`, for those who look at `latest` later."""
+        """Like `fresh`, for callers that read `latest` later."""
         await self.fresh()
 
     def collect(self, registry: Registry, labels: dict[str, str]) -> None:
@@ -86,7 +86,7 @@ class HostFigures:
 
 
 def certificate_gauges(registry: Registry, material: TLSMaterial, now_ns: int) -> None:
-    """Set how long the certificates of this node still hold; below 0 they have ended."""
+    """Set the remaining validity of this agent's certificates, which is negative once they expire."""
     for name, ends_ns in (("cert", material.not_after_ns), ("ca", material.ca_not_after_ns)):
         registry.gauge(f"nomad.agent.tls.{name}.expiration_seconds", (ends_ns - now_ns) / 1e9)
 
@@ -104,7 +104,7 @@ class RuntimeGauges:
         gc.callbacks.append(self._collecting)
 
     def close(self) -> None:
-        """Measure no more."""
+        """Stop measuring."""
         gc.callbacks.remove(self._collecting)
 
     def collect(self, registry: Registry) -> None:
@@ -148,7 +148,7 @@ class ServerGauges:
         self._checks(registry)
         self._snapshots(registry)
         self._blocked.update(self._server.server.duties.blocked.evaluations())
-        # Dashboards add up what all servers say of jobs, so one server says it.
+        # Dashboards sum job metrics across servers, so only one server reports them.
         if self._server.server.duties.active:
             for status, count in self._job_status().items():
                 registry.gauge(f"nomad.nomad.job_status.{status}", count)
@@ -237,7 +237,7 @@ class ClientGauges:
         self._host = host
 
     def collect(self, registry: Registry) -> None:
-        """Set the gauges; none before the node knows what it is."""
+        """Set the gauges, once the node has been fingerprinted."""
         registration = self._agent.registration
         node = registration.node
         if not node.id:

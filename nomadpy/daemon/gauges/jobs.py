@@ -28,7 +28,7 @@ class JobSummaryGauges:
         self._seen: dict[tuple[str, str], JobSummary] = {}
 
     def update(self, state: Reads) -> None:
-        """Take over what has changed since the last call."""
+        """Apply the changes since the last call."""
         index = state.table_index("job_summaries")
         if index == self._index:
             return
@@ -73,7 +73,7 @@ class JobSummaryGauges:
 
 
 def labels_of_child(job_id: str) -> dict[str, str]:
-    """What a job that was dispatched or launched by its schedule is labelled with beside its own name."""
+    """Return the extra labels for a dispatched or periodic child job."""
     for kind in ("dispatch", "periodic"):
         parent, found, own = job_id.partition(f"/{kind}-")
         if found:

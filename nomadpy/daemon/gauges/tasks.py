@@ -28,7 +28,7 @@ LIMIT_S = 5.0
 MIB = 1024 * 1024
 
 TaskKey = tuple[str, str]
-"""An allocation's id and a task's name."""
+"""An allocation's ID and a task's name."""
 
 _LIFE = ("running", "restart", "complete", "failed", "oom_killed")
 _RESERVED = ("cpu.allocated", "memory.allocated", "memory.max_allocated")
@@ -68,7 +68,9 @@ class TaskGauges:
     def __init__(
         self, agent: Agent, registry: Registry, clock: Clock, meta_keys: Collection[str] | None
     ) -> None:
-        """meta_keys: metadata of tasks that become labels; none of them means all, None means no metadata."""
+        """`meta_keys` lists the task metadata keys that become labels. Empty means all, and None
+        means none.
+        """
         self._agent = agent
         self._table = registry.table(
             *(f"nomad.client.allocs.{name}" for name in _NAMES),
@@ -160,7 +162,8 @@ class TaskGauges:
                 for one in group.tasks or ():
                     if one.name == task:
                         meta.update(one.meta or {})
-        # Keys that differ in such characters alone would be the same label twice, and Prometheus would refuse it all.
+        # Keys that differ only in these characters would produce duplicate labels, and Prometheus would
+        # reject the scrape.
         return {
             prometheus_name(key): value
             for key, value in meta.items()
@@ -227,5 +230,5 @@ def _used(usage: ResourceUsage | None) -> list[float | None]:
         getattr(memory, field) if getattr(memory, field) or called in measured else None
         for field, called in _MEMORY.items()
     ]
-    # Drivers without a control group know the resident memory of the task's processes, which is what it uses.
+    # Drivers without a cgroup report the RSS of the task's processes, which is its usage.
     return [*(getattr(cpu, field) for field in _CPU.values()), *parts, memory.usage or memory.rss]

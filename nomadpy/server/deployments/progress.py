@@ -42,7 +42,9 @@ def review(
     now_ns: int,
     seen: tuple[int, int],
 ) -> Review:
-    """Decide about an active deployment. allocs: its own. seen: healthy and unhealthy counts when it was last evaluated."""
+    """Review an active deployment and its `allocs`. `seen` holds the healthy and unhealthy counts
+    at its last evaluation.
+    """
     states = deployment.task_groups or {}
     if deployment.status == "paused" or deployment.status in DEPLOYMENT_WAITING:
         return Review()
@@ -81,7 +83,8 @@ def open_deadline(state: DeploymentState, allocs: list[Allocation], now_ns: int)
         return 0
     if waits_for_canaries(state):
         if state.healthy_allocs >= state.desired_canaries:
-            # They were all healthy once, and wait for promotion. One that was lost since has the time of a new one.
+            # All were healthy once and are awaiting promotion. One that was lost since then gets a fresh
+            # deadline.
             ended = [a.modify_time for a in allocs if _was_canary(state, a) and _ended_healthy(a)]
             if healthy_canaries(state, allocs) >= state.desired_canaries or not ended:
                 return 0
@@ -92,12 +95,12 @@ def open_deadline(state: DeploymentState, allocs: list[Allocation], now_ns: int)
 
 
 def waits_for_canaries(state: DeploymentState) -> bool:
-    """Whether the group goes on only when its canaries are promoted."""
+    """Whether the group is blocked until its canaries are promoted."""
     return state.desired_canaries > 0 and not state.promoted
 
 
 def healthy_canaries(state: DeploymentState, allocs: Iterable[Allocation]) -> int:
-    """Return how many of the group's canaries are healthy and there."""
+    """Return the number of live, healthy canaries in the group."""
     return sum(
         _was_canary(state, alloc) and not terminal(alloc) and is_healthy(alloc) for alloc in allocs
     )
@@ -118,9 +121,11 @@ def _ended_healthy(alloc: Allocation) -> bool:
 
 
 def promotes_itself(deployment: Deployment, by_group: dict[str, list[Allocation]]) -> bool:
-    """Whether the leader is to promote now: every group with canaries has auto_promote, and as many healthy as it asks for.
+    """Whether to auto-promote now: every group with canaries has auto_promote and enough healthy
+    canaries.
 
-    Groups without canaries have no say. One group that waits for an operator makes all wait, as the job is one version.
+    Groups without canaries are ignored. One group that needs manual promotion blocks all of
+    them, because they share a job version.
     """
     states = deployment.task_groups or {}
     asking = {name: state for name, state in states.items() if state.desired_canaries > 0}
@@ -135,7 +140,7 @@ def promotes_itself(deployment: Deployment, by_group: dict[str, list[Allocation]
 
 
 def failed_allocs(allocs: Iterable[Allocation]) -> list[Allocation]:
-    """Of a deployment's allocations those that failed, are wanted, and have no replacement yet."""
+    """Return the deployment's failed allocations that are still desired and have no replacement."""
     return [
         alloc
         for alloc in allocs
@@ -146,7 +151,8 @@ def failed_allocs(allocs: Iterable[Allocation]) -> list[Allocation]:
 
 
 def hopeless(deployment: Deployment, failed: list[Allocation]) -> Review | None:
-    """Return how a running deployment fails that cannot succeed any more: a failed allocation will not be replaced.
+    """Return the failure for a deployment that cannot succeed because a failed allocation will not
+    be replaced.
 
     failed: see `failed_allocs`.
     """
@@ -175,7 +181,9 @@ def hopeless(deployment: Deployment, failed: list[Allocation]) -> Review | None:
 
 
 def is_done(deployment: Deployment) -> bool:
-    """Whether every group has as many healthy allocations as it is to have: the scheduler only has to end the deployment."""
+    """Whether every group has its desired healthy count, so that the scheduler only needs to
+    complete the deployment.
+    """
     return deployment.status == "running" and all(
         not waits_for_canaries(state) and state.healthy_allocs >= state.desired_total
         for state in (deployment.task_groups or {}).values()

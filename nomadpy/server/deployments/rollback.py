@@ -34,9 +34,10 @@ def last_stable(snapshot: Snapshot, deployment: Deployment) -> Job | None:
 def rollback(
     snapshot: Snapshot, deployment: Deployment, reason: str, *, wanted: bool = True
 ) -> Rollback:
-    """Return how a deployment that fails for `reason` ends. wanted: whether a group that failed has auto_revert.
+    """Return the outcome of a deployment that fails for `reason`. `wanted` is whether a failed
+    group has auto_revert.
 
-    A job that has moved on to another version, or was stopped, stays as its owner made it.
+    A job that has since been updated or stopped is not rolled back.
     """
     current = snapshot.job(deployment.namespace, deployment.job_id)
     if (
@@ -50,7 +51,7 @@ def rollback(
     stable = last_stable(snapshot, deployment)
     if stable is None:
         return Rollback(f"{reason} - no stable job version to auto revert to")
-    # A failover that finds too little room keeps what it could place.
+    # A failover that runs out of capacity keeps what it managed to place.
     own = given_back(current)
     if same_spec(own, _scaled_as(given_back(stable), own)):
         return Rollback(
@@ -90,9 +91,10 @@ def _would_reread_inputs(deployment: Deployment, current: Job, stable: Job) -> b
 
 
 def _scaled_as(stable: Job, current: Job) -> Job:
-    """Return the stable version with the counts that policies have scaled since.
+    """Return the stable version with the counts that scaling policies have set since.
 
-    Whatever they scale a broken job to, it is the same job, and going back would begin again with each step of theirs.
+    Scaling a broken job does not make it a different job; otherwise every scaling step would
+    restart the rollback.
     """
     scaled = {
         group.name: group

@@ -26,11 +26,11 @@ from nomadpy.server.deployments.progress import (
 from nomadpy.state.snapshot import Snapshot
 
 SHORT = 8
-"""Characters of an id that people are shown."""
+"""The length of a short ID."""
 
 
 def with_waits(snapshot: Snapshot, deployment: Deployment | None) -> Deployment | None:
-    """Return the deployment as clients are shown it, with what it waits for."""
+    """Return the deployment with `waits_for` filled in, for API responses."""
     if deployment is None or deployment.status not in DEPLOYMENT_ACTIVE:
         return deployment
     return msgspec.structs.replace(deployment, waits_for=waits_for(snapshot, deployment) or None)
@@ -81,7 +81,7 @@ def _sentence(
 
 
 def _promotion(deployment: Deployment, name: str, by_group: dict[str, list[Allocation]]) -> str:
-    """What canaries wait for that are healthy."""
+    """Describe what healthy canaries are waiting for."""
     states = {
         group: state
         for group, state in (deployment.task_groups or {}).items()
@@ -142,7 +142,7 @@ def _of_allocs(
     job: Job | None,
     group: str,
 ) -> str:
-    """What the allocations that are not healthy yet are doing."""
+    """Describe the state of the allocations that are not healthy yet."""
     open_ = sorted(
         (a for a in allocs if not server_terminal(a) and not is_healthy(a)),
         key=lambda a: (a.create_index, a.id),

@@ -19,11 +19,13 @@ from nomadpy.server.reads import filter_expression
 from nomadpy.server.reads.query import Found
 
 INDEX = 1
-"""Of a table that was never written. A reader that got 0 would not wait for changes but ask again at once."""
+"""The index of a table that was never written. With 0, a blocking query would spin instead of
+waiting.
+"""
 
 
 class Absent:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._queries = services.queries
@@ -40,7 +42,7 @@ class Absent:
     def _answer(
         self, value: Any, missing: str = ""
     ) -> Callable[[CallContext, calls.Read], Awaitable[Answer]]:
-        """A handler that always says the same; a blocking query waits until its time is over."""
+        """Return a handler with a constant response. A blocking query waits until it times out."""
 
         async def handler(_: CallContext, request: calls.Read) -> Answer:
             if request.options.filter:
@@ -51,7 +53,7 @@ class Absent:
         return handler
 
     async def refuse_volume(self, _: CallContext, _request: calls.Write) -> Answer:
-        """There is no plugin that could make, attach or delete one."""
+        """Reject the request, because no CSI plugin can exist."""
         raise DefiniteError(
             "CSI volumes are not supported; use dynamic host volumes, which a node plugin can "
             "create on any storage (/v1/volume/host/create, or `volume create` with type = "

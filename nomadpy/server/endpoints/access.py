@@ -10,14 +10,16 @@ from nomadpy.server.identity.authenticate import Authenticator
 
 
 class Access:
-    """The handler."""
+    """The RPC handler."""
 
     def __init__(self, services: Services, authenticator: Authenticator) -> None:
         self._authenticator = authenticator
         services.router.register(access.IDENTIFY, self.identify)
 
     async def identify(self, _: CallContext, request: AccessRequest) -> AccessReply:
-        """By the newest state: a token that was revoked anywhere before the call has no rights."""
+        """Resolve a token against the latest state, so that one revoked before the call has no
+        permissions.
+        """
         authenticator = self._authenticator
         if not authenticator.required:
             return AccessReply(found=True, open=True)

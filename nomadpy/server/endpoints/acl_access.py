@@ -23,9 +23,9 @@ from nomadpy.server.identity.workloads import policies_of_task
 from nomadpy.state.snapshot import Snapshot
 
 MAX_TEXT = 256
-"""Characters of a description, and of a token's name."""
+"""The maximum length of a description or token name."""
 MAX_LINKS = 1000
-"""Policies, and roles, that one token or role may have."""
+"""The maximum number of policies or roles on one token or role."""
 
 _NAME = re.compile(r"[a-zA-Z0-9-]{1,128}")
 
@@ -37,7 +37,7 @@ class Register(Protocol):
 
 
 def registration(services: Services) -> Register:
-    """Return what registers handlers that are for clusters with access control only; others answer 400."""
+    """Return a function that registers handlers that respond with 400 when ACLs are disabled."""
 
     async def refuse(_context: CallContext, _request: msgspec.Struct) -> msgspec.Struct:
         raise InvalidRequestError("ACL support disabled")
@@ -50,7 +50,7 @@ def registration(services: Services) -> Register:
 
 
 def own_roles(principal: Principal) -> list[str]:
-    """The ids of the caller's roles."""
+    """The IDs of the caller's roles."""
     return [] if principal.token is None else principal.token.roles
 
 
@@ -64,13 +64,13 @@ def own_policies(snapshot: Snapshot, principal: Principal) -> frozenset[str]:
 
 
 def digest(written: object) -> str:
-    """Base64 of a digest of what an operator wrote; it moves when that does. Secrets are no part of it."""
+    """Return a base64 digest of the operator-supplied fields, excluding secrets."""
     made = hashlib.blake2b(msgspec.msgpack.encode(written), digest_size=32)
     return base64.b64encode(made.digest()).decode("ascii")
 
 
 def check_links(what: str, names: Sequence[str]) -> list[str]:
-    """What is wrong with the number and the length of names by which one object refers to others."""
+    """Validate the number and length of an object's references."""
     faults = [f"more than {MAX_LINKS} {what}"] if len(names) > MAX_LINKS else []
     if any(len(name) > MAX_TEXT for name in names):
         faults.append(f"{what} with a name longer than {MAX_TEXT}")
@@ -78,7 +78,7 @@ def check_links(what: str, names: Sequence[str]) -> list[str]:
 
 
 def check_name(name: str, description: str) -> list[str]:
-    """What is wrong with the name and the description of a policy or role."""
+    """Validate the name and description of a policy or role."""
     faults = [] if _NAME.fullmatch(name) else [f"invalid name '{name[:MAX_TEXT]}'"]
     if len(description) > MAX_TEXT:
         faults.append(f"description longer than {MAX_TEXT}")

@@ -24,11 +24,11 @@ from nomadpy.server.reads.query import Found
 from nomadpy.state.snapshot import Snapshot
 
 MAX_PLACE = 1024
-"""Characters of a job's id, and of what else says whose tasks have a policy."""
+"""The maximum length of each name in a job ACL."""
 
 
 class Policies:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -44,7 +44,7 @@ class Policies:
         principal, prefix = context.principal, request.options.prefix
         if not principal.rights.management:
             names = own_policies(self._core.snapshot(), principal)
-            # Answers are shared by all who ask for the same: what may be seen is a part of that.
+            # Identical requests share a response, so visibility must be part of the key.
             request = msgspec.structs.replace(request, flags={"own": " ".join(sorted(names))})
 
         def shown(policy: Policy) -> bool:
@@ -65,7 +65,7 @@ class Policies:
         )
 
     async def get(self, context: CallContext, request: calls.Read) -> Answer:
-        """One policy with its rules. Everybody may read what everybody has."""
+        """Return one policy with its rules. Any caller can read the anonymous policy."""
         principal, name = context.principal, request.id
         own = own_policies(self._core.snapshot(), principal)
         if not principal.rights.management and name not in (ANONYMOUS, *own):
@@ -84,7 +84,7 @@ class Policies:
         return await self._queries.answer(request.options, [("table", "acl_policies", name)], read)
 
     async def upsert(self, _: CallContext, request: PolicyWrite) -> Answer:
-        """Make or replace a policy."""
+        """Create or replace a policy."""
         policy = request.policy
         stored = self._core.snapshot().acl_policy(policy.name)
         faults = check_policy(policy, stored)
@@ -98,7 +98,7 @@ class Policies:
         return Answer(index=applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
-        """Remove a policy; one that is not there is no error."""
+        """Delete a policy. Deleting a missing policy is not an error."""
         applied = await self._core.propose(
             commands.ACLPolicyDelete(names=[request.id]), request_id=request.options.request_id
         )
@@ -106,9 +106,10 @@ class Policies:
 
 
 def check_policy(policy: Policy, stored: Policy | None = None) -> list[str]:
-    """What is wrong with a policy; [] when nothing is.
+    """Return a policy's validation errors.
 
-    stored: what it replaces. Rules that stay as they are may have names without effect, which earlier releases accepted.
+    `stored` is the policy being replaced. Unchanged rules may contain ineffective names that
+    earlier releases accepted.
     """
     faults = check_name(policy.name, policy.description)
     try:

@@ -32,7 +32,7 @@ from nomadpy.state.snapshot import Snapshot
 
 
 class Roles:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -45,11 +45,11 @@ class Roles:
         register(acl.DELETE_ROLE, self.delete)
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """All roles by id, or the caller's own."""
+        """All roles by ID, or the caller's own."""
         principal, prefix = context.principal, request.options.prefix
         own = frozenset(own_roles(principal))
         if not principal.rights.management:
-            # Answers are shared by all who ask for the same: what may be seen is a part of that.
+            # Identical requests share a response, so visibility must be part of the key.
             request = msgspec.structs.replace(request, flags={"own": " ".join(sorted(own))})
 
         def shown(role: Role) -> bool:
@@ -66,7 +66,7 @@ class Roles:
         return await self._queries.page(context, acl.LIST_ROLES, request, ("acl_roles",), read)
 
     async def get(self, context: CallContext, request: calls.Read) -> Answer:
-        """One role by its id."""
+        """One role by its ID."""
         return await self._one(context, request, lambda snapshot: snapshot.acl_role(request.id))
 
     async def get_by_name(self, context: CallContext, request: calls.Read) -> Answer:
@@ -94,7 +94,7 @@ class Roles:
         return await self._queries.answer(request.options, [("table", "acl_roles")], read)
 
     async def upsert(self, _: CallContext, request: RoleWrite) -> Answer:
-        """Make a role, or change the one that has this id."""
+        """Create a role, or update the one with this ID."""
         role = request.role
         faults = check_role(role)
         if faults:
@@ -113,11 +113,11 @@ class Roles:
         applied = await self._core.propose(
             commands.ACLRoleUpsert(roles=[role]), request_id=request.options.request_id
         )
-        # Names are unique, and a repeated request made its role the first time.
+        # Names are unique, and a retried request already created its role.
         return written(self._core.snapshot().acl_role_by_name(role.name), applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
-        """Remove a role; tokens that have it are without it then."""
+        """Delete a role. Tokens that reference it lose it."""
         applied = await self._core.propose(
             commands.ACLRoleDelete(ids=[request.id]), request_id=request.options.request_id
         )
@@ -125,7 +125,7 @@ class Roles:
 
 
 def check_role(role: Role) -> list[str]:
-    """What is wrong with a role; [] when nothing is."""
+    """Return a role's validation errors."""
     faults = check_name(role.name, role.description)
     if not role.policies:
         faults.append("at least one policy should be specified")

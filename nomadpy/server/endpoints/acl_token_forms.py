@@ -23,7 +23,7 @@ from nomadpy.state.snapshot import Snapshot
 ANONYMOUS_TOKEN = ShownToken(
     accessor_id=ANONYMOUS, name="Anonymous Token", type="client", policies=[ANONYMOUS]
 )
-"""What is shown as the token of callers without one."""
+"""The token shown to anonymous callers."""
 
 
 def stored_token(
@@ -35,9 +35,9 @@ def stored_token(
     secret_id: str,
     now_ns: int,
 ) -> Token:
-    """Return the token that a request describes. secret_id, now_ns: of a new one; a token that exists keeps its own.
+    """Build the token that a request describes. `secret_id` and `now_ns` apply only to new tokens.
 
-    Raises InvalidRequestError that names all that is wrong, or a role that is not there.
+    Raises InvalidRequestError listing all validation errors, or naming a missing role.
     """
     before = snapshot.acl_token(accessor_id)
     expires_ns = _moment(wanted.expiration_time)
@@ -85,7 +85,7 @@ def token_stub(snapshot: Snapshot, token: Token) -> ACLTokenListStub:
 
 
 def shown_one_time_token(token: OneTimeToken) -> ShownOneTimeToken:
-    """What the owner of a token gets, to hand on."""
+    """Return a one-time token in API form."""
     return ShownOneTimeToken(
         one_time_secret_id=token.one_time_secret_id,
         accessor_id=token.accessor_id,
@@ -114,7 +114,7 @@ def _shown(snapshot: Snapshot, token: Token) -> dict[str, Any]:
 
 
 def _faults_of_links(wanted: ACLToken) -> list[str]:
-    """The name, and what type of token may have which policies and roles."""
+    """Validate the name, and the policies and roles allowed for the token type."""
     faults = ["token name too long"] if len(wanted.name) > MAX_TEXT else []
     policies, roles = wanted.policies or [], wanted.roles or []
     if wanted.type == MANAGEMENT:
@@ -150,7 +150,7 @@ def _faults_of_times(
 
 
 def _faults_of_change(wanted: ACLToken, expires_ns: int, before: Token) -> list[str]:
-    """What a token that exists would have to keep."""
+    """Validate that an update leaves the immutable fields unchanged."""
     same = {
         "cannot toggle global mode": wanted.is_global == before.is_global,
         "cannot update expiration TTL": wanted.expiration_ttl == before.ttl,

@@ -48,7 +48,7 @@ log = logs.get(__name__)
 ONE_TIME_NS = 600 * 1_000_000_000
 """How long a one-time token may be exchanged."""
 NEW_CLUSTER_S = 5.0
-"""How long the first token waits for the first leader's first entries."""
+"""How long bootstrap waits for a new cluster's first log entries."""
 RESET_FILE = "acl-bootstrap-reset"
 
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
@@ -56,10 +56,10 @@ _Made = TypeVar("_Made", Token, OneTimeToken)
 
 
 class Tokens:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services, run_blocking: RunBlocking) -> None:
-        """run_blocking: runs a function beside the event loop."""
+        """run_blocking: runs a function off the event loop."""
         self._core = services.core
         self._queries = services.queries
         self._run_blocking = run_blocking
@@ -137,7 +137,9 @@ class Tokens:
     # -- writes ---------------------------------------------------------------------------------------------
 
     async def bootstrap(self, _: CallContext, request: BootstrapWrite) -> Answer:
-        """Make the first management token; another one only when a file on the leader says so."""
+        """Create the first management token. Bootstrapping again requires a reset file on the
+        leader.
+        """
         secret_id = request.request.bootstrap_secret
         if secret_id and not _UUID.fullmatch(secret_id):
             raise InvalidRequestError("invalid acl token")
@@ -154,7 +156,7 @@ class Tokens:
         require_readiness(self._core.snapshot().nodes())
         reset = await self._run_blocking(_reset_index, self._core.settings.data_dir)
         with contextlib.suppress(TimeoutError):
-            # Otherwise the state refuses, and says why.
+            # Otherwise the state machine rejects it with a reason.
             await appears(self._core, "cluster", Snapshot.cluster_metadata, timeout_s=NEW_CLUSTER_S)
         applied = await self._core.propose(
             commands.ACLBootstrap(token=token, reset=reset), request_id=request.options.request_id
@@ -163,7 +165,9 @@ class Tokens:
         return self._written(token.accessor_id, applied.index)
 
     async def upsert(self, _: CallContext, request: TokenWrite) -> Answer:
-        """Make a token, or change the one with this accessor. A client token that is not there may bring its ids."""
+        """Create a token, or update the one with this accessor. A new client token can supply its
+        own IDs.
+        """
         core, wanted = self._core, request.wanted
         accessor_id, secret_id = wanted.accessor_id, wanted.secret_id
         if not accessor_id:
@@ -184,7 +188,7 @@ class Tokens:
         return self._written(accessor_id, applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
-        """Remove a token; it opens nothing from then on."""
+        """Delete a token, revoking its access immediately."""
         applied = await self._core.propose(
             commands.ACLTokenDelete(accessor_ids=[request.id]),
             request_id=request.options.request_id,
@@ -192,7 +196,7 @@ class Tokens:
         return Answer(index=applied.index)
 
     async def upsert_one_time(self, context: CallContext, request: calls.Write) -> Answer:
-        """Make a secret that can be exchanged once for the caller's own token."""
+        """Create a secret that can be exchanged once for the caller's token."""
         if context.principal.token is None:
             raise PermissionDeniedError()
         core = self._core
@@ -229,7 +233,7 @@ class Tokens:
         )
 
     def _written(self, accessor_id: str, index: int) -> Answer:
-        """The token as an entry left it. accessor_id: of this try."""
+        """Return the token as an entry wrote it. `accessor_id` is from this attempt."""
         snapshot = self._core.snapshot()
         token = snapshot.acl_token(accessor_id) or _made_at(
             created_at(snapshot.acl_tokens_by_age(), index), index
@@ -238,7 +242,7 @@ class Tokens:
 
 
 def _made_at(tokens: Iterable[_Made], index: int) -> _Made:
-    """The token that an entry made. Raises NotFoundError when it is gone already."""
+    """Return the token that an entry created. Raises NotFoundError if it has been deleted."""
     made = next((token for token in tokens if token.create_index == index), None)
     if made is None:
         raise NotFoundError("ACL token not found")
@@ -246,14 +250,16 @@ def _made_at(tokens: Iterable[_Made], index: int) -> _Made:
 
 
 def _check_brought(wanted: ACLToken) -> None:
-    """Raise InvalidRequestError unless a token that is not there has all to be made with the ids that it had."""
+    """Raise InvalidRequestError unless an uploaded token has every field needed to recreate it with
+    its original IDs.
+    """
     ids = (wanted.accessor_id, wanted.secret_id)
     if wanted.type != "client" or not all(map(_UUID.fullmatch, ids)):
         raise InvalidRequestError(f"cannot find token {wanted.accessor_id[:36]}")
 
 
 def _reset_index(data_dir: str) -> int:
-    """The number in the file by which an operator permits another bootstrap; 0 without one."""
+    """Return the index in the bootstrap reset file, or 0 if there is no file."""
     if not data_dir:
         return 0
     path = Path(data_dir, RESET_FILE)

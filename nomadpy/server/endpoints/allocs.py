@@ -39,7 +39,7 @@ from nomadpy.state.snapshot import Snapshot
 
 
 class Allocs:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -54,7 +54,7 @@ class Allocs:
         register(allocs.SIGN_IDENTITIES, self.sign_identities)
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """Rows of allocations, oldest first; with a prefix by id."""
+        """Rows of allocations, oldest first; with a prefix by ID."""
         options = request.options
         visible = visible_to(context, options)
         if options.prefix:
@@ -94,7 +94,7 @@ class Allocs:
         return await self._queries.answer(request.options, [("table", "allocs", request.id)], read)
 
     async def services(self, _: CallContext, request: calls.Read) -> Answer:
-        """Where the services of the allocation are reached."""
+        """List the allocation's service registrations."""
 
         def read(snapshot: Snapshot) -> Found:
             if snapshot.alloc(request.id) is None:
@@ -164,7 +164,9 @@ class Allocs:
     async def sign_identities(
         self, _: CallContext, request: calls.SignIdentitiesRequest
     ) -> calls.SignIdentitiesReply:
-        """The task's workload identities; signed here, when they are first asked for, never while placing."""
+        """Sign the task's workload identities. This happens on first request, never during
+        placement.
+        """
         core = self._core
         alloc, task = self._held(request.node_id, request.secret_id, request.alloc_id, request.task)
         key = self._key()
@@ -192,8 +194,8 @@ class Allocs:
         alloc = snapshot.alloc(alloc_id)
         if alloc is None or alloc.node_id != node_id:
             raise PermissionDeniedError(f"allocation {alloc_id} does not belong to this node")
-        # One that is to stop still runs tasks, and its poststop tasks have yet to start. One that counts as lost may
-        # run on a node that has returned. Only the client knows the end.
+        # An allocation marked to stop still has running tasks and pending poststop tasks. A lost one may be
+        # running on a node that reconnected. Only the client knows when it has ended.
         if alloc.client_status in CLIENT_ENDED or alloc.job is None:
             raise PermissionDeniedError(f"allocation {alloc_id} is terminal")
         for group in alloc.job.task_groups or []:
@@ -204,19 +206,21 @@ class Allocs:
         raise NotFoundError(f'allocation {alloc_id} has no task "{task_name}"')
 
     def _authority(self, now_ns: int) -> RootKey:
-        """The key that signs certificates: after a rotation the former one, until all tasks know the new one."""
+        """Return the key that signs certificates. After a rotation, this is the old key until all
+        tasks trust the new one.
+        """
         ttl_s = self._core.settings.task_certificate_ttl_s
         keys = self._core.snapshot().root_keys()
         key = signing_authority(keys, ttl_s=ttl_s, now_ns=now_ns)
         try:
             return self._key() if key is None else self._keyring.open(key)
         except (ConfigError, CorruptionError):
-            # A former key that does not open any more must not keep tasks from starting.
+            # An old key that can no longer be unwrapped must not keep tasks from starting.
             return self._key()
 
     def _key(self) -> RootKey:
         key = self._core.snapshot().active_root_key()
         if key is None:
-            # Agents take this class for a state that passes, and go on asking.
+            # Clients treat this error class as temporary and retry.
             raise NotFoundError(NO_KEY, status=500)
         return self._keyring.open(key)

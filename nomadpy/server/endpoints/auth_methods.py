@@ -41,7 +41,7 @@ _TEXT_DURATIONS = ("ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway")
 
 
 class AuthMethods:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -53,7 +53,7 @@ class AuthMethods:
         register(logins.DELETE_METHOD, self.delete)
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """All auth methods, without what they are configured with."""
+        """List auth methods, without their configuration."""
 
         def read(snapshot: Snapshot) -> Listing[AuthMethod]:
             return Listing(
@@ -82,7 +82,7 @@ class AuthMethods:
         return await self._queries.answer(request.options, watched, read)
 
     async def upsert(self, _: CallContext, request: AuthMethodWrite) -> Answer:
-        """Make an auth method, or change the one of this name; what the request leaves out stays."""
+        """Create or update an auth method. Omitted fields keep their values."""
         core = self._core
         method = merged_method(request.method, core.snapshot().acl_auth_method(request.method.name))
         settings = core.settings
@@ -105,7 +105,7 @@ class AuthMethods:
         return written(None if stored is None else shown_method(stored), applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
-        """Remove an auth method. Tokens that it gave stay until they expire."""
+        """Delete an auth method. Tokens that it issued remain valid until they expire."""
         applied = await self._core.propose(
             commands.ACLAuthMethodDelete(names=[request.id]),
             request_id=request.options.request_id,
@@ -114,7 +114,7 @@ class AuthMethods:
 
 
 class BindingRules:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -126,7 +126,7 @@ class BindingRules:
         register(logins.DELETE_RULE, self.delete)
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """All binding rules, by id."""
+        """All binding rules, by ID."""
 
         def read(snapshot: Snapshot) -> Listing[BindingRule]:
             return Listing(
@@ -155,7 +155,7 @@ class BindingRules:
         return await self._queries.answer(request.options, watched, read)
 
     async def upsert(self, _: CallContext, request: BindingRuleWrite) -> Answer:
-        """Make a binding rule, or change the one of this id; its auth method stays."""
+        """Create or update a binding rule. Its auth method cannot change."""
         core, rule = self._core, request.rule
         before = core.snapshot().acl_binding_rule(rule.id) if rule.id else None
         if before is not None:
@@ -186,14 +186,14 @@ class BindingRules:
         )
         snapshot = core.snapshot()
         stored = snapshot.acl_binding_rule(rule.id) or next(
-            # A repeated request made its rule the first time, under another id.
+            # A retried request already created its rule under another ID.
             (one for one in snapshot.acl_binding_rules() if one.modify_index == applied.index),
             None,
         )
         return written(stored, applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
-        """Remove a binding rule. Tokens that it has given stay until they expire."""
+        """Delete a binding rule. Tokens issued through it remain valid until they expire."""
         applied = await self._core.propose(
             commands.ACLBindingRuleDelete(ids=[request.id]), request_id=request.options.request_id
         )
@@ -235,7 +235,7 @@ def shown_method(method: AuthMethod) -> dict[str, object]:
 
 
 def rule_hash(rule: BindingRule) -> str:
-    """Nomad's own: BLAKE2b of the fields one after the other."""
+    """Hash a rule as Nomad does, with BLAKE2b over the concatenated fields."""
     fields = (
         rule.id,
         rule.description,

@@ -43,8 +43,9 @@ class Services(msgspec.Struct, frozen=True):
 
 
 def evaluations_of(snapshot: Snapshot, proposed: Iterable[Evaluation], index: int) -> list[str]:
-    """The ids of the evaluations that the entry at `index` made: those proposed with it, unless the write was a
-    repetition; then the first one's."""
+    """Return the IDs of the evaluations that the entry at `index` created. For a retried write,
+    these are the original's.
+    """
     ids = [e.id for e in proposed]
     if all(snapshot.eval(identity) is not None for identity in ids):
         return ids
@@ -57,20 +58,20 @@ def created_at(by_age: Span[T], index: int) -> Span[T]:
 
 
 def evaluation_of(snapshot: Snapshot, proposed: Evaluation | None, index: int) -> str:
-    """The same for a write that makes one evaluation or none; "" none."""
+    """Like `evaluations_of`, for a write that creates at most one evaluation. Returns "" for none."""
     ids = evaluations_of(snapshot, [] if proposed is None else [proposed], index)
     return ids[0] if ids else ""
 
 
 def written(value: Any, index: int = 0) -> Answer:
-    """The answer of a write: a JSON body and the index header."""
+    """Build a write response with a JSON body and the index header."""
     return Answer(body=_encode(value), index=index)
 
 
 async def appears(
     core: Core, table: str, look: Callable[[Snapshot], object], *, timeout_s: float
 ) -> None:
-    """Return when `look` finds what the first leader of a new cluster writes into a table. Raises TimeoutError."""
+    """Wait until `look` finds a row that a new cluster's first leader writes. Raises TimeoutError."""
     changed = asyncio.Event()
     async with asyncio.timeout(timeout_s):
         while not look(core.snapshot()):
@@ -83,5 +84,5 @@ async def appears(
 
 
 def done() -> Answer:
-    """The answer of a write that has no body."""
+    """Build a write response with no body."""
     return Answer()

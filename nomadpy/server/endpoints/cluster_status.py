@@ -33,7 +33,7 @@ from nomadpy.server.peers.log_format import LogFormats
 
 
 class ClusterStatuses:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services, formats: LogFormats) -> None:
         self._core = services.core

@@ -16,7 +16,7 @@ from nomadpy.state.snapshot import Snapshot
 
 
 class Drains:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -24,7 +24,9 @@ class Drains:
         services.router.register(nodes.DRAIN_PROGRESS, self.progress)
 
     async def progress(self, context: CallContext, request: calls.Read) -> Answer:
-        """Each allocation that the drain waits for, with the reason; of namespaces that the caller may not read, the number."""
+        """List the allocations that the drain is waiting for, with reasons. Those in unreadable
+        namespaces are only counted.
+        """
         check_uuid(request.id, "node")
         visible = visible_to(context, EVERYWHERE, "namespace:read-job")
 

@@ -25,7 +25,7 @@ from nomadpy.server.reads.query import check_uuid
 from nomadpy.state.snapshot import Snapshot
 
 MOST_IDS = 7281
-"""Ids in one request, as on Nomad."""
+"""The maximum number of IDs per request, as in Nomad."""
 
 
 class EvalDeletion:
@@ -37,7 +37,9 @@ class EvalDeletion:
         services.router.register(evals.DELETE, self.delete)
 
     async def delete(self, _: CallContext, request: calls.EvalDeleteWrite) -> Answer:
-        """Remove the named evaluations, all or none, or those that match the filter and are not needed."""
+        """Atomically delete the listed evaluations, or delete the unneeded ones that match the
+        filter.
+        """
         if request.filter and request.eval_ids:
             raise InvalidRequestError("evals cannot be deleted by both ID and filter")
         if not request.filter and not request.eval_ids:
@@ -56,7 +58,7 @@ class EvalDeletion:
         else:
             found = _named(snapshot, request.eval_ids)
         index = 0
-        # Many in one entry would hold up everything else on every server.
+        # One large entry would stall everything else on every server.
         for start in range(0, len(found), IN_ONE_ENTRY):
             part = found[start : start + IN_ONE_ENTRY]
             index = (await self._core.propose(EvalDelete(eval_ids=part))).index
@@ -64,7 +66,7 @@ class EvalDeletion:
 
 
 def _named(snapshot: Snapshot, eval_ids: list[str]) -> list[str]:
-    """The ids, each once. Raises NotFoundError, and ValidationError for one that is needed."""
+    """The IDs, each once. Raises NotFoundError, and ValidationError for one that is needed."""
     found = list(dict.fromkeys(eval_ids))
     for eval_id in found:
         check_uuid(eval_id, "eval")
@@ -89,7 +91,9 @@ async def _matching(snapshot: Snapshot, expression: str, pace: Pace) -> list[str
 
 
 def deletable(snapshot: Snapshot, evaluation: Evaluation) -> bool:
-    """Whether no living job needs the evaluation for an allocation that runs or is still to be replaced."""
+    """Whether no live job needs the evaluation for an allocation that is running or awaiting
+    replacement.
+    """
     job = snapshot.job(evaluation.namespace, evaluation.job_id)
     if job is None or job.stop or job.status == "dead":
         return True

@@ -45,7 +45,7 @@ class Evals:
         register(evals.ALLOCATIONS, self.allocations)
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """Evaluations, oldest first; with a prefix by id."""
+        """Evaluations, oldest first; with a prefix by ID."""
         self._check(request)
         visible = visible_to(context, request.options)
 
@@ -210,7 +210,9 @@ class Deployments:
         return await self._queries.members(context, deployments.ALLOCATIONS, request, under, stub)
 
     async def fail(self, _: CallContext, request: calls.Write) -> Answer:
-        """Mark a deployment failed: its rolling stops, or with auto_revert it goes back to the last stable version."""
+        """Fail a deployment. This stops the rollout and, with auto_revert, rolls back to the last
+        stable version.
+        """
         deployment = self._deployment(request.id)
         if deployment.status in DEPLOYMENT_TERMINAL:
             raise ValidationError("can't fail terminal deployment")
@@ -223,7 +225,7 @@ class Deployments:
         return await self._update(request, deployment, "failed", end)
 
     async def pause(self, _: CallContext, request: calls.Write) -> Answer:
-        """Hold a deployment, or let it go on (flags: pause=true|false)."""
+        """Pause or resume a deployment (flags: pause=true|false)."""
         deployment = self._deployment(request.id)
         pause = truth(request.flags, "pause")
         if deployment.status in DEPLOYMENT_TERMINAL:
@@ -235,7 +237,7 @@ class Deployments:
         return await self._update(request, deployment, "running", Rollback("Deployment is running"))
 
     async def promote(self, _: CallContext, request: calls.DeploymentPromoteWrite) -> Answer:
-        """Let canaries take the place of what they stand beside."""
+        """Promote canaries so that they replace the old allocations."""
         core = self._core
         deployment = self._deployment(request.deployment_id)
         if deployment.status in DEPLOYMENT_TERMINAL:
@@ -252,7 +254,7 @@ class Deployments:
     async def set_alloc_health(
         self, _: CallContext, request: calls.DeploymentHealthWrite
     ) -> Answer:
-        """Take an operator's word for the health of allocations; an unhealthy one fails the deployment."""
+        """Set allocation health manually. An unhealthy allocation fails the deployment."""
         if not request.healthy and not request.unhealthy:
             raise ValidationError("must specify at least one healthy/unhealthy allocation ID")
         deployment = self._deployment(request.deployment_id)
@@ -288,7 +290,7 @@ class Deployments:
         return self._updated(evaluation, applied.index, end.job)
 
     async def unblock(self, _: CallContext, request: calls.Write) -> Answer:
-        """Let a deployment go on that waits for other regions."""
+        """Unblock a deployment that is waiting for other regions."""
         deployment = self._deployment(request.id)
         status = deployment.status
         if status in DEPLOYMENT_WAITING:
@@ -315,7 +317,7 @@ class Deployments:
         return self._updated(evaluation, applied.index, end.job)
 
     def _evaluation(self, deployment: Deployment) -> Evaluation | None:
-        """Of the deployment's job; None when that was purged."""
+        """Return an evaluation for the deployment's job, or None if the job was purged."""
         core = self._core
         return new_evaluations.for_deployment(
             core.snapshot(), deployment, entropy=core.entropy, now_ns=core.clock.now_ns()

@@ -31,7 +31,7 @@ log = logs.get(__name__)
 HEARTBEAT_S = 30.0
 HEARTBEAT = b"{}\n"
 OTHER_SERVER_S = 2.0
-"""How long another server may take to say whether it has all that a reader wants."""
+"""How long to wait for another server to report whether it has the requested events."""
 
 
 class _Start(NamedTuple):
@@ -45,7 +45,7 @@ class _Start(NamedTuple):
 
 
 class Events:
-    """The handler."""
+    """The RPC handler."""
 
     def __init__(
         self, services: Services, stream: EventStream, authenticator: Authenticator
@@ -74,7 +74,7 @@ class Events:
                 )
             if request.index > kept.replaced and await self._passed_on(request, stream):
                 return
-        # What is kept changes with each wait, so the reader has its position before the first line is sent.
+        # The buffer can change during any await, so fix the position before sending the first line.
         start = _Start(kept.begin(request.index), kept.resets, rights)
         first = HEARTBEAT
         if not kept.has_all_from(request.index):
@@ -123,7 +123,7 @@ class Events:
                     await stream.send(chunk.data[place : place + WINDOW])
                 heartbeat_s = loop.time() + HEARTBEAT_S
             if not chunk.last:
-                # Sending does not wait while there is room.
+                # Sending does not yield while the buffer has space.
                 await asyncio.sleep(0)
             elif not chunk.data and not await self._changed(heartbeat_s):
                 await stream.send(HEARTBEAT)
@@ -139,7 +139,9 @@ class Events:
         return True
 
     def _view_now(self, principal: Principal, request: EventsRead, view: View) -> View:
-        """The view after rights have changed. Raises PermissionDeniedError when it would show less."""
+        """Return the view after a permission change. Raises PermissionDeniedError if it would be
+        narrower.
+        """
         if principal.kind == "open":
             return view
         now = self._authenticator.look_up(request.options.token)
@@ -168,7 +170,9 @@ class Events:
     # -- other servers ------------------------------------------------------------------------------------
 
     async def _passed_on(self, request: EventsRead, stream: Stream) -> bool:
-        """Whether another server had all that the reader wants, and has served it to the end."""
+        """Try to proxy the stream to another server. Return whether one had the events and served
+        it to the end.
+        """
         asked = msgspec.structs.replace(request, whole=True)
         for address in self._members.other_addresses():
             answered = False

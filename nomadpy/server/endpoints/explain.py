@@ -51,7 +51,7 @@ class Explain:
         return await self._answer(request, explained)
 
     async def evaluation(self, _: CallContext, request: Read) -> Answer:
-        """The job of an evaluation, as it stands now, with what the evaluation came to."""
+        """Explain an evaluation's job in its current state, along with the evaluation's result."""
         check_uuid(request.id, "eval")
         shown = _shown(request.flags.get("nodes", ""))
 
@@ -87,14 +87,14 @@ class Explain:
         return written(explain_job(present, trial, core.entropy, trial=True), snapshot.index)
 
     async def _answer(self, request: Read, explained: Callable[[Snapshot], Found]) -> Answer:
-        """Wait as a read does, and explain the state that is there then beside the event loop."""
+        """Block like a read, then explain the resulting state off the event loop."""
 
         def reached(snapshot: Snapshot) -> Found:
             return Found(index=snapshot.table_index(*_NAMES), value=snapshot)
 
         snapshot = (await self._queries.find(request.options, _TABLES, reached)).value
         found = await self._long_work.do(lambda: explained(snapshot))
-        # The wait is over: what is left is to encode the answer with a read's headers.
+        # The wait is over. Only encoding the response with the read headers remains.
         options = msgspec.structs.replace(request.options, min_index=0)
         return await self._queries.answer(options, _TABLES, lambda _: found)
 
@@ -112,7 +112,7 @@ def _shown(text: str) -> int:
 
 
 def _with_waiting(snapshot: Snapshot, found: JobExplanation) -> JobExplanation:
-    """With the blocked evaluation that will place what is missing, if there is one."""
+    """Add the blocked evaluation that will place the missing allocations, if any."""
     for one in snapshot.evals_by_job(found.namespace, found.job_id):
         if one.status == "blocked":
             return msgspec.structs.replace(found, waiting_eval=one.id)

@@ -33,13 +33,13 @@ from nomadpy.server.frameworks.outbox import HEARTBEAT_S, Outbox
 from nomadpy.server.identity.authenticate import Authenticator
 
 SILENCE_S = 3 * HEARTBEAT_S
-"""A relay ends when the leader has sent nothing for so long."""
+"""A relay closes after the leader has been silent for this long."""
 MESSAGES_WAITING = 1_000
 _REPORTED = ("running", "finished", "failed", "killed")
 
 
 class FrameworkStreams:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services, authenticator: Authenticator) -> None:
         self._services = services
@@ -105,7 +105,7 @@ class FrameworkStreams:
             self._sessions.unsubscribe_executor(alloc_id, outbox)
 
     async def update(self, _: CallContext, request: UpdateCall) -> Answer:
-        """Store what an executor says of one of its tasks."""
+        """Store an executor's status update for one of its tasks."""
         executor, sent = await self._executor(request.options.token), request.body
         if sent.state not in _REPORTED:
             raise InvalidRequestError(f"State must be one of {', '.join(_REPORTED)}")
@@ -138,7 +138,7 @@ class FrameworkStreams:
         return _pass_on(outbox, "the framework", task.status.task_id, request.body.data)
 
     async def _executor(self, token: str) -> FrameworkTask:
-        """The executor whose workload identity the token is. Raises NotFoundError."""
+        """Return the executor that this workload identity belongs to. Raises NotFoundError."""
         snapshot = await leading(self._services)
         caller = self._authenticator.look_up(token)
         if caller is not None and caller.kind == "workload":

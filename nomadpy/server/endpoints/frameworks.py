@@ -24,7 +24,9 @@ from nomadpy.state.snapshot import Snapshot
 
 
 async def leading(services: Services) -> Snapshot:
-    """Return a state with all that was acknowledged before. Raises NotLeaderError unless the leader's duties run here."""
+    """Return a state that includes all acknowledged writes. Raises NotLeaderError unless leader
+    duties are running here.
+    """
     await services.queries.consistent()
     if not services.duties.active:
         raise NotLeaderError("this server is not the leader", leader_address="")
@@ -44,7 +46,7 @@ async def registered(
 
 
 class Frameworks:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._services = services
@@ -96,7 +98,9 @@ class Frameworks:
     # -- offers -------------------------------------------------------------------------------------
 
     async def accept(self, context: CallContext, request: own.AcceptCall) -> Answer:
-        """Launch tasks on offers. A repetition gets the same tasks; a refusal declines the offers."""
+        """Launch tasks on offers. A retry returns the same tasks, and a rejected launch declines
+        the offers.
+        """
         key, framework = await registered(self._services, request)
         task_ids = [task.get("ID", "") for task in request.tasks]
         admission.check_range(
@@ -113,13 +117,13 @@ class Frameworks:
                     )
                 await self._allocator.accept(framework, request.offer_ids, launches)
         except DefiniteError:
-            # The same offer at once would make a framework that is over its quota spin.
+            # Repeating the offer immediately would make an over-quota framework spin.
             self._allocator.decline(key, request.offer_ids, DEFAULT_REFUSE_S)
             raise
         return _states(self._core.snapshot(), key, task_ids)
 
     async def decline(self, _: CallContext, request: own.DeclineCall) -> Answer:
-        """Give offers back."""
+        """Decline offers."""
         key, _framework = await registered(self._services, request)
         offer_ids, refuse_s = request.body.offer_ids, request.body.filters.refuse_seconds
         admission.check_range(
@@ -130,12 +134,12 @@ class Frameworks:
         return Answer()
 
     async def revive(self, _: CallContext, request: calls.Write) -> Answer:
-        """Ask for offers of all nodes again."""
+        """Resume offers from all nodes."""
         self._allocator.revive(await self._subscribed(request))
         return Answer()
 
     async def suppress(self, _: CallContext, request: calls.Write) -> Answer:
-        """Ask for no more offers."""
+        """Stop sending offers."""
         self._allocator.suppress(await self._subscribed(request))
         return Answer()
 
@@ -158,7 +162,7 @@ class Frameworks:
         )
 
     async def acknowledge(self, _: CallContext, request: own.AcknowledgeCall) -> Answer:
-        """Stop the repetition of updates."""
+        """Acknowledge updates so that they are not resent."""
         key, _framework = await registered(self._services, request)
         updates = sorted(request.body.updates, key=lambda one: one.sequence)
         admission.check_range("the number of Updates", len(updates), 1, admission.IDS_IN_ONE_CALL)
@@ -213,7 +217,7 @@ class Frameworks:
         return written(rows, snapshot.index)
 
     async def upsert_role(self, _: CallContext, request: own.RoleCall) -> Answer:
-        """Make or replace a role."""
+        """Create or replace a role."""
         if request.body.name not in ("", request.id):
             raise InvalidRequestError("Role name does not match request path")
         role = msgspec.structs.replace(request.body, name=request.id)

@@ -27,12 +27,12 @@ from nomadpy.server.reads.visibility import visible_namespaces, visible_pools, v
 from nomadpy.state.snapshot import Snapshot
 
 LIMIT = 100
-"""Results of one kind."""
+"""The maximum number of results per object type."""
 LEAST, MOST = 2, 256
-"""Characters of a search."""
+"""The length limit for a search string."""
 
 _BY_ID = ("allocs", "deployment", "evals", "host_volumes", "scaling_policy", "volumes")
-"""Kinds of which ids that begin with the text are found as well."""
+"""Object types that are also matched by ID prefix."""
 _OF_DRIVER = {
     "docker": ("images", "image"),
     "podman": ("images", "image"),
@@ -57,7 +57,7 @@ class FuzzySearch:
         services.router.register(search.FUZZY, self.fuzzy)
 
     async def fuzzy(self, call: CallContext, request: calls.Read) -> Answer:
-        """At most 100 names of each kind, those first that have the text nearest to their beginning."""
+        """Return up to 100 names per type, earliest match position first."""
         context, length = check_context(request.flags.get("context", "")), len(request.id)
         if length < LEAST:
             raise ValidationError(

@@ -45,13 +45,15 @@ from nomadpy.state.snapshot import Snapshot
 log = logs.get(__name__)
 
 NODE_TIMEOUT_S = 75.0
-"""A plugin may make a file system and has a minute for it; so its own word about that comes first."""
+"""A plugin gets a minute to create a file system. Wait longer so that its own timeout error arrives
+first.
+"""
 
 _NOT_WANTED = ("create_index", "modify_index", "create_time", "modify_time")
 
 
 class HostVolumes:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -69,7 +71,7 @@ class HostVolumes:
     # -- reads ----------------------------------------------------------------------------------------
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """Rows by namespace and id; flags: node_id, node_pool. `prefix` is of ids."""
+        """Rows by namespace and ID; flags: node_id, node_pool. `prefix` is of IDs."""
         options, flags = request.options, request.flags
         visible = visible_to(context, options)
 
@@ -114,7 +116,7 @@ class HostVolumes:
         return await self._queries.answer(request.options, [("table", "host_volumes", key)], read)
 
     async def claims(self, context: CallContext, request: calls.Read) -> Answer:
-        """Claims by id; flags: job_id, task_group, volume_name."""
+        """Claims by ID; flags: job_id, task_group, volume_name."""
         options, flags = request.options, request.flags
         visible = visible_to(context, options)
         job_id, group, name = (
@@ -139,15 +141,19 @@ class HostVolumes:
     # -- writes ---------------------------------------------------------------------------------------
 
     async def create(self, _: CallContext, request: calls.HostVolumeWrite) -> Answer:
-        """Make a volume on a node that will do; with the ID of one that exists, have its plugin change it."""
+        """Create a volume on a suitable node. Given an existing volume's ID, have its plugin update
+        it.
+        """
         return await self._make(request, self._create_there, registering=False)
 
     async def register(self, _: CallContext, request: calls.HostVolumeWrite) -> Answer:
-        """Make a volume known that an operator has made on its node."""
+        """Register a volume that an operator created on its node."""
         return await self._make(request, self._register_there, registering=True)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
-        """Have the node remove a volume, then forget it; flags: force forgets it though the node does not answer."""
+        """Delete a volume from its node, then deregister it. The `force` flag deregisters it even
+        if the node is unreachable.
+        """
         core, namespace = self._core, request.options.namespace
         volume = core.snapshot().host_volume(namespace, request.id)
         if volume is None:
@@ -155,7 +161,7 @@ class HostVolumes:
         users = users_of(core.snapshot(), volume)
         if users:
             raise in_use(volume, users)
-        # From here on no plan places anything on it; one that was applied meanwhile shows as a user.
+        # No plan can use the volume from here on. One applied in the meantime shows up as a user.
         await self._write(msgspec.structs.replace(volume, state=UNAVAILABLE, deleting=True))
         users = users_of(core.snapshot(), volume)
         if users:
@@ -203,7 +209,7 @@ class HostVolumes:
         return written({"Index": applied.index}, applied.index)
 
     async def delete_claim(self, _: CallContext, request: calls.Write) -> Answer:
-        """Forget a claim."""
+        """Delete a claim."""
         applied = await self._core.propose(
             commands.VolumeClaimDelete(claim_id=request.id), request_id=request.options.request_id
         )
@@ -218,7 +224,7 @@ class HostVolumes:
         *,
         registering: bool,
     ) -> Answer:
-        """Write the volume, ask its node, write what the node has."""
+        """Record the volume, call its node, then record the result."""
         volume, tried = _asked(request), False
         check(volume, registering=registering)
         before = self._known(volume)
@@ -228,7 +234,7 @@ class HostVolumes:
                 volume = msgspec.structs.replace(volume, capacity_bytes=0)
             volume, tried = await self._begin(volume, request, needs_plugin=not registering)
             if volume.state != PENDING:
-                # An earlier try of this very request has done it.
+                # An earlier attempt of this request already did it.
                 return self._answer(volume, volume.modify_index)
         else:
             check_change(before, volume)
@@ -277,7 +283,9 @@ class HostVolumes:
         return volume
 
     def _known(self, volume: HostVolume) -> HostVolume | None:
-        """The volume that a request names by ID. Raises InvalidRequestError when there is none: servers make the ids."""
+        """Return the volume with the requested ID. Raises InvalidRequestError if it is missing,
+        because servers assign IDs.
+        """
         if not volume.id:
             return None
         before = self._core.snapshot().host_volume(volume.namespace, volume.id)
@@ -291,7 +299,9 @@ class HostVolumes:
     async def _begin(
         self, volume: HostVolume, request: calls.HostVolumeWrite, *, needs_plugin: bool
     ) -> tuple[HostVolume, bool]:
-        """Choose the node of a new volume and write it; a request that is sent again gets what it made the first time, and True."""
+        """Select a node for a new volume and record it. A retried request gets the original volume
+        and True.
+        """
         core, request_id = self._core, request.options.request_id
         volume_id = _id_of(request_id) if request_id else core.entropy.uuid()
         known = core.snapshot().host_volume(volume.namespace, volume_id)
@@ -316,15 +326,17 @@ class HostVolumes:
     async def _not_made(
         self, volume: HostVolume, error: NomadError, *, new: bool, tried: bool
     ) -> NomadError:
-        """Take back what was written for a volume that the node did not make; return what to tell.
+        """Roll back the record of a volume that the node failed to create, and return the error to
+        report.
 
-        tried: the node had been asked before, so that it may have made the volume whatever it says now.
+        `tried` means that the node was called before, so the volume may exist regardless of
+        this response.
         """
         text = f'failed to create volume "{volume.name}" on node {volume.node_id}: {error.message}'
         if not new:
             return _because(error, f"{text}. The volume is unchanged")
         if tried or isinstance(error, IndefiniteError):
-            # Forgotten now and made after all, it would lie on the node with nobody knowing of it.
+            # If it were deregistered now but created after all, it would be orphaned on the node.
             return IndefiniteError(
                 f'cannot confirm that volume "{volume.name}" was created on node '
                 f"{volume.node_id}: {error.message}. It will become ready once the node has it; "
@@ -347,7 +359,7 @@ class HostVolumes:
                 )
             )
         except NomadError as error:
-            # Not having been written now is definite; the volume is there all the same.
+            # The failed write is definite, but the volume exists regardless.
             raise IndefiniteError(
                 f'volume "{volume.name}" was created on node {volume.node_id}, but the servers '
                 f"failed to record it: {error.message}. It will become ready once the node "
@@ -385,7 +397,7 @@ def volume_stub(volume: HostVolume) -> HostVolumeStub:
 
 
 def _asked(request: calls.HostVolumeWrite) -> HostVolume:
-    """The volume as asked for, without what servers set."""
+    """Return the requested volume without server-assigned fields."""
     return msgspec.structs.replace(
         request.volume,
         namespace=request.options.namespace,
@@ -397,7 +409,7 @@ def _asked(request: calls.HostVolumeWrite) -> HostVolume:
 
 
 def _changed(before: HostVolume, asked: HostVolume, *, registering: bool) -> HostVolume:
-    """A volume that exists, with what may change of it as asked."""
+    """Return an existing volume with the requested changes to its mutable fields."""
     path, capacity = (asked.host_path, asked.capacity_bytes) if registering else ("", 0)
     return msgspec.structs.replace(
         before,
@@ -424,21 +436,21 @@ def _check_unused(snapshot: Snapshot, before: HostVolume, changed: HostVolume) -
 def _check_growth(
     snapshot: Snapshot, before: HostVolume, changed: HostVolume, *, registering: bool
 ) -> None:
-    """Raise InvalidRequestError when the quota has no room for what a volume may grow by."""
-    # Until its node has answered, a volume that a plugin changes may become as large as was asked for.
+    """Raise InvalidRequestError if the volume's possible growth would exceed the quota."""
+    # Until its node responds, a volume being updated may grow to the requested size.
     wanted = changed if registering else msgspec.structs.replace(changed, capacity_bytes=0)
     if size_of(wanted) > size_of(before):
         check_quota(snapshot, wanted, present=size_of(before))
 
 
 def _id_of(request_id: str) -> str:
-    """The id of the volume that a request makes: the same each time it is sent."""
+    """Derive a volume ID that is the same for every retry of a request."""
     digest = hashlib.blake2b(f"host volume {request_id}".encode(), digest_size=16).digest()
     return str(uuid.UUID(bytes=digest))
 
 
 def _because(error: NomadError, text: str) -> NomadError:
-    """The error of a node with what it means here; whether anything happened stays as the error had it."""
+    """Reword a node's error, preserving whether it is definite or indefinite."""
     if isinstance(error, IndefiniteError):
         return IndefiniteError(text, status=error.status)
     return InvalidRequestError(text, status=error.status if error.status >= 500 else 400)

@@ -66,7 +66,7 @@ class JobChildren:
             evaluation = new_evaluations.for_job(
                 child, "job-register", entropy=core.entropy, now_ns=now_ns
             )
-        # Of two requests with one token at the same time, the log takes the first.
+        # If two concurrent requests use the same token, the first one in the log wins.
         named = f"dispatch/{parent.namespace}/{parent.id}/{token}" if token else ""
         command = commands.JobRegister(job=child, evaluation=evaluation, enforce_index=0)
         for _attempt in range(TRIES):
@@ -97,7 +97,7 @@ class JobChildren:
             try:
                 applied, eval_id = await launch(core, job, launch_ns)
             except ConflictError:
-                # Another launch has the name of this second.
+                # Another launch already uses this second's name.
                 launch_ns += SECOND_NS
             else:
                 body = {"EvalCreateIndex": applied.index, "EvalID": eval_id, "Index": applied.index}
@@ -115,7 +115,9 @@ class JobChildren:
 
 
 def _created_at(snapshot: Snapshot, proposed: Job, index: int) -> Job | None:
-    """The child that the entry at `index` made: the proposed one, unless the request was a repetition."""
+    """Return the child that the entry at `index` created. For a retried request, this is the
+    original.
+    """
     stored = snapshot.job(proposed.namespace, proposed.id)
     if stored is not None:
         return stored

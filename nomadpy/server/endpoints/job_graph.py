@@ -20,7 +20,7 @@ _TABLES: list[Key] = [("table", name) for name in _NAMES]
 
 
 class JobGraphs:
-    """The handler."""
+    """The RPC handler."""
 
     def __init__(self, services: Services) -> None:
         self._queries = services.queries
@@ -28,7 +28,9 @@ class JobGraphs:
         services.router.register(jobs.GRAPH, self.graph)
 
     async def graph(self, context: CallContext, request: Read) -> Answer:
-        """Of one job (flags: job), else of all that depend on others in a namespace or in all."""
+        """Return the graph for one job (flags: job), or for all dependent jobs in one or all
+        namespaces.
+        """
         rights, needs = context.principal.rights, context.needs
         namespace, job_id = request.options.namespace, request.flags.get("job", "")
 
@@ -48,7 +50,7 @@ class JobGraphs:
         def reached(snapshot: Snapshot) -> Found:
             return Found(index=snapshot.table_index(*_NAMES), value=snapshot)
 
-        # Wait as a read does; a large graph is gathered beside the event loop.
+        # Block like a read. A large graph is built off the event loop.
         snapshot = (await self._queries.find(request.options, _TABLES, reached)).value
         answer = await self._long_work.do(lambda: gathered(snapshot))
         options = msgspec.structs.replace(request.options, min_index=0)

@@ -44,7 +44,7 @@ class JobPlan:
         services.router.register(jobs.PLAN, self.plan)
 
     async def plan(self, context: CallContext, request: JobWrite) -> Answer:
-        """Admit, diff and schedule the job where nobody else sees it."""
+        """Admit, diff and schedule the job against a private copy of the state."""
         snapshot = self._core.snapshot()
         job, notes = await self._long_work.do(lambda: self._admitted(context, request, snapshot))
         notes += await self._enforcement.check(
@@ -100,7 +100,7 @@ class JobPlan:
             fields["next_periodic_launch"] = from_ns(next_ns)
         if diff:
             fields["diff"] = annotate(diff_jobs(present, job), fields.get("annotations"))
-        # The index of the job, or 0 where there is none yet: what an enforced registration must name.
+        # The job's index, or 0 for a new job. An enforced registration must pass this value.
         index = present.job_modify_index if present is not None else 0
         return written(
             JobPlanResponse(
@@ -114,7 +114,7 @@ class JobPlan:
 
 
 def _shown(annotations: PlanAnnotations | None, context: CallContext) -> PlanAnnotations | None:
-    """Without the allocations that would make room and that the caller may not see; their number stays."""
+    """Omit preempted allocations that the caller cannot read, but keep their count."""
     rights = context.principal.rights
     if annotations is None or rights.management:
         return annotations
@@ -127,7 +127,7 @@ def _shown(annotations: PlanAnnotations | None, context: CallContext) -> PlanAnn
 
 
 def with_job(snapshot: Snapshot, job: Job, *, now_ns: int) -> Snapshot:
-    """The state as registering the job would make it; the snapshot itself stays as it is."""
+    """Return a copy of the state with the job registered."""
     trial = StateStore()
     trial.replace(snapshot)
     entry = Entry(

@@ -26,7 +26,7 @@ _NAME = re.compile(r"[a-zA-Z0-9_-]{1,128}")
 
 
 class JobPolicies:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -63,7 +63,7 @@ class JobPolicies:
         return await self._queries.answer(request.options, [("table", JOB_POLICIES.name)], read)
 
     async def upsert(self, _: CallContext, request: calls.JobPolicyWrite) -> Answer:
-        """Make or replace a policy. Jobs that are registered already are not checked."""
+        """Create or replace a policy. Existing jobs are not rechecked."""
         # Nomad's command line sends a file as it is.
         source = request.policy.policy.removeprefix("\ufeff")
         policy = msgspec.structs.replace(request.policy, policy=source)

@@ -40,7 +40,9 @@ def truth(flags: dict[str, str], name: str) -> bool:
 
 
 def _compared_to(versions: list[Job], flags: dict[str, str]) -> Job | None:
-    """The version that all others are compared to; None when each is to the one before it. Raises InvalidRequestError."""
+    """Return the base version for diffs, or None to diff each against its predecessor. Raises
+    InvalidRequestError.
+    """
     if tag := flags.get("diff_tag"):
         found = [one for one in versions if one.version_tag and one.version_tag.name == tag]
         missing = f"tag {go_quote(tag)} not found"
@@ -55,7 +57,7 @@ def _compared_to(versions: list[Job], flags: dict[str, str]) -> Job | None:
 
 
 class JobReads:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._queries = services.queries
@@ -136,7 +138,7 @@ class JobReads:
         return await self._queries.page(context, jobs.STATUSES, request, tables, read)
 
     async def summary(self, _: CallContext, request: Read) -> Answer:
-        """How many allocations of each group stand where."""
+        """Return allocation counts by group and status."""
 
         def read(snapshot: Snapshot) -> Found:
             summary = snapshot.job_summary(request.options.namespace, request.id)
@@ -149,7 +151,9 @@ class JobReads:
         )
 
     async def allocations(self, context: CallContext, request: Read) -> Answer:
-        """Rows of the job's allocations; those of an earlier job of this name only with all=true."""
+        """List the job's allocations. With all=true, include those of earlier jobs with the same
+        name.
+        """
         everything = truth(request.flags, "all")
 
         def read(snapshot: Snapshot) -> Listing[Allocation]:
@@ -177,7 +181,9 @@ class JobReads:
         return await self._queries.members(context, jobs.EVALUATIONS, request, under, encode)
 
     async def deployments(self, _: CallContext, request: Read) -> Answer:
-        """The job's deployments; of an earlier job of this name only with all=true."""
+        """List the job's deployments. With all=true, include those of earlier jobs with the same
+        name.
+        """
         everything = truth(request.flags, "all")
 
         def select(snapshot: Snapshot, namespace: str, job_id: str) -> list[Deployment]:
@@ -208,7 +214,9 @@ class JobReads:
         )
 
     async def versions(self, _: CallContext, request: Read) -> Answer:
-        """Every version kept, newest first, with diffs when asked: between neighbours, or of all to a version or tag."""
+        """List retained versions, newest first, with optional diffs against the previous version or
+        a given version or tag.
+        """
         with_diffs = truth(request.flags, "diffs")
 
         def read(snapshot: Snapshot) -> Found:
@@ -235,7 +243,7 @@ class JobReads:
         )
 
     async def submission(self, _: CallContext, request: Read) -> Answer:
-        """The text a version was submitted as."""
+        """Return the source that a version was submitted with."""
         version = int(request.flags.get("version", "0") or 0)
 
         def read(snapshot: Snapshot) -> Found:
@@ -250,7 +258,7 @@ class JobReads:
         )
 
     async def scale_status(self, _: CallContext, request: Read) -> Answer:
-        """Counts of each group, wanted and there, and the record of scalings."""
+        """Return each group's desired and actual counts, and its scaling events."""
 
         def read(snapshot: Snapshot) -> Found:
             namespace = request.options.namespace
@@ -272,7 +280,7 @@ class JobReads:
         return await self._queries.answer(request.options, keys, read)
 
     async def services(self, _: CallContext, request: Read) -> Answer:
-        """Where the services of the job are reached."""
+        """List the job's service registrations."""
         key = (request.options.namespace, request.id)
 
         def read(snapshot: Snapshot) -> Found:
@@ -305,17 +313,17 @@ def job_key(request: Read) -> JobKey:
 
 
 def jobs_of(snapshot: Snapshot, visible: Visible, prefix: str) -> Span[Job]:
-    """The visible jobs whose id begins with `prefix`, by namespace and id."""
+    """The visible jobs whose ID begins with `prefix`, by namespace and ID."""
     return visible.select(lambda namespace: snapshot.jobs_by_prefix(namespace, prefix))
 
 
 def _place_by_change(job: Job) -> tuple[int, str]:
-    # An index alone is no place: one entry may change several jobs.
+    # An index alone is not a unique position, because one entry can change several jobs.
     return job.modify_index, f"{job.namespace}.{job.id}"
 
 
 def _named_jobs(snapshot: Snapshot, named: str) -> Span[Job]:
-    """Those of a JSON list of {Namespace, ID} that exist. Raises InvalidRequestError."""
+    """Return the existing jobs from a JSON list of {Namespace, ID}. Raises InvalidRequestError."""
     try:
         names = msgspec.json.decode(named, type=list[dict[str, str]])
     except msgspec.MsgspecError as cause:

@@ -42,7 +42,7 @@ class JobWrites:
     """Handlers; all run on the leader."""
 
     def __init__(self, services: Services, run_blocking: RunBlocking) -> None:
-        """run_blocking: runs a function beside the event loop."""
+        """run_blocking: runs a function off the event loop."""
         self._run_blocking = run_blocking
         self._services = services
         self._core = services.core
@@ -91,7 +91,7 @@ class JobWrites:
         snapshot: Snapshot,
         new_id: Callable[[], str] | None = None,
     ) -> Admitted:
-        """Admit a large job beside the event loop; for a small one a thread costs more than the work."""
+        """Admit large jobs off the event loop. For small ones, a thread costs more than the work."""
         work = functools.partial(
             admit,
             request.job,
@@ -161,7 +161,7 @@ class JobWrites:
         )
 
     async def validate(self, context: CallContext, request: calls.JobWrite) -> Answer:
-        """Say every fault of a job; nothing is stored."""
+        """Report every error in a job without storing it."""
         snapshot = self._core.snapshot()
         notes: list[str] = []
         faults: list[str] = []
@@ -184,14 +184,14 @@ class JobWrites:
         )
 
     async def deregister(self, _: CallContext, request: calls.JobDeregister) -> Answer:
-        """Stop a job, or remove it wholly; its allocations are stopped by an evaluation."""
+        """Stop or purge a job. An evaluation stops its allocations."""
         core = self._core
         namespace = single(request.options)
         job = core.snapshot().job(namespace, request.job_id)
         if job is None:
             return written(JobDeregisterResponse())
         evaluation: Evaluation | None = None
-        # A parent has allocations of its own when an earlier version of it was no parent.
+        # A parent has its own allocations if an earlier version was not a parent.
         live = core.snapshot().rows(ALLOCS).count("live_job", (namespace, job.id))
         if live or new_evaluations.is_schedulable(job):
             evaluation = new_evaluations.for_job(
@@ -222,7 +222,7 @@ class JobWrites:
         )
 
     async def evaluate(self, _: CallContext, request: calls.JobEvaluate) -> Answer:
-        """Have a job looked at again; force_reschedule gives its failed allocations another try at once."""
+        """Reevaluate a job. `force_reschedule` retries its failed allocations immediately."""
         core = self._core
         job = self._job(request.options, request.job_id)
         if is_periodic(job):
@@ -276,7 +276,7 @@ class JobWrites:
         )
 
     async def revert(self, context: CallContext, request: calls.JobRevert) -> Answer:
-        """Make an earlier version the newest."""
+        """Revert the job to an earlier version."""
         core = self._core
         job = self._job(request.options, request.job_id)
         snapshot = core.snapshot()
@@ -344,7 +344,7 @@ class JobWrites:
         return written(JobStabilityResponse(index=applied.index), applied.index)
 
     async def tag(self, _: CallContext, request: calls.JobTag) -> Answer:
-        """Name a version, so that it is kept; or take the name away."""
+        """Tag a version so that it is retained, or remove the tag."""
         core = self._core
         job = self._job(request.options, request.job_id)
         version = request.version if request.version is not None else job.version

@@ -38,12 +38,12 @@ TTL_NS = 3600 * _NS
 MIN_TTL_NS, MAX_TTL_NS = _NS, 7 * 24 * 3600 * _NS
 MAX_USES = 1000
 TOLD_SERVERS = 3
-"""How many addresses a token names; more would make it long."""
+"""The maximum number of addresses in a token, to keep it short."""
 _DAY_S = 86_400
 
 
 class Joining:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -59,10 +59,10 @@ class Joining:
         register(methods.JOIN, self.join)
         register(methods.RENEW, self.renew)
 
-    # -- the authority ----------------------------------------------------------------------------------
+    # -- the CA -----------------------------------------------------------------------------------------
 
     async def authority(self, _: CallContext, request: calls.Read) -> Answer:
-        """The certificate of the authority, which is no secret."""
+        """Return the CA certificate, which is public."""
 
         def read(snapshot: Snapshot) -> Found:
             index = snapshot.table_index("node_authority", "trust")
@@ -83,7 +83,7 @@ class Joining:
         )
 
     async def set_authority(self, _: CallContext, request: joining.AuthorityWrite) -> Answer:
-        """Take over the authority that signed the certificates of this cluster, with its key."""
+        """Store the CA that signed this cluster's certificates, along with its key."""
         core = self._core
         certificate = request.authority.certificate.encode()
         key = request.authority.key.encode()
@@ -125,7 +125,7 @@ class Joining:
         return await self._queries.answer(request.options, [("table", "join_tokens")], read)
 
     async def create(self, _: CallContext, request: joining.JoinTokenWrite) -> Answer:
-        """Make a token. Its secret is in this answer and nowhere else."""
+        """Create a join token. Its secret appears only in this response."""
         core, asked = self._core, request.request
         if asked.role not in ("server", "client"):
             raise InvalidRequestError(f"Role must be server or client, not {asked.role[:40]!r}")
@@ -142,7 +142,7 @@ class Joining:
             expires_ns=core.clock.now_ns() + (asked.ttl or TTL_NS),
             uses=asked.uses,
         )
-        # Without the request's id: a repeated one would return the secret of a token that was never stored.
+        # No request ID, because a retry would return the secret of a token that was never stored.
         applied = await core.propose(commands.JoinTokenUpsert(token=token))
         said = JoinText(
             id=token.id,
@@ -157,7 +157,7 @@ class Joining:
         return written(made, applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
-        """Remove a token: it lets nobody in any more."""
+        """Delete a join token so that it can no longer be used."""
         if not request.id:
             raise InvalidRequestError("a join token ID is required")
         await self._core.propose(
@@ -166,7 +166,9 @@ class Joining:
         return done()
 
     def _http_addresses(self) -> tuple[str, ...]:
-        """Live servers, this one first: the leader answers without another's help."""
+        """Return the live servers, this one first, because the leader can respond without
+        forwarding.
+        """
         mine = self._core.settings.http_address
         live = [m.hello.http for m in self._members.all() if m.status == "alive"]
         return tuple(filter(None, dict.fromkeys([mine, *live])))
@@ -174,9 +176,9 @@ class Joining:
     # -- certificates -----------------------------------------------------------------------------------
 
     async def join(self, context: CallContext, request: joining.Join) -> Answer:
-        """Check a token, note its use, and sign the machine's key."""
+        """Verify a token, record its use, and sign the host's key."""
         core, asked = self._core, request.request
-        # A new leader may not have applied yet what the former one acknowledged.
+        # A new leader may not have applied everything that the previous one acknowledged.
         await core.raft.wait_applied(await core.raft.read_index(), timeout_s=5)
         token = core.snapshot().join_token(asked.id)
         digest = "" if token is None else token.secret_hash
@@ -221,7 +223,7 @@ class Joining:
         )
 
     async def renew(self, context: CallContext, request: joining.Renewal) -> joining.Renewed:
-        """The next certificate of the node that asks, for the role that its present one proves."""
+        """Issue the calling agent a new certificate for the role in its current one."""
         role: joining.JoinRole = "server" if context.peer.role == "server" else "client"
         key = requests.key_digest(request.signing_request)
         if is_key_revoked(self._core.snapshot(), key):

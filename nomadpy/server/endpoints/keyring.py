@@ -22,7 +22,7 @@ ALGORITHM = "aes256-gcm"
 
 
 class RootKeys:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -46,7 +46,7 @@ class RootKeys:
         return await self._queries.answer(options, [("table", "root_keys")], read)
 
     async def list(self, _: CallContext, request: calls.Read) -> Answer:
-        """What is to be told of the root keys."""
+        """List root key metadata."""
 
         def read(snapshot: Snapshot) -> Found:
             rows = [key_meta(key) for key in snapshot.root_keys()]
@@ -55,9 +55,9 @@ class RootKeys:
         return await self._queries.answer(request.options, [("table", "root_keys")], read)
 
     async def rotate(self, _: CallContext, request: calls.Write) -> Answer:
-        """Make a new root key, active now or, with publish_time (nanoseconds since 1970), then.
+        """Create a root key that becomes active now, or at `publish_time` (Unix nanoseconds).
 
-        full: every variable is encrypted anew, in the background.
+        With `full`, all variables are re-encrypted in the background.
         """
         full = truth(request.flags, "full")
         publish_time = _publish_time(request.flags.get("publish_time", ""))
@@ -75,13 +75,13 @@ class RootKeys:
         applied = await self._core.propose(
             commands.RootKeyUpsert(key=key, full=full), request_id=request.options.request_id
         )
-        # A repeated rotation made its key the first time.
+        # A retried rotation already created its key.
         stored = self._core.snapshot().root_keys()
         key = next((k for k in stored if k.create_index == applied.index), key)
         return written({"Key": key_meta(key), "Index": applied.index}, applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
-        """Remove a key that is not active; with force also one that variables are encrypted with."""
+        """Delete an inactive key. `force` is required if it still encrypts variables."""
         if not request.id:
             raise InvalidRequestError("root key ID is required", status=500)
         applied = await self._core.propose(

@@ -33,7 +33,7 @@ from nomadpy.server.worker import RunBlocking
 log = logs.get(__name__)
 
 LOGIN_S = 30.0
-"""For all that one login asks of providers."""
+"""The total timeout for one login's provider requests."""
 MAX_FIELD = 4096
 
 T = TypeVar("T")
@@ -43,7 +43,7 @@ class Logins:
     """Login handlers. They run on the leader, which contacts the identity providers."""
 
     def __init__(self, services: Services, run_blocking: RunBlocking, web: Web) -> None:
-        """run_blocking: runs a function beside the event loop. web: calls to identity providers."""
+        """run_blocking: runs a function off the event loop. web: calls to identity providers."""
         self._core = services.core
         self.providers = Providers(web, services.core.clock)
         self._oidc = OidcLogins(services.core, services.keyring, self.providers, run_blocking)
@@ -53,14 +53,14 @@ class Logins:
         register(logins.COMPLETE_AUTH, self.complete_auth)
 
     async def login(self, _: CallContext, request: Login) -> Answer:
-        """A token for a JWT. The same request sent again gets the same token."""
+        """Exchange a JWT for a token. A retried request gets the same token."""
         said = request.request
         _check_given(
             "login", {"auth method name": said.auth_method_name, "login token": said.login_token}
         )
         method = self._method(said.auth_method_name, JWT)
         config = method.config or AuthMethodConfig()
-        # Bound to the JWT: nobody else gets this token by sending the same id.
+        # Bound to the JWT, so nobody else can get this token by reusing the request ID.
         name = f"login {request.options.request_id} {method.name} {said.login_token}"
         with _refusals_logged(method):
             claims = await _in_time(self.providers.claims(config, said.login_token))
@@ -68,7 +68,7 @@ class Logins:
             return await self._give(method, claims, hashlib.sha256(name.encode()).hexdigest())
 
     async def auth_url(self, _: CallContext, request: AuthURL) -> Answer:
-        """Where the user is to log in."""
+        """Return the URL where the user logs in."""
         said = request.request
         given = {
             "auth method name": said.auth_method_name,
@@ -82,7 +82,7 @@ class Logins:
         return written({"AuthURL": url})
 
     async def complete_auth(self, _: CallContext, request: CompleteAuth) -> Answer:
-        """A token for the code that the provider gave the user."""
+        """Exchange the provider's authorization code for a token."""
         said = request.request
         given = {
             "auth method name": said.auth_method_name,
@@ -110,7 +110,7 @@ class Logins:
     async def _give(
         self, method: AuthMethod, raw: Raw, request_id: str, *, once: bool = False
     ) -> Answer:
-        """Write the token that the binding rules give. once: refuse a request that was answered before."""
+        """Create the token that the binding rules grant. With `once`, reject a repeated request."""
         core = self._core
         snapshot = core.snapshot()
         claims = map_claims(method.config or AuthMethodConfig(), raw)
@@ -126,7 +126,7 @@ class Logins:
         if not bindings:
             raise InvalidRequestError("no role or policy bindings matched")
         now_ns, name = core.clock.now_ns(), token_name(method, claims)
-        # The limit of the servers may have been lowered since the method was written.
+        # The server limit may have been lowered since the method was written.
         ttl = min(method.max_token_ttl, int(core.settings.token_max_ttl_s * 1e9))
         is_global, kind = method.token_locality == GLOBAL, "client"
         if bindings.management:
@@ -159,7 +159,7 @@ class Logins:
 
 @contextmanager
 def _refusals_logged(method: AuthMethod) -> Iterator[None]:
-    """Tell operators why logins fail: people who cannot log in ask them."""
+    """Log why logins fail, so that operators can help their users."""
     try:
         yield
     except (InvalidRequestError, LoginDeniedError, ProviderError) as error:

@@ -12,7 +12,7 @@ from nomadpy.server.peers.named_server import address_of
 
 
 class Monitor:
-    """The handler."""
+    """The RPC handler."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -21,7 +21,9 @@ class Monitor:
         services.router.register_stream(operator.MONITOR, self.monitor)
 
     async def monitor(self, _: CallContext, request: MonitorRead, stream: Stream) -> None:
-        """Follow it until the reader goes. Raises InvalidRequestError for a server that nobody knows."""
+        """Stream logs until the caller disconnects. Raises InvalidRequestError for an unknown
+        server.
+        """
         address = address_of(self._core, self._members, request.server_id)
         if address == self._core.settings.rpc_address:
             await log_reader.serve(request, stream)

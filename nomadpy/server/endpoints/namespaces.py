@@ -33,7 +33,7 @@ _NAME = re.compile(r"^[a-zA-Z0-9-]{1,128}$")
 
 
 class Namespaces:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -69,7 +69,7 @@ class Namespaces:
         return await self._queries.answer(request.options, [("table", "namespaces")], read)
 
     async def upsert(self, _: CallContext, request: calls.NamespaceWrite) -> Answer:
-        """Make a namespace, or replace all that was said of it."""
+        """Create or replace a namespace."""
         namespace = request.namespace
         faults = faults_of(namespace)
         if faults:
@@ -89,7 +89,7 @@ class Namespaces:
         return Answer(index=applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
-        """Remove a namespace in which nothing is left."""
+        """Delete an empty namespace."""
         applied = await self._core.propose(
             commands.NamespaceDelete(names=[request.id], region=self._core.settings.region),
             request_id=request.options.request_id,
@@ -98,7 +98,7 @@ class Namespaces:
 
 
 def faults_of(namespace: Namespace) -> list[str]:
-    """What is wrong with a namespace, in Nomad's words where it has some."""
+    """Return a namespace's validation errors, using Nomad's wording where it exists."""
     faults: list[str] = []
     if not _NAME.fullmatch(namespace.name):
         faults.append(f'invalid name "{namespace.name}". Must match regex {_NAME.pattern}')

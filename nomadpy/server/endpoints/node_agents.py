@@ -35,7 +35,9 @@ from nomadpy.state.watch import Key
 
 AGENT_STATUSES = ("initializing", "ready", "down")
 NODE_WRITES_AT_ONCE = 32
-"""Registrations and changes of status. More wait their turn, so that the log has room for the writes of users."""
+"""The concurrency limit for registrations and status changes, which leaves room in the log for user
+writes.
+"""
 
 
 class NodeAgents:
@@ -60,7 +62,7 @@ class NodeAgents:
         register(allocs.GET_MANY, self.get_many)
 
     async def register(self, _: CallContext, request: calls.NodeRegister) -> calls.NodeReply:
-        """Take up a node, or what changed of it."""
+        """Register a node or update its registration."""
         async with self._writing:
             return await self._register(request)
 
@@ -103,7 +105,7 @@ class NodeAgents:
                 known is None
                 or known.status != "ready"
                 or known.computed_class != now.computed_class
-                # Of no class, and what a system job may have waited for.
+                # These are not part of the node class, and a system job may be waiting for them.
                 or known.host_volumes != now.host_volumes
                 or (pressure_of(known) and not pressure_of(now))
             )
@@ -148,7 +150,7 @@ class NodeAgents:
         )
 
     async def _tell_pressure(self, node: Node) -> None:
-        """Have the node's events say that it takes no new work, or does again."""
+        """Emit a node event when it stops or resumes accepting allocations."""
         pressure, now_ns = pressure_of(node), self._core.clock.now_ns()
         text = (
             f"Node is not accepting new allocations: {pressure}"
@@ -162,7 +164,7 @@ class NodeAgents:
         )
 
     async def heartbeat(self, _: CallContext, request: calls.NodeHeartbeat) -> calls.NodeReply:
-        """Renew the node's time to live; a changed status is written and acted on."""
+        """Renew the node's TTL, and record and act on any status change."""
         core = self._core
         node = known_node(core.snapshot(), request.node_id, request.secret_id)
         if request.status not in AGENT_STATUSES:
@@ -228,7 +230,7 @@ class NodeAgents:
     async def client_allocs(
         self, _: CallContext, request: calls.ClientAllocsRequest
     ) -> calls.ClientAllocsReply:
-        """Which allocations the node must have, and at which version; blocks until that changes."""
+        """Return the node's desired allocations and their versions, blocking until they change."""
 
         def read(snapshot: Snapshot) -> Found:
             known_node(snapshot, request.node_id, request.secret_id)
@@ -237,14 +239,15 @@ class NodeAgents:
             for alloc in snapshot.allocs_by_node(request.node_id):
                 wanted[alloc.id] = alloc.alloc_modify_index
                 index = max(index, alloc.alloc_modify_index)
-            # Versions may have gone back by a restore; who waits for later ones must hear of it.
+            # A restore may have lowered the versions, and blocked queries must be told.
             restored = snapshot.table_index(RESTORED)
-            # A removed allocation raises no index of those that are left, so the newest one tells of it. Otherwise the agent
-            # gets at least the index that it asked with: it takes a smaller one for a state that went back.
+            # Removing an allocation does not raise the index of the remaining ones, so return the latest
+            # index. Otherwise return at least the requested index, because the client treats a lower one as a
+            # state rollback.
             removed = request.held not in (-1, len(wanted))
             least = snapshot.index if removed else min(request.options.min_index, snapshot.index)
             index = max(index, restored, least)
-            # Never 0: asking with index 0 does not block, and an agent of a new cluster would ask without end.
+            # Never 0: index 0 does not block, so a client in a new cluster would spin.
             return Found(
                 index=index or snapshot.table_index("allocs") or 1, value=(wanted, restored)
             )
@@ -258,11 +261,11 @@ class NodeAgents:
     async def get_many(
         self, _: CallContext, request: calls.AllocsGetRequest
     ) -> calls.AllocsGetReply:
-        """The whole allocations that the node asks for, as far as they are its own."""
+        """Return the full requested allocations that belong to the node."""
         core = self._core
         if request.min_index:
             await core.raft.wait_applied(request.min_index, timeout_s=5)
-            # One entry may have ended the wait of many.
+            # One entry may have unblocked many queries.
             await self._turns.take()
         snapshot = core.snapshot()
         known_node(snapshot, request.node_id, request.secret_id)
@@ -274,7 +277,7 @@ class NodeAgents:
     async def update_allocs(
         self, _: CallContext, request: calls.UpdateAllocsRequest
     ) -> calls.IndexReply:
-        """Write what became of the node's allocations."""
+        """Record status updates for the node's allocations."""
         snapshot = self._core.snapshot()
         known_node(snapshot, request.node_id, request.secret_id)
         mine = [

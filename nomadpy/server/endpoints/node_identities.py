@@ -31,7 +31,7 @@ class NodeIdentities:
     async def sign(
         self, _: CallContext, request: calls.NodeIdentityRequest
     ) -> calls.NodeIdentityReply:
-        """The identity of the node that asks; its pool says how long it is good."""
+        """Sign the calling node's identity, with the TTL from its pool."""
         core = self._core
         snapshot = core.snapshot()
         node = known_node(snapshot, request.node_id, request.secret_id)

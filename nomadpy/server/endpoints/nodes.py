@@ -44,7 +44,7 @@ class NodeReads:
         register(nodes.ALLOCATIONS, self.allocations)
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """Rows of nodes, by id."""
+        """Rows of nodes, by ID."""
         options = request.options
         if options.prefix:
             check_uuid_prefix(options.prefix, "node")
@@ -142,7 +142,7 @@ class NodeWrites:
         )
 
     async def eligibility(self, _: CallContext, request: calls.NodeEligibilityWrite) -> Answer:
-        """Take a node out of scheduling, or back in."""
+        """Set a node's scheduling eligibility."""
         core = self._core
         if request.eligibility not in ("eligible", "ineligible"):
             raise ValidationError(f'invalid scheduling eligibility "{request.eligibility}"')
@@ -175,7 +175,7 @@ class NodeWrites:
         )
 
     async def evaluate(self, _: CallContext, request: calls.Write) -> Answer:
-        """Have every job that touches the node looked at."""
+        """Evaluate every job that involves the node."""
         core = self._core
         snapshot = core.snapshot()
         node = self._node(request.id)
@@ -216,7 +216,7 @@ class NodeWrites:
         return written(body, index)
 
     async def purge(self, _: CallContext, request: calls.Write) -> Answer:
-        """Forget a node; its jobs are looked at."""
+        """Delete a node and evaluate its jobs."""
         core = self._core
         snapshot = core.snapshot()
         node = self._node(request.id)
@@ -251,7 +251,7 @@ class NodeWrites:
 
 
 def known_node(snapshot: Snapshot, node_id: str, secret_id: str) -> Node:
-    """The node that proves itself by its secret. Raises NotFoundError or PermissionDeniedError."""
+    """Authenticate a node by its secret. Raises NotFoundError or PermissionDeniedError."""
     node = snapshot.node(node_id)
     if node is None:
         raise NotFoundError("node not found")

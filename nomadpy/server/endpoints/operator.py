@@ -33,7 +33,7 @@ SERF_PROTOCOL = {"ProtocolMin": 1, "ProtocolMax": 5, "ProtocolCur": 2}
 
 
 class Operators:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services, other_regions: Peers) -> None:
         self._other_regions = other_regions
@@ -59,11 +59,11 @@ class Operators:
         register(servers.READ_INDEX, self.read_index)
 
     async def loops(self, _: CallContext, _request: calls.Read) -> Answer:
-        """What the duties of the leader did last."""
+        """Return each leader duty's most recent activity."""
         return written(self._duties.loops())
 
     async def capacity(self, _: CallContext, request: calls.Read) -> Answer:
-        """What the cluster has, and what is taken of it."""
+        """Return the cluster's total and allocated capacity."""
 
         def read(snapshot: Snapshot) -> Found:
             taken = quota_use.merged(snapshot.use_of(one.name) for one in snapshot.namespaces())
@@ -78,12 +78,12 @@ class Operators:
     # -- status -------------------------------------------------------------------------------------------
 
     async def leader(self, _: CallContext, _request: calls.Read) -> Answer:
-        """The leader's rpc address, "" when there is none."""
+        """The leader's RPC address, "" when there is none."""
         leader = self._core.raft.leader
         return written(leader.address if leader is not None else "")
 
     async def peers(self, _: CallContext, _request: calls.Read) -> Answer:
-        """The rpc addresses of the raft servers."""
+        """The RPC addresses of the Raft servers."""
         return written([server.rpc for server in self._members.configuration])
 
     async def regions(self, _: CallContext, _request: calls.Read) -> Answer:
@@ -104,9 +104,9 @@ class Operators:
         return written(body)
 
     async def raft_configuration(self, _: CallContext, request: calls.Read) -> Answer:
-        """The raft servers, and which of them leads; when stale is allowed, as this server knows it.
+        """Return the Raft peers and the leader. A stale read uses this server's view.
 
-        A server that was removed still has the configuration that it was part of, and must not tell it as today's.
+        A removed server still has its old configuration, and must not report it as current.
         """
         if not request.options.allow_stale:
             await self._queries.consistent()
@@ -180,12 +180,12 @@ class Operators:
     # -- system -------------------------------------------------------------------------------------------
 
     async def collect_garbage(self, _: CallContext, _request: calls.Write) -> Answer:
-        """Remove all that is over, now."""
+        """Run garbage collection now."""
         await self._duties.garbage.sweep(force=True)
         return done()
 
     async def reconcile_summaries(self, _: CallContext, request: calls.Write) -> Answer:
-        """Count every job's summary anew."""
+        """Recompute every job summary."""
         await self._core.propose(
             commands.ReconcileSummaries(), request_id=request.options.request_id
         )
@@ -194,18 +194,20 @@ class Operators:
     # -- between servers ----------------------------------------------------------------------------------
 
     async def hello(self, _: CallContext, request: calls.ServerHello) -> calls.ServerHelloReply:
-        """Another server says who it is."""
+        """Handle another server's hello."""
         return self._members.heard(request)
 
     async def read_index(self, _: CallContext, _request: calls.IndexRequest) -> calls.IndexReply:
-        """An index that no acknowledged write is newer than; only a confirmed leader can give it."""
+        """Return an index that covers every acknowledged write. Only a confirmed leader can provide
+        it.
+        """
         if not self._core.raft.is_leader:
             raise NotLeaderError("this server is not the leader", leader_address="")
         return calls.IndexReply(index=await self._core.raft.read_index())
 
 
 def agent_member(member: Member) -> AgentMember:
-    """A server in the form of a gossip member, which clients of the wire expect."""
+    """Return a server in the gossip member format that API clients expect."""
     hello = member.hello
     host, _, port = hello.rpc.rpartition(":")
     tags: dict[str, Any] = {

@@ -34,7 +34,7 @@ NODE_IDENTITY_TTL_NS = 86_400_000_000_000
 
 
 class Pools:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -74,7 +74,7 @@ class Pools:
         return await self._queries.answer(request.options, [("table", "node_pools")], read)
 
     async def scaling(self, _: CallContext, request: calls.Read) -> Answer:
-        """The bounds of a pool that a script scales, the requests under way and the last events."""
+        """Return an autoscaled pool's bounds, in-flight requests and recent events."""
         autoscaler, tables = self._core.settings.autoscaler, ("pool_scaling", "nodes")
         rules = next(
             (one for one in (autoscaler.pools if autoscaler else ()) if one.name == request.id),
@@ -174,7 +174,7 @@ class Pools:
 
 
 def pool_hash(pool: NodePool) -> str:
-    """A digest of what an operator wrote, base64; it moves when that does."""
+    """Return a base64 digest of the operator-supplied fields."""
     written = [pool.name, pool.description, sorted((pool.meta or {}).items())]
     digest = hashlib.blake2b(msgspec.msgpack.encode(written), digest_size=32).digest()
     return base64.b64encode(digest).decode("ascii")

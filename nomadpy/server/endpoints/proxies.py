@@ -24,12 +24,14 @@ from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.watch import Key
 
 MOST_WATCHED = 100
-"""Services whose registrations are watched one by one; with more of them, any registration wakes the readers."""
+"""The maximum number of services to watch individually. Beyond it, any registration wakes the
+readers.
+"""
 _GRANT_TABLES = ("acl_policies", "namespaces")
 
 
 class Proxies:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -47,7 +49,7 @@ class Proxies:
 
         def read(snapshot: Snapshot) -> Found:
             table = self._table(snapshot)
-            # A removed row raises no index of those that are left, so the contents are compared.
+            # Deleting a row does not raise the index of the remaining ones, so compare the contents.
             changed = table.mark != request.mark
             return Found(index=request.options.min_index + changed, value=table)
 

@@ -16,7 +16,7 @@ from nomadpy.server.peers.state_check import StateCheck
 
 
 class Quorum:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services, autopilot: Autopilot, check: StateCheck) -> None:
         self._core = services.core
@@ -30,9 +30,9 @@ class Quorum:
         register(servers.LEAVE, self.leave)
 
     async def remove_peer(self, _: CallContext, request: calls.Write) -> Answer:
-        """Take a server out for good; named by `id` or by flags["address"].
+        """Permanently remove the server given by `id` or flags["address"].
 
-        Raises NotFoundError, ConflictError when the rest would have no live majority.
+        Raises NotFoundError, or ConflictError if the remaining servers would lack a quorum.
         """
         peer = self._find(request.id, request.flags.get("address", ""))
         if not self._autopilot.majority_stays_without(peer.id):
@@ -60,14 +60,16 @@ class Quorum:
         return written(body)
 
     async def leave(self, _: CallContext, request: calls.Write) -> Answer:
-        """A server goes of its own will, and may come back as the same."""
+        """Let a server leave gracefully. It can rejoin with the same ID."""
         if len(self._core.raft.peers()) < 2:
             raise InvalidRequestError("cannot remove the last server")
         await self._core.raft.remove_server(request.id, final=False)
         return done()
 
     async def health(self, _: CallContext, _request: calls.Read) -> Answer:
-        """How the servers are, as this one sees them; only the leader knows how far the others hold its log."""
+        """Return server health as this server sees it. Only the leader knows each follower's log
+        position.
+        """
         core = self._core
         raft, leader = core.raft, core.raft.leader
         self._autopilot.refresh()
@@ -79,7 +81,7 @@ class Quorum:
             progress = raft.progress(peer.id)
             well_s = self._autopilot.healthy_for(peer.id)
             healthy = well_s is not None if raft.is_leader else alive
-            # Who holds another state than the others is not well, however quickly it answers.
+            # A server with a diverged state is unhealthy, however quickly it responds.
             healthy = healthy and peer.id not in self._check.verdict.odd
             silent_s = progress[1] if progress is not None else 0.0
             servers.append(

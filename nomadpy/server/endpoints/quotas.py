@@ -29,11 +29,11 @@ MOST_DESCRIPTION = 256
 _NAME = re.compile(r"^[a-zA-Z0-9-]{1,128}$")
 _DEVICE = re.compile(r"[^/]+(/[^/]+(/.+)?)?")
 _USED = ("quotas", "namespaces", "allocs", "variables", "host_volumes")
-"""The tables that say what is taken."""
+"""The tables that usage is computed from."""
 
 
 class Quotas:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -57,7 +57,7 @@ class Quotas:
         return await self._queries.page(context, quotas.LIST, request, ("quotas",), read)
 
     async def usages(self, context: CallContext, request: calls.Read) -> Answer:
-        """What is taken of each."""
+        """Return the usage of every quota."""
 
         def read(snapshot: Snapshot) -> Listing[QuotaSpec]:
             return Listing(
@@ -81,7 +81,7 @@ class Quotas:
         return await self._queries.answer(request.options, [("table", "quotas")], read)
 
     async def usage(self, _: CallContext, request: calls.Read) -> Answer:
-        """What is taken of one."""
+        """Return the usage of one quota."""
 
         def read(snapshot: Snapshot) -> Found:
             quota, index = snapshot.quota(request.id), snapshot.table_index(*_USED)
@@ -94,7 +94,7 @@ class Quotas:
         )
 
     async def upsert(self, _: CallContext, request: calls.QuotaWrite) -> Answer:
-        """Make a quota, or replace all of it."""
+        """Create or replace a quota."""
         quota = request.quota
         settings = self._core.settings
         others = settings.federated_regions if self._core.log_format() >= REGIONS_FORMAT else ()
@@ -108,7 +108,7 @@ class Quotas:
         return Answer(index=applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
-        """Remove a quota that no namespace has."""
+        """Delete a quota that no namespace uses."""
         applied = await self._core.propose(
             commands.QuotaDelete(names=[request.id]), request_id=request.options.request_id
         )
@@ -116,7 +116,9 @@ class Quotas:
 
 
 def faults_of(quota: QuotaSpec, region: str, others: tuple[str, ...] = ()) -> list[str]:
-    """What is wrong with a quota. Limits that nothing would check are faults, so that nobody relies on them."""
+    """Return a quota's validation errors. Unenforced limits are errors, so that nobody relies on
+    them.
+    """
     faults: list[str] = []
     if not _NAME.fullmatch(quota.name):
         faults.append(f'invalid name "{quota.name}". Must match regex {_NAME.pattern}')
@@ -158,7 +160,7 @@ def faults_of(quota: QuotaSpec, region: str, others: tuple[str, ...] = ()) -> li
 
 
 def completed(quota: QuotaSpec) -> QuotaSpec:
-    """The quota as it is stored: with digests, and the limit of variables where it is looked for."""
+    """Return the quota in stored form, with digests and the variables limit in its canonical field."""
     limits = []
     for limit in quota.limits or ():
         allowed = limit.region_limit or QuotaResources()

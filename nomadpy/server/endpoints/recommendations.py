@@ -48,11 +48,11 @@ from nomadpy.state.table import prefixed
 MOST_IDS = 200
 MOST_BYTES = 16 << 10
 MOST_CONTAINERS = 64
-"""Lists and objects in a recommendation, which also limits how deep they nest."""
+"""The maximum number of lists and objects in a recommendation, which also bounds nesting depth."""
 
 
 class Recommendations:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -64,7 +64,7 @@ class Recommendations:
         services.router.register(recommendations.APPLY, self.apply)
 
     async def list_(self, context: CallContext, request: Read) -> Answer:
-        """By id; flags: job, group, task."""
+        """By ID; flags: job, group, task."""
         job, group, task = (request.flags.get(name, "") for name in ("job", "group", "task"))
         if (task and not group) or (group and not job):
             raise InvalidRequestError(
@@ -86,7 +86,7 @@ class Recommendations:
         )
 
     async def get(self, context: CallContext, request: Read) -> Answer:
-        """One, by its whole id."""
+        """One, by its whole ID."""
 
         def read(snapshot: Snapshot) -> Found:
             try:
@@ -100,7 +100,7 @@ class Recommendations:
         return await self._queries.answer(request.options, [("table", RECOMMENDATIONS.name)], read)
 
     async def upsert(self, context: CallContext, request: RecommendationWrite) -> Answer:
-        """Make or replace the recommendation for one resource of a task."""
+        """Create or replace the recommendation for one resource of a task."""
         core, needs = self._core, recommendations.UPSERT.needs
         wanted = replace(
             request.recommendation, namespace=namespace_of(request), region=core.settings.region
@@ -147,7 +147,7 @@ class Recommendations:
     def _by_job(
         self, context: CallContext, request: RecommendationsApply
     ) -> dict[JobKey, list[str]]:
-        """Check every id of the request before anything is written; return those to apply."""
+        """Check every ID of the request before anything is written; return those to apply."""
         apply, dismiss = request.body.apply or [], request.body.dismiss or []
         if not 0 < len(apply) + len(dismiss) <= MOST_IDS:
             raise InvalidRequestError(
@@ -212,7 +212,7 @@ class Recommendations:
 def _find(
     snapshot: Snapshot, row_id: str, context: CallContext, needs: Needs, request: msgspec.Struct
 ) -> Recommendation:
-    """One that the caller may not see is answered for like one that does not exist (rpc/authorization.py)."""
+    """Find a recommendation, treating an unreadable one as not found (rpc/authorization.py)."""
     row, rights = snapshot.rows(RECOMMENDATIONS).get(row_id), context.principal.rights
     if row is not None and granted(recommendations.GET.needs, rights, row.namespace):
         require(needs, rights, row.namespace)

@@ -21,7 +21,7 @@ from nomadpy.state.snapshot import Snapshot
 
 
 class Scaling:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -61,7 +61,7 @@ class Scaling:
         return await self._queries.page(context, scaling.LIST_POLICIES, request, ("jobs",), read)
 
     async def get(self, context: CallContext, request: Read) -> Answer:
-        """One policy, by its id; from the leader with its last evaluation."""
+        """One policy, by its ID; from the leader with its last evaluation."""
         rights = context.principal.rights
 
         def read(snapshot: Snapshot) -> Found:
@@ -82,7 +82,7 @@ class Scaling:
         return ShownScalingPolicy(**msgspec.structs.asdict(policy), last_evaluation=latest)
 
     async def report_traffic(self, _: CallContext, request: TrafficReport) -> Empty:
-        """Keep what a node's proxy measured until its next report, or until that is overdue."""
+        """Store a proxy's measurements until its next report arrives or is overdue."""
         core = self._core
         node = known_node(core.snapshot(), request.node_id, request.secret_id)
         self._duties.traffic.report(node.id, request.services, now_s=core.clock.monotonic())

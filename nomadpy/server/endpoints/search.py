@@ -29,11 +29,11 @@ CONTEXTS = (
     "host_volumes",
     "scaling_policy",
 )
-# Contexts of the wire whose objects do not exist here yet: they match nothing.
+# API contexts for object types that do not exist here. They match nothing.
 EMPTY = ("plugins", "volumes")
 _NEEDS = {"vars": "variables:list", "host_volumes": "namespace:host-volume-read"}
 _BY_ROW = frozenset({"namespaces", "node_pools"})
-"""Kinds whose lists are open to all, and show each caller what it may see."""
+"""Object types that anyone can list, with results filtered per caller."""
 
 
 class Search:
@@ -42,13 +42,13 @@ class Search:
     """
 
     def __init__(self, services: Services, run_blocking: RunBlocking) -> None:
-        """run_blocking: runs a function beside the event loop."""
+        """run_blocking: runs a function off the event loop."""
         self._run_blocking = run_blocking
         self._queries = services.queries
         services.router.register(search.PREFIX, self.prefix)
 
     async def prefix(self, call: CallContext, request: calls.Read) -> Answer:
-        """At most 20 ids of each kind."""
+        """At most 20 IDs of each kind."""
         context = check_context(request.flags.get("context", ""))
         chosen = permitted(call, request.options.namespace, context)
 
@@ -106,12 +106,12 @@ def permitted(call: CallContext, namespace: str, context: str) -> tuple[str, ...
 def ids_by_prefix(
     snapshot: Snapshot, call: CallContext, request: calls.Read, context: str, *, most: int = LIMIT
 ) -> list[str]:
-    """Ids of one kind that begin with the request's id; one more than `most` when there are more."""
+    """Ids of one kind that begin with the request's ID; one more than `most` when there are more."""
     if context in EMPTY:
         return []
     prefix = request.id
     visible = visible_to(call, request.options, _NEEDS.get(context, "namespace:read-job"))
-    # Ids of UUID kind are looked up by whole bytes; an odd digit at the end says nothing yet.
+    # UUIDs are looked up by whole bytes, so a trailing odd digit is ignored.
     digits = prefix.replace("-", "")
     even = prefix[:-1] if len(digits) % 2 and context in ("allocs", "nodes", "evals") else prefix
 

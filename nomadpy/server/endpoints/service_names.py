@@ -20,10 +20,10 @@ from nomadpy.state.snapshot import Snapshot
 
 
 class ServiceNames:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services, run_blocking: RunBlocking) -> None:
-        """run_blocking: runs a function beside the event loop."""
+        """run_blocking: runs a function off the event loop."""
         self._core = services.core
         self._queries = services.queries
         self._run_blocking = run_blocking
@@ -32,7 +32,7 @@ class ServiceNames:
         services.router.register(proxies.NAMES, self.names)
 
     async def names(self, _: CallContext, request: calls.ProxyTableRequest) -> calls.NameTable:
-        """Answer when there are newer names than the node has."""
+        """Block until there are newer names than the node has."""
         known_node(self._core.snapshot(), request.node_id, request.secret_id)
 
         def read(snapshot: Snapshot) -> Found:
@@ -52,10 +52,11 @@ class ServiceNames:
 
 
 def is_good(made: int, index: int, known: int) -> bool:
-    """Whether a node gets the names that were made last. All three are indexes of the table of services; -1 is none.
+    """Whether the cached names are recent enough for a node. All three arguments are service table
+    indexes, or -1.
 
-    Those that are newer than what it has will do: it asks again soon. Nodes pause between two questions, so names are made once in
-    that time, however often services change.
+    Anything newer than the node's copy is enough, because it queries again soon. Nodes pause
+    between queries, so names are built at most once per pause, however often services change.
     """
     return made == index or 0 < known < made < index
 

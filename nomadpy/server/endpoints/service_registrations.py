@@ -39,11 +39,11 @@ from nomadpy.state.watch import Key
 
 TABLE = "services"
 MOST_OF_ALLOCATION = 1000
-"""Registrations of one allocation that are accepted."""
+"""The maximum number of registrations per allocation."""
 
 
 class ServiceRegistrations:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -113,7 +113,7 @@ class ServiceRegistrations:
         )
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
-        """Remove one registration. That of a running task comes back with its agent's next report."""
+        """Delete one registration. A running task's client registers it again with its next report."""
         await self._core.propose(
             commands.ServiceDelete(namespace=request.options.namespace, id=request.id),
             request_id=request.options.request_id,
@@ -121,7 +121,7 @@ class ServiceRegistrations:
         return done()
 
     async def report(self, _: CallContext, request: calls.ServiceReport) -> calls.ServiceReported:
-        """Take over what an agent says; nothing is written when it is known already."""
+        """Store a client's registrations. Nothing is written if they are unchanged."""
         core = self._core
         node = known_node(core.snapshot(), request.node_id, request.secret_id)
         for alloc_id, rows in request.services.items():

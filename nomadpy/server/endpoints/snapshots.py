@@ -34,15 +34,17 @@ from nomadpy.state import archive, persist
 log = logs.get(__name__)
 
 PIECE = 256 << 10
-"""Bytes of a piece in one log entry."""
+"""The chunk size per log entry, in bytes."""
 SENT = 512 << 10
 LENGTHEN = 20_000
-"""So many empty entries a step, so that each step is done long before its caller loses patience."""
+"""The number of empty entries per step, small enough that each step finishes well within its
+caller's timeout.
+"""
 STEP_TIMEOUT_S = 60.0
 
 
 class Snapshots:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services, run_blocking: RunBlocking) -> None:
         self._core = services.core
@@ -89,9 +91,9 @@ class Snapshots:
         log.info("snapshot saved", index=meta.index, bytes=size)
 
     async def restore(self, _: CallContext, _request: calls.Write, stream: Stream) -> None:
-        """Take an archive until the sender has finished, and put it in the place of the state.
+        """Receive an archive and replace the state with it.
 
-        Raises InvalidRequestError when it is no good; nothing has been changed then.
+        Raises InvalidRequestError, without changing anything, if the archive is invalid.
         """
         async with self._received(stream) as contents:
             await self._replicate(contents)
@@ -122,7 +124,7 @@ class Snapshots:
             await self._run_blocking(contents.state.close)
 
     def _check_fit(self, contents: archive.Contents) -> None:
-        """Raise InvalidRequestError for a snapshot that is whole and would break the cluster all the same."""
+        """Raise InvalidRequestError for a snapshot that is intact but would break the cluster."""
         if contents.redacted:
             raise InvalidRequestError(
                 "cannot restore a redacted snapshot: it lacks the root keys needed to decrypt "
@@ -139,7 +141,8 @@ class Snapshots:
         meta = contents.meta
         log.warning("restoring snapshot", index=meta.index, taken_by=meta.by, created=meta.created)
         while self._core.raft.last_index <= meta.index:
-            # The snapshot is of a longer log, another cluster's: this one's index must be above all that it holds.
+            # The snapshot is from another cluster with a longer log. This log's index must exceed every index
+            # in it.
             answer = await self._ask(calls.RestoreStep(reach=meta.index + 1))
             if answer.index > meta.index:
                 break

@@ -23,7 +23,7 @@ class TaskSchedules:
         services.router.register(allocs.SET_SCHEDULE_STATE, self.refuse)
 
     async def refuse(self, _: CallContext, request: calls.Read) -> Answer:
-        """Say so, or that there is no such allocation."""
+        """Reject the request as Enterprise-only, or report that the allocation does not exist."""
         check_uuid(request.id, "alloc")
 
         def read(snapshot: Snapshot) -> Found:

@@ -20,16 +20,17 @@ DEFAULT_CLUSTER = "default"
 
 
 class UpgradeChecks:
-    """The handler."""
+    """The RPC handler."""
 
     def __init__(self, services: Services) -> None:
         self._queries = services.queries
         services.router.register(operator.VAULT_IDENTITIES, self.vault)
 
     async def vault(self, _: CallContext, request: calls.Read) -> Answer:
-        """Jobs with tasks that ask for Vault without an identity for it.
+        """List jobs with tasks that use Vault without a workload identity.
 
-        No agent of this product is too old for identities, and none ever took a token from Vault: those lists are empty.
+        The other lists are always empty: every nomadpy agent supports identities, and none has
+        used Vault tokens.
         """
 
         def read(snapshot: Snapshot) -> Found:

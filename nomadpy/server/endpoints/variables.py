@@ -52,7 +52,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 class Variables:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
@@ -67,7 +67,7 @@ class Variables:
     # -- reads ----------------------------------------------------------------------------------------
 
     async def list(self, context: CallContext, request: calls.Read) -> Answer:
-        """Metadata by namespace and path; never items, never a lock's id."""
+        """Metadata by namespace and path; never items, never a lock's ID."""
         options = request.options
         visible = visible_to(context, options)
 
@@ -105,7 +105,9 @@ class Variables:
     async def apply(
         self, context: CallContext, request: calls.VariableApply
     ) -> calls.VariableReply:
-        """Write, delete, lock, renew or release. Who may not read the path is shown no items that somebody else wrote."""
+        """Write, delete, lock, renew or release a variable. Callers without read access never see
+        items written by others.
+        """
         check(request)
         namespace, rights = request.options.namespace, context.principal.rights
         reads = rights.allows_variable(namespace, request.path, "read")
@@ -130,11 +132,11 @@ class Variables:
             try:
                 return await self._core.propose(
                     self._command(request),
-                    # A refusal is remembered under its id too, so each attempt has its own.
+                    # Rejections are deduplicated by ID too, so each attempt needs its own.
                     request_id=f"{request_id}/{attempt}" if attempt and request_id else request_id,
                 )
             except RetiredKeyError:
-                # A rotation came between encrypting and applying; nothing was written.
+                # The key was rotated between encrypting and applying, so nothing was written.
                 if attempt == TRIES - 1:
                     raise
         raise AssertionError("unreachable")
@@ -168,7 +170,8 @@ class Variables:
         )
 
     async def _renew(self, request: calls.VariableApply) -> calls.VariableReply:
-        # A later leader cannot have begun before this request came: its full TTL ends after the one given here.
+        # Any later leader was elected after this request arrived, so its full TTL ends after the one granted
+        # here.
         await self._core.raft.read_index()
         namespace, path = request.options.namespace, request.path
         variable = self._core.snapshot().variable(namespace, path)
@@ -203,7 +206,9 @@ class Variables:
     def _conflict(
         self, request: calls.VariableApply, written: Written, *, with_items: bool
     ) -> calls.VariableReply:
-        """What is in the way: the variable for a check that did not hold, bare names for a lock."""
+        """Build the conflict response: the variable for a failed check-and-set, or only its names
+        for a lock.
+        """
         namespace, path = request.options.namespace, request.path
         if written.conflict == "lock" or not written.modify_index:
             # The API names no index when the operation itself was about a lock.
@@ -213,7 +218,7 @@ class Variables:
         stored = snapshot.variable(namespace, path)
         shown: VariableMetadata
         if stored is None:
-            # Removed since; what was in the way is known without its items.
+            # It has since been deleted, so report the conflict without its items.
             shown = VariableMetadata(
                 namespace=namespace,
                 path=path,
@@ -233,7 +238,9 @@ class Variables:
     # -- encryption -------------------------------------------------------------------------------------
 
     async def _first_key(self) -> None:
-        """Wait for the root key of a new cluster, which takes its first leader a second to make."""
+        """Wait for a new cluster's root key, which takes the first leader about a second to
+        generate.
+        """
         core = self._core
         try:
             async with asyncio.timeout(FIRST_KEY_S):
@@ -278,7 +285,7 @@ class Variables:
 
 
 def check(request: calls.VariableApply) -> None:
-    """Raise the wire's error for a write that breaks a rule."""
+    """Raise the Nomad-compatible error for an invalid write."""
     _check_namespace(request.options.namespace)
     if request.op == "delete":
         if not request.path:
@@ -305,7 +312,9 @@ def check(request: calls.VariableApply) -> None:
 
 
 def path_fault(path: str) -> str:
-    """What is wrong with a path, "" for nothing. Below nomad/ only jobs and job templates have variables."""
+    """Return why a path is invalid, or "". Under nomad/, only jobs and job templates can have
+    variables.
+    """
     if not path:
         return "variable requires path"
     if not _PATH.fullmatch(path):
@@ -348,7 +357,7 @@ def _check_times(ttl: int, delay: int) -> None:
 
 
 def _refused(reason: str, *, status: int = 400) -> InvalidRequestError:
-    # The API shows the rpc's own coding of the error, and an index of 0.
+    # The API exposes the RPC's own error encoding, with an index of 0.
     return InvalidRequestError(
         f"RPC Error:: {status},{reason}", status=status, index=0, last_contact_ms=-1
     )
@@ -373,7 +382,7 @@ def variable_metadata(variable: StoredVariable, *, with_id: bool = False) -> Var
 
 
 def _nothing(request: calls.VariableApply) -> bytes:
-    """A conflict that tells nothing but its place."""
+    """Return a conflict that reveals only the namespace and path."""
     return _encode(VariableMetadata(namespace=request.options.namespace, path=request.path))
 
 

@@ -32,12 +32,12 @@ class WhatIf:
         self._core = services.core
         self._long_work = services.long_work
         self._moving = asyncio.Lock()
-        """Two requests at once must not both use what a group can spare."""
+        """Prevents concurrent requests from spending the same disruption budget."""
         services.router.register(scheduler.SIMULATE, self.simulate)
         services.router.register(scheduler.REBALANCE, self.rebalance)
 
     async def simulate(self, _: CallContext, call: calls.WhatIf) -> Answer:
-        """What would come of changes; nothing is changed."""
+        """Preview the effect of changes without applying them."""
         snapshot = self._core.snapshot()
         return await self._long_work.do(lambda: self._simulated(call, snapshot))
 
@@ -57,7 +57,7 @@ class WhatIf:
         return written(found, snapshot.index)
 
     async def rebalance(self, _: CallContext, call: calls.Rebalance) -> Answer:
-        """Find moves, and unless it is a dry run have them made: each as a migration."""
+        """Find allocations to move and, unless this is a dry run, migrate them."""
         core, request = self._core, call.request
         _check(request)
         snapshot = core.snapshot()

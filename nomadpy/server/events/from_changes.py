@@ -25,7 +25,7 @@ from nomadpy.state.changes import Change, ChangeSet
 from nomadpy.state.snapshot import Snapshot
 
 _BY_ROW = "by row"
-"""Of a command that writes and deletes in several tables: each event is its topic, Upserted or Deleted."""
+"""For commands that touch several tables, each event type is its topic plus Upserted or Deleted."""
 
 TYPES = {
     "JobRegister": "JobRegistered",
@@ -80,7 +80,7 @@ TYPES = {
 """The type of all events that a command causes. A command that is not here causes none."""
 
 _TYPES_OF_TOPICS = {
-    # An evaluation ends in the entry of its plan; in Nomad in the next, which has this type.
+    # An evaluation completes in its plan's entry. In Nomad it completes in the next one, which has this type.
     ("PlanResult", "Evaluation"): "EvaluationUpdated",
 }
 
@@ -142,7 +142,7 @@ class PendingEvent(msgspec.Struct, gc=False):
         return self.body
 
     def is_named(self, key: str) -> bool:
-        """Whether a reader who asks for this key wants it."""
+        """Whether the event matches this filter key."""
         return key in (event.ALL, self.key) or key in (self.filter_keys or ())
 
 
@@ -180,7 +180,7 @@ class EntryEvents:
         return body
 
     def add(self, changes: Iterable[Change], snapshot: Snapshot) -> None:
-        """Take up changes. An object that can wait stays as it is: with most of them nothing more is ever done."""
+        """Add changes. Lazily encoded objects are left as they are, because most are never read."""
         for change in changes:
             kind = _KINDS.get(change.table)
             if kind is None:

@@ -31,9 +31,9 @@ log = logs.get(__name__)
 
 MAX_BYTES = 64 << 20
 CHUNK_BYTES = 64 << 10
-"""About as much is sent at once. A frame may take several chunks."""
+"""The approximate chunk size. A frame can span several chunks."""
 EVENTS_PER_STEP = 64
-"""So many events are encoded, or passed over, before others have a turn."""
+"""The number of events to encode or skip before yielding to the event loop."""
 KEPT_CHUNKS = 64
 WOKEN_TOGETHER = 16
 MAX_PAUSE_S = 1.0
@@ -90,9 +90,11 @@ class EventStream:
         self.gone = begin
         """Events up to this index may be missing here."""
         self.replaced = 0
-        """At this index the state was last replaced by a snapshot: what was read before tells nothing about it."""
+        """The index of the last snapshot restore. Events from before it do not describe the current
+        state.
+        """
         self.rights_changed = 0
-        """At this index a token, a policy or a role changed last."""
+        """The index of the last token, policy or role change."""
         self.resets = 0
         """How often the buffer was cleared. A reader that began before a reset has missed events."""
 
@@ -104,7 +106,7 @@ class EventStream:
     # -- writing ----------------------------------------------------------------------------------------
 
     def note(self, changes: ChangeSet, snapshot: Snapshot) -> None:
-        """Take up one log entry. snapshot: the state after it."""
+        """Record one log entry. `snapshot` is the state after it."""
         if not self.enabled:
             return
         if changes.restored:
@@ -116,7 +118,7 @@ class EventStream:
         try:
             found = events_of(changes, snapshot)
         except Exception:
-            # A defect. Readers must not take the next event for all that happened.
+            # This is a bug. Subscribers must not continue as if they had missed nothing.
             log.exception("failed to generate events", index=changes.index, command=changes.command)
             self._clear(changes.index)
             found = None
@@ -168,13 +170,15 @@ class EventStream:
         return index == 0 or index > max(self.gone, self.replaced)
 
     def begin(self, index: int) -> Position:
-        """Where a reader begins who asks for this index: there, or at the oldest event."""
+        """Return the starting position for this index, or the oldest event if it is no longer
+        buffered.
+        """
         return Position(max(index, self.gone + 1))
 
     def take(self, view: View, at: Position) -> Chunk:
-        """What follows at a position, for readers with this view.
+        """Return the chunk at a position for this view.
 
-        Raises EventsGoneError when it is not there any more.
+        Raises EventsGoneError if it is no longer buffered.
         """
         if at.entry <= self.gone:
             raise EventsGoneError(
@@ -227,7 +231,7 @@ class EventStream:
             self._waiting.pop(woken, None)
 
     async def run(self) -> None:
-        """Wake readers until cancelled."""
+        """Wake readers until canceled."""
         loop = asyncio.get_running_loop()
         while True:
             await self._fresh.wait()

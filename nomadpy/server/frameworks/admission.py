@@ -27,9 +27,9 @@ from nomadpy.state.snapshot import Snapshot
 TASKS_IN_ONE_CALL = 100
 IDS_IN_ONE_CALL = 10_000
 MAX_DATA = 16 * 1024
-"""Bytes of a message, or of the data of an executor's task."""
+"""The maximum size of a message or of an executor task's data, in bytes."""
 MAX_LAUNCH = 1 << 20
-"""Bytes of the tasks of one accept; they go into one log entry."""
+"""The maximum total size of the tasks in one accept, which share a log entry."""
 YEAR_S = 365 * 86_400
 DEFAULT_DISK_MB = 300
 """As for a group without an ephemeral disk."""
@@ -63,7 +63,7 @@ def check_data(what: str, text: str) -> None:
 
 
 def check_task_ids(task_ids: Sequence[str]) -> None:
-    """Raise InvalidRequestError unless these may be the ids of one launch."""
+    """Raise InvalidRequestError unless these may be the IDs of one launch."""
     check_range("the number of Tasks", len(task_ids), 1, TASKS_IN_ONE_CALL)
     for task_id in task_ids:
         _check_name("task ID", task_id, _LONGEST_ID)

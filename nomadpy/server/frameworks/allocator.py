@@ -32,11 +32,13 @@ from nomadpy.state.plan_results import launch_refusal
 from nomadpy.state.schema import ALLOCS, FRAMEWORK_ROLES, FRAMEWORK_TASKS, FRAMEWORKS, NODES
 
 PAUSE_S, LONGEST_PAUSE_S = 0.02, 5.0
-"""Between two rounds."""
+"""The pause between rounds."""
 PAUSE_PER_WORK = 2
-"""A pause is so many times as long as the round before it: rounds take at most a third of the leader's time."""
+"""The ratio of the pause to the preceding round, so that rounds take at most a third of the
+leader's time.
+"""
 LOOK_S = 1.0
-"""Without a change, for filters and offers that have run out."""
+"""The interval for expiring filters and offers when nothing changes."""
 JOBS_FIRST_S = 1.0
 """How long a round waits for evaluations, so that waiting jobs take their share before the rest is offered."""
 _LATE = "the offer expired"
@@ -127,7 +129,9 @@ class Allocator(Duty):
         return drf.Usage(self._core.snapshot(), shares.total(), shares.used())
 
     def contention(self) -> Contention | None:
-        """What a scheduling pass on the newest state must leave to frameworks; None when none wants offers."""
+        """Return the resources that scheduling must leave to frameworks, or None if no framework
+        wants offers.
+        """
         frameworks = self.book.contenders(self._core.clock.monotonic()) if self.book.demands else []
         if not frameworks:
             return None
@@ -178,7 +182,7 @@ class Allocator(Duty):
                 and stopping(after)
                 and not terminal(before)
             ):
-                # Its room is offered from now on, so blocked jobs must not wait until it has exited.
+                # Its resources are offered from now on, so blocked jobs must not wait for it to exit.
                 self._queue.room_on(after.node_id, index)
             return [(after or before).node_id]
         if change.table == NODES.name:
@@ -197,7 +201,7 @@ class Allocator(Duty):
         return []
 
     async def run(self) -> None:
-        """Make a round after each change, until cancelled."""
+        """Make a round after each change, until canceled."""
         clock = self._core.clock
         while True:
             with contextlib.suppress(TimeoutError):
@@ -227,7 +231,7 @@ class Allocator(Duty):
             self._sessions.tell(one.owner, FrameworkEvent(type="OFFER", offer=one.offer))
 
     def _rooms(self, node_ids: Iterable[str]) -> dict[str, drf.Room]:
-        """What is free on those of the nodes that take new allocations."""
+        """Return the free resources on the nodes that accept new allocations."""
         reservations, table = Reservations(self._applier.catch_up()), self._applier.table
         rooms = {}
         for node_id in node_ids:

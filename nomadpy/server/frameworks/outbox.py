@@ -13,7 +13,9 @@ from nomadpy.rpc.frames import WINDOW
 
 HEARTBEAT_S = 5.0
 MAX_WAITING = 200_000
-"""Events. A reader that is further behind loses its stream, and gets what still matters when it subscribes again."""
+"""The maximum backlog of events. A slower subscriber is disconnected, and catches up when it
+resubscribes.
+"""
 _CHUNK_BYTES = 32 << 10
 
 _encode = msgspec.json.Encoder().encode

@@ -85,7 +85,7 @@ class Sessions(Duty):
             self.frameworks[key].put(event)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Start every failover timeout anew."""
+        """Restart every failover timeout."""
         since_s = self._core.clock.monotonic() + ELECTION_GRACE_S
         self._absent_since_s = {(one.namespace, one.id): since_s for one in snapshot.frameworks()}
 

@@ -22,7 +22,7 @@ from nomadpy.state.snapshot import Snapshot
 from nomadpy.state.trust import is_revoked, trust_state
 
 MOST_KNOWN = 10_000
-"""Tokens whose principals are kept."""
+"""The size of the principal cache."""
 
 _TABLES = ("acl_tokens", "acl_policies", "acl_roles")
 _OF_NODES = 'namespace "*" { capabilities = ["list-jobs", "read-job"] }\nnode { policy = "read" }'
@@ -33,7 +33,7 @@ class Consistent(Protocol):
     """The subset of query.Queries that authentication uses."""
 
     async def consistent(self) -> None:
-        """Return when this server knows what was acknowledged before the call."""
+        """Wait until this server has applied every write acknowledged before the call."""
         ...
 
 
@@ -51,7 +51,7 @@ class Authenticator:
         self._known: dict[str, Principal] = {}
 
     def trusts(self, _peer: Identity) -> bool:
-        """Nobody: a call that another server sends on is checked here again, by the token that it carries."""
+        """Trust no caller: a forwarded request is authorized again using its token."""
         return False
 
     async def identify(self, token: str, *, newest: bool, live: bool) -> Identified:
@@ -71,7 +71,7 @@ class Authenticator:
         return core.raft.last_contact_s > core.settings.acl_token_ttl_s
 
     def look_up(self, token: str) -> Principal | None:
-        """Who shows this token, as far as this server knows; None for one that is unknown or has expired."""
+        """Return the token's principal from the local state, or None if it is unknown or expired."""
         snapshot = self._core.snapshot()
         if snapshot.index != self._index:
             self._invalidate_cache(snapshot)
@@ -98,7 +98,7 @@ class Authenticator:
         return found
 
     def rules(self, principal: Principal) -> list[str]:
-        """The texts that the rights of a principal follow from; of a management token none."""
+        """Return the policy rules behind a principal's permissions. A management token has none."""
         snapshot = self._core.snapshot()
         if principal.kind == "node":
             return [_OF_NODES]
@@ -123,7 +123,7 @@ class Authenticator:
         return self._of_node(snapshot, node)
 
     def _signed(self, snapshot: Snapshot, token: str) -> Principal | None:
-        """Who shows a signed identity: a node, or a task."""
+        """Resolve a signed identity to a node or a task."""
         claims = self._workloads.verified(snapshot, token)
         if claims is None:
             return None

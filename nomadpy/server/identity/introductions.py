@@ -19,9 +19,10 @@ log = logs.get(__name__)
 
 
 def check_home(snapshot: Snapshot, node: Node, cluster_id: str) -> None:
-    """Raise ConflictError for a new node with tasks of another cluster, as long as no snapshot was restored here.
+    """Raise ConflictError for a new node that runs another cluster's tasks, unless a snapshot was
+    restored here.
 
-    cluster_id: the one that the node's tasks are from; "" when it has none.
+    `cluster_id` is the cluster that the node's tasks came from, or "" if it has none.
     """
     here = snapshot.cluster_metadata()
     if not cluster_id or snapshot.table_index(RESTORED):
@@ -42,7 +43,9 @@ class Introductions:
         self._keyring = keyring
 
     def check(self, snapshot: Snapshot, node: Node, token: str) -> None:
-        """Raise PermissionDeniedError for a new node that needs a token and has none that is good for it."""
+        """Raise PermissionDeniedError if a new node requires an introduction token and lacks a
+        valid one.
+        """
         enforcement = self._core.settings.introduction_enforcement
         if enforcement == "none":
             return

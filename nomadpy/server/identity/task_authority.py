@@ -15,13 +15,14 @@ from nomadpy.models.root_key import RootKey
 
 _NS = 1_000_000_000
 MARGIN = 1.1
-"""For clocks that differ, and for an answer that was on its way when the key came."""
+"""A margin for clock skew, and for responses that were in flight when the key was created."""
 
 
 def signing_authority(keys: Iterable[RootKey], *, ttl_s: float, now_ns: int) -> RootKey | None:
-    """Return the key whose authority signs now: the newest in force that every running task knows.
+    """Return the newest effective key whose CA every running task trusts, or None if there are no
+    keys.
 
-    ttl_s: life of a task's certificate. None when there is no key yet.
+    `ttl_s` is the lifetime of a task certificate.
     """
     candidates = _authorities(keys)
     known = [key for key in candidates if _known_ns(key, ttl_s) <= now_ns]
@@ -32,10 +33,11 @@ def signing_authority(keys: Iterable[RootKey], *, ttl_s: float, now_ns: int) -> 
 
 
 def is_needed(key: RootKey, keys: Iterable[RootKey], *, ttl_s: float, now_ns: int) -> bool:
-    """Whether a retired key's authority may still sign, or has signed a certificate that has not ended."""
+    """Whether a retired key's CA may still sign, or has signed an unexpired certificate."""
     candidates = _authorities(keys)
     latest_ns = max((k.retired_time for k in candidates), default=0)
-    # A later key takes over when all tasks know it and it is in force, which it was when it was retired at the latest.
+    # A later key takes over once all tasks trust it and it is in effect, which was no later than its
+    # retirement.
     taken_over = [
         max(_known_ns(later, ttl_s), later.retired_time or latest_ns)
         for later in candidates

@@ -14,9 +14,9 @@ MOST_NAMED = 10
 
 
 def require_readiness(nodes: Iterable[Node]) -> None:
-    """Raise ConflictError that names those of the nodes whose agents let everybody in. A node that is down serves nobody.
+    """Raise ConflictError listing the nodes that do not check tokens. Down nodes are ignored.
 
-    The first version that says which one it is was also the first that checks tokens.
+    Token checks arrived in the same release as version reporting.
     """
     old = [
         f"{node.name} ({node.id}, {_version(node)})"

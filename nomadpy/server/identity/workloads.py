@@ -18,7 +18,7 @@ from nomadpy.server.core import Core
 from nomadpy.state.snapshot import Snapshot
 
 MOST_KEPT = 10_000
-"""Identities whose signature was checked, and rights of tasks."""
+"""The size of the caches for verified identities and task permissions."""
 
 
 class Workloads:
@@ -30,11 +30,11 @@ class Workloads:
         self._shared = shared
         self._keys: object = None
         self._claims: dict[str, dict[str, Any]] = {}
-        # One object for each set of rights: answers are shared by those who have the same.
+        # One object per permission set, so that callers with the same permissions share responses.
         self._rights: dict[tuple[Workload, Rights], Rights] = {}
 
     def identify(self, snapshot: Snapshot, claims: dict[str, Any]) -> Principal | None:
-        """The task that an identity is of; None when its allocation has ended."""
+        """Return the task that an identity belongs to, or None if its allocation is terminal."""
         alloc = snapshot.alloc(str(claims.get("nomad_allocation_id")))
         if alloc is None or alloc.client_status in CLIENT_ENDED:
             return None
@@ -50,7 +50,7 @@ class Workloads:
         )
 
     def verified(self, snapshot: Snapshot, token: str) -> dict[str, Any] | None:
-        """What a signed identity says; None for one that this cluster did not sign, or that has ended."""
+        """Return an identity's claims, or None if it has expired or was not signed by this cluster."""
         keys = snapshot.tables["root_keys"]
         if keys is not self._keys or len(self._claims) >= MOST_KEPT:
             self._keys = keys

@@ -40,7 +40,7 @@ class Enforcement:
         """Replaced on virtual time, which has no processes."""
 
     async def run(self) -> None:
-        """End the processes when cancelled."""
+        """End the processes when canceled."""
         try:
             await asyncio.Event().wait()
         finally:
@@ -58,9 +58,10 @@ class Enforcement:
     async def check(
         self, snapshot: Snapshot, job: Job, who: Principal, *, override: bool = False
     ) -> list[str]:
-        """Return the warnings for a job. override: let it pass soft mandatory policies.
+        """Return the warnings for a job. `override` bypasses soft-mandatory policies.
 
-        Raises ValidationError with all policies that refuse it, and PermissionDeniedError for an override without the right.
+        Raises ValidationError listing the policies that reject it, or PermissionDeniedError for
+        an unauthorized override.
         """
         warnings, refusals, overridden = [], [], []
         for policy, reason in await self._unmet(snapshot, job, who):

@@ -26,7 +26,8 @@ log = logs.get(__name__)
 
 STEP_S = 1.0
 DEAD_AFTER_S = 60.0
-"""A server that is silent is given at least so long before it is cleaned up: a host that reboots must not lose its vote."""
+"""The minimum time before a silent server is removed, so that a reboot does not cost it its vote.
+"""
 ANSWER_S = 5.0
 DEFAULT_STABLE_S = 10.0
 DEFAULT_TRAILING = 250
@@ -46,7 +47,7 @@ class Autopilot(Duty):
         self._said: dict[str, str] = {}
 
     async def run(self) -> None:
-        """Look after the servers until cancelled."""
+        """Manage the servers until canceled."""
         self._healthy_since.clear()
         self._dead_since.clear()
         while True:
@@ -56,7 +57,7 @@ class Autopilot(Duty):
 
     @counted
     async def step(self) -> None:
-        """Look once, and change at most one thing."""
+        """Check the servers once, and make at most one change."""
         config = self._core.snapshot().autopilot_config()
         self._observe(config)
         if await self._formats.step():
@@ -71,7 +72,7 @@ class Autopilot(Duty):
             self._observe(self._core.snapshot().autopilot_config())
 
     def healthy_for(self, server_id: str) -> float | None:
-        """Seconds for which a server has been well; None when it is not."""
+        """Return how many seconds a server has been healthy, or None if it is unhealthy."""
         since = self._healthy_since.get(server_id)
         return None if since is None else self._core.clock.monotonic() - since
 
@@ -116,7 +117,7 @@ class Autopilot(Duty):
     # -- changing -----------------------------------------------------------------------------------------
 
     async def _move(self, _config: AutopilotConfiguration) -> bool:
-        """A server that advertises another address is followed there."""
+        """Update the address of a server that advertises a new one."""
         for peer, votes in self._core.raft.peers():
             member = self._members.by_id(peer.id)
             if member is None or member.status != "alive" or member.hello.rpc == peer.address:
@@ -148,7 +149,7 @@ class Autopilot(Duty):
             since = self._dead_since.get(peer.id)
             if since is None or peer.id == self._core.settings.id:
                 continue
-            # Another server answers at its address: this one's data is gone, and it cannot come back.
+            # Another server responds at its address, so this one has lost its data and cannot return.
             replaced = taken.get(peer.address, peer.id) != peer.id
             if not replaced and (not config.cleanup_dead_servers or now - since < wait_s):
                 continue
@@ -188,7 +189,7 @@ class Autopilot(Duty):
         return True
 
     def _say(self, peer: PeerSpec, reason: str) -> None:
-        """Once for each reason."""
+        """Log each distinct reason once."""
         if self._said.get(peer.id) != reason:
             self._said[peer.id] = reason
             log.warning(

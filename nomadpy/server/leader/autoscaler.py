@@ -45,13 +45,17 @@ log = logs.get(__name__)
 AT_ONCE = 64
 MEASURE_S = 15.0
 SOON_S = 1.0
-"""Until a change is tried again that connections wait for."""
+"""The retry delay for a scaling change that connections are waiting for."""
 FAILURES = 3
-"""So many evaluations in a row must miss a value before an event says so."""
+"""Consecutive failed measurements before an event is emitted."""
 SETTLE_S = 20.0
-"""For so long after an election agents may still be connecting, and what fails is not news."""
+"""The grace period after an election, when clients may still be connecting and failures are
+expected.
+"""
 REPEAT_NS = 600 * 1_000_000_000
-"""At least so long between two events on one source that comes and goes: only the newest events are kept."""
+"""The minimum interval between events for a flapping source, because only recent events are
+retained.
+"""
 _NS = 1_000_000_000
 
 _FOLLOWS = {
@@ -59,7 +63,7 @@ _FOLLOWS = {
     "ignore": "it is ignored",
     "fail": "the group will not be scaled",
 }
-"""What follows from a check without a value, by its on_error."""
+"""The consequence of a check without a value, by its on_error setting."""
 
 GroupKey = tuple[str, str, str]
 """Namespace, job and group."""
@@ -119,7 +123,7 @@ class Autoscaler(Duty):
         self._restored = snapshot.rows(JOBS).members("scaled", True)
 
     def stop(self) -> None:
-        """Drop what earlier evaluations asked for."""
+        """Discard earlier evaluation results."""
         self._groups.clear()
         self._heap.clear()
         self._busy = 0
@@ -144,7 +148,7 @@ class Autoscaler(Duty):
                 self._follow(after)
 
     def connections_wait(self, services: Sequence[ServiceKey]) -> None:
-        """Evaluate at once the groups without allocations that offer these services."""
+        """Immediately evaluate the scaled-to-zero groups that offer these services."""
         snapshot = self._core.snapshot()
         for key, watched in self._groups.items():
             if watched.services.isdisjoint(services):
@@ -163,7 +167,7 @@ class Autoscaler(Duty):
         return None if watched is None else watched.latest
 
     async def run(self) -> None:
-        """Evaluate what is due until cancelled."""
+        """Evaluate what is due until canceled."""
         await self._follow_restored()
         async with asyncio.TaskGroup() as tasks:
             while True:
@@ -204,7 +208,8 @@ class Autoscaler(Duty):
                 known.services = services
                 continue
             watched = self._groups[key] = _Watched(policy, faults, services)
-            # Spread over their interval, policies that came together do not ask all nodes at once.
+            # Spread evaluations over the interval so that policies created together do not query all nodes at
+            # once.
             share = 0.0 if faults else zlib.crc32("/".join(key).encode()) % 1000 / 1000
             self._plan(key, watched, share * policy.interval_ns / _NS)
 
@@ -221,7 +226,7 @@ class Autoscaler(Duty):
             if not await self._evaluated(key, watched):
                 wait_s = min(wait_s, SOON_S)
         except Exception:
-            # The task ends here, and the other duties of the leader must not end with it.
+            # An error ends this task but must not take down the other leader duties.
             log.exception("failed to evaluate scaling policy", job_id=key[1], group=key[2])
         finally:
             watched.busy = False
@@ -260,7 +265,7 @@ class Autoscaler(Duty):
             results = await self._measure(group_in(snapshot, job, group), policy)
             newest = self._core.snapshot().job(key[0], key[1])
             if newest is None or newest.job_modify_index != job.job_modify_index:
-                # What was measured belongs to a job that is no more.
+                # The measurements belong to a job that no longer exists.
                 return True
             verdict, watched.seen = decide(
                 policy,
@@ -302,7 +307,7 @@ class Autoscaler(Duty):
     async def _scale(
         self, job: Job, group: TaskGroup, verdict: Verdict, results: Sequence[Result]
     ) -> Verdict:
-        """Make the change; return the verdict with the reason when that cannot be."""
+        """Apply the change. If it fails, return the verdict with the reason."""
         held = ""
         deployment = self._core.snapshot().latest_deployment(job.namespace, job.id)
         if (
@@ -373,7 +378,7 @@ class Autoscaler(Duty):
     async def _say_failures(
         self, watched: _Watched, job: Job, group: TaskGroup, results: Sequence[Result]
     ) -> None:
-        """Record an event for each source that has begun to fail, once until it has worked again."""
+        """Record one event for each source that starts failing, and no more until it recovers."""
         if self._core.clock.monotonic() - self._since_s < SETTLE_S:
             return
         for result in results:

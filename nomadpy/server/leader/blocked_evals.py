@@ -40,7 +40,7 @@ class BlockedEvals:
             self._gained_any = 0
 
     def block(self, evaluation: Evaluation) -> Evaluation | None:
-        """Park it. Returns it at once when room came after the snapshot it was decided on."""
+        """Block an evaluation. Returns it immediately if capacity appeared after its snapshot."""
         if not self.enabled:
             return None
         if self._missed(evaluation):
@@ -49,18 +49,20 @@ class BlockedEvals:
         return None
 
     def untrack(self, namespace: str, job_id: str) -> None:
-        """The job was evaluated anew or is gone: what was blocked for it is out of date."""
+        """Drop a job's blocked evaluation because the job was reevaluated or deleted."""
         self._by_job.pop((namespace, job_id), None)
 
     def ended(self, evaluation: Evaluation) -> None:
-        """It was canceled or is done; another one of its job stays."""
+        """Drop a canceled or completed evaluation, keeping any other for the same job."""
         key = (evaluation.namespace, evaluation.job_id)
         held = self._by_job.get(key)
         if held is not None and held.id == evaluation.id:
             del self._by_job[key]
 
     def unblock(self, computed_class: str, index: int) -> list[Evaluation]:
-        """A node of this class gained room at `index`; returns who may profit, and forgets them."""
+        """Remove and return the evaluations that may benefit from a node of this class gaining
+        capacity at `index`.
+        """
         if not self.enabled:
             return []
         if len(self._gained) >= MAX_CLASSES:
@@ -72,10 +74,11 @@ class BlockedEvals:
     def unblock_quota(
         self, quota: str, index: int, fits: Callable[[Evaluation], bool] = lambda _: True
     ) -> list[Evaluation]:
-        """A quota got room at `index`, 0: no more than before; returns who was held up by it and may profit, and forgets them.
+        """Remove and return the evaluations that may benefit from a quota gaining capacity at
+        `index` (0 for no change).
 
-        fits: asked of one after the other, the most important first. Who was decided on after the quota last got room is not
-        asked: there is nothing new for it. Losers of the race for plans are among those who profit.
+        `fits` is called on each in priority order, skipping those scheduled after the quota
+        last gained capacity. Evaluations that lost plan races are included.
         """
         if not self.enabled:
             return []
@@ -94,7 +97,7 @@ class BlockedEvals:
         )
 
     def quotas_got_room(self, quotas: Iterable[str], index: int) -> list[str]:
-        """Note that these quotas may have room since `index`; returns the quotas that hold up an evaluation."""
+        """Record that these quotas may have gained capacity at `index`, and return those that block an evaluation."""
         self._freed.update(dict.fromkeys(quotas, index))
         return sorted({one.quota_limit_reached for one in self._by_job.values()} - {""})
 
@@ -106,7 +109,7 @@ class BlockedEvals:
         return self._take(lambda _: True)
 
     def unblock_failed(self) -> list[Evaluation]:
-        """Evaluations that lost the race for plans too often: they are tried again after a while."""
+        """Return the evaluations that lost too many plan races, for a periodic retry."""
         return self._take(lambda evaluation: evaluation.triggered_by == "max-plan-attempts")
 
     def unblock_held_back(self) -> list[Evaluation]:
@@ -128,7 +131,7 @@ class BlockedEvals:
 
     @property
     def escaped(self) -> int:
-        """How many any node may help, whatever its class."""
+        """The number of evaluations that any node could unblock, regardless of class."""
         return sum(e.escaped_computed_class for e in self._by_job.values())
 
     @property

@@ -44,10 +44,12 @@ from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
 
-# Health reports come one an allocation; those of a moment are one evaluation.
+# Health reports arrive per allocation. Coalesce simultaneous ones into one evaluation.
 GATHER_S = 0.25
 AGAIN_NS = 15_000_000_000
-"""A pass of the scheduler that still found work does not end the deployment, and nothing else may happen to it."""
+"""A scheduler pass that still found work does not complete the deployment, and nothing else may
+trigger another.
+"""
 
 
 class DeploymentWatcher(Duty):
@@ -64,7 +66,7 @@ class DeploymentWatcher(Duty):
         self._wake = asyncio.Event()
 
     def restore(self, _: Snapshot) -> None:
-        """Drop what an earlier leadership has seen."""
+        """Discard state from an earlier leadership term."""
         self._seen.clear()
         self._deadline.clear()
         self._again.clear()
@@ -90,7 +92,7 @@ class DeploymentWatcher(Duty):
             self._dirty.update(table.members("live_job", job))
 
     async def run(self) -> None:
-        """Review every active deployment, then what changed or is due, until cancelled."""
+        """Review every active deployment, then what changed or is due, until canceled."""
         await self._review_all()
         while True:
             await self._wait()
@@ -210,7 +212,7 @@ class DeploymentWatcher(Duty):
         log.info("deployment failed", deployment_id=deployment.id, reason=end.description)
 
     def _evaluation(self, snapshot: Snapshot, deployment: Deployment) -> Evaluation | None:
-        """Of the deployment's job; None when that was purged."""
+        """Return an evaluation for the deployment's job, or None if the job was purged."""
         core = self._core
         return new_evaluations.for_deployment(
             snapshot, deployment, entropy=core.entropy, now_ns=core.clock.now_ns()

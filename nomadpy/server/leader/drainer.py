@@ -39,12 +39,14 @@ class Drainer(Duty):
         self._wake = asyncio.Event()
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Take up every drain under way."""
+        """Resume every drain in progress."""
         self._draining = {n.id for n in snapshot.nodes() if n.drain_strategy is not None}
         self._wake.set()
 
     def changed(self, changes: ChangeSet) -> None:
-        """Follow drains that begin and end, and allocations with their checks: the health of one may allow the next to move."""
+        """Track drains and allocation health, because one healthy allocation may let the next one
+        migrate.
+        """
         allocs_changed = False
         for change in changes.changes:
             if change.table in ("allocs", "services"):
@@ -61,7 +63,7 @@ class Drainer(Duty):
             self._wake.set()
 
     async def run(self) -> None:
-        """Step every draining node when something changed or a deadline passed, until cancelled."""
+        """Step every draining node when something changed or a deadline passed, until canceled."""
         wait_s: float | None = None
         while True:
             try:
@@ -70,7 +72,7 @@ class Drainer(Duty):
                 await asyncio.sleep(GATHER_S)
             except TimeoutError:
                 log.debug("drain deadline reached")
-            # Not before: what was set since the last look is what there is to look at.
+            # Clear this only now, so that changes since the last review are not lost.
             self._wake.clear()
             deadlines: list[int] = []
             for node_id in sorted(self._draining):

@@ -95,7 +95,7 @@ class LeaderDuties:
         self._duties.append(duty)
 
     async def run(self) -> None:
-        """Take up every duty from the state, then serve until cancelled."""
+        """Restore every duty from the state, then run them until canceled."""
         self.active = True
         try:
             self._restore()
@@ -113,7 +113,7 @@ class LeaderDuties:
         return sorted(told, key=lambda loop: loop.name)
 
     def _restore(self) -> None:
-        # In a call of its own: a snapshot that `run` held would keep its state in memory as long as the leadership lasts.
+        # Use a separate call, because a snapshot held by `run` would stay in memory for the whole term.
         snapshot = self._core.snapshot()
         for duty in self._duties:
             duty.restore(snapshot)

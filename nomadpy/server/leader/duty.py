@@ -17,7 +17,7 @@ class Duty:
     """
 
     name: str
-    """Of the duty's task."""
+    """The name of the duty's task."""
 
     @functools.cached_property
     def rounds(self) -> Rounds:
@@ -25,14 +25,14 @@ class Duty:
         return Rounds()
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Take up from the state what an earlier leader left unfinished."""
+        """Resume the work that the previous leader left unfinished."""
 
     def changed(self, changes: ChangeSet) -> None:
-        """Follow one entry of the log. Must return at once: no other entry is applied until then."""
+        """Handle one log entry. Must return immediately, because it blocks the next entry."""
 
     async def run(self) -> None:
-        """Work until cancelled; a duty that has nothing left to do may return."""
+        """Work until canceled; a duty that has nothing left to do may return."""
         raise NotImplementedError
 
     def stop(self) -> None:
-        """Drop what only a leader knows."""
+        """Discard leader-only state."""

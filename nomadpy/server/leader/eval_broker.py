@@ -54,7 +54,9 @@ class EvalBroker:
         max_pending: int = MAX_PENDING,
         cost: Cost | None = None,
     ) -> None:
-        """cost: of a turn, by which namespaces share the workers; None hands out by priority over all of them."""
+        """`cost` weights each namespace's share of the workers. None dequeues by priority across
+        namespaces.
+        """
         self._nack_timeout_s = nack_timeout_s
         self._delivery_limit = delivery_limit
         self._max_pending = max_pending
@@ -97,7 +99,9 @@ class EvalBroker:
             self._newest = 0
 
     def enqueue(self, evaluation: Evaluation, *, now: float, now_ns: int) -> None:
-        """Take a pending evaluation. One that is known is ignored, unless a worker has it: then it runs again after."""
+        """Add a pending evaluation. A duplicate is ignored, unless a worker holds it, in which case
+        it runs again afterward.
+        """
         if not self.enabled:
             return
         if evaluation.id in self._known:
@@ -105,14 +109,14 @@ class EvalBroker:
                 self._requeue[evaluation.id] = evaluation
             return
         if len(self._known) >= self._max_pending:
-            # State keeps it as pending, and the leader offers it again; see take_overflow.
+            # It stays pending in the state, and the leader requeues it; see take_overflow.
             self.overflowed = True
             return
         self._known[evaluation.id] = 0
         self._evals[evaluation.id] = evaluation
         wait_s = evaluation.wait / 1e9
         if (until := to_ns(evaluation.wait_until)) > 0:
-            # The moment holds over a change of leaders, which a length of time does not.
+            # An absolute time survives a leader change, but a duration does not.
             wait_s = (until - now_ns) / 1e9
         self._due[evaluation.id] = now + max(wait_s, 0)
         if wait_s > 0:
@@ -121,7 +125,9 @@ class EvalBroker:
             self._make_ready(evaluation)
 
     def take_overflow(self) -> bool:
-        """True once when evaluations were turned away and there is room again: then all pending ones are to be offered."""
+        """Return True once when there is space again after an overflow. The caller must then
+        requeue all pending evaluations.
+        """
         if not self.overflowed or len(self._known) >= self._max_pending // 2:
             return False
         self.overflowed = False
@@ -203,14 +209,16 @@ class EvalBroker:
         return True
 
     def nack(self, eval_id: str, token: str, *, now: float) -> bool:
-        """The worker could not. It is delivered again after a delay, or fails at the delivery limit."""
+        """Report a failure. The evaluation is redelivered after a delay, or fails at the delivery
+        limit.
+        """
         if not self.is_outstanding(eval_id, token):
             return False
         self._give_back(self._unacked.pop(eval_id).evaluation, now=now)
         return True
 
     def put_back(self, eval_id: str, token: str) -> None:
-        """The worker did not decide it. It is ready again at once, and this delivery does not count."""
+        """Requeue an unprocessed evaluation immediately, without counting the delivery."""
         if self.is_outstanding(eval_id, token):
             self._known[eval_id] -= 1
             self._requeue.pop(eval_id, None)
@@ -219,7 +227,7 @@ class EvalBroker:
     # -- time -------------------------------------------------------------------------------------
 
     def tick(self, *, now: float) -> None:
-        """Move what is due: delayed evaluations become ready, silent workers lose theirs."""
+        """Make due evaluations ready, and reclaim those held by unresponsive workers."""
         while self._delayed and self._delayed[0][0] <= now:
             _, eval_id = heapq.heappop(self._delayed)
             evaluation = self._evals.get(eval_id)
@@ -275,8 +283,9 @@ class EvalBroker:
     # -- within -----------------------------------------------------------------------------------
 
     def _make_ready(self, evaluation: Evaluation, *, behind: bool = False) -> None:
-        """behind: it waited for another one of its job, and now stands behind what is ready; else a job with a thousand
-        evaluations would have all of them before a job with one."""
+        """`behind` puts an evaluation that waited for its own job at the back, so one busy job
+        cannot starve the others.
+        """
         job = (evaluation.namespace, evaluation.job_id)
         self._newest = max(self._newest, evaluation.create_index)
         age = self._newest + 1 if behind else evaluation.create_index

@@ -79,14 +79,14 @@ class EvalQueue(Duty):
         self._broker_changed.set()
 
     def unblock(self, eval_ids: Iterable[str]) -> None:
-        """Queue those of these evaluations again that are blocked for lack of room."""
+        """Requeue those evaluations that are blocked on capacity."""
         for evaluation in map(self._core.snapshot().eval, eval_ids):
             if evaluation and evaluation.status == "blocked" and evaluation.failed_tg_allocs:
                 self.blocked.ended(evaluation)
                 self._enqueue(evaluation)
 
     async def run(self) -> None:
-        """Drive the broker's clock and retry blocked evaluations, until cancelled."""
+        """Drive the broker's clock and retry blocked evaluations, until canceled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._tick_broker(), name="eval-broker")
             tasks.create_task(self._retry_blocked(), name="blocked-evals")
@@ -247,7 +247,9 @@ class EvalQueue(Duty):
             self._enqueue(evaluation)
 
     async def _retry_held_back(self) -> None:
-        """A declined offer is no entry of the log, so jobs that left resources to frameworks try again by the clock."""
+        """Periodically retry jobs that left resources to frameworks, because a declined offer
+        creates no log entry.
+        """
         while True:
             await self._held_back.wait()
             await asyncio.sleep(RETRY_HELD_BACK_S)
@@ -286,7 +288,7 @@ def _healthy_devices(node: Node) -> set[tuple[str, str, str, str]]:
 
 
 def _offer(node: Node) -> tuple[object, ...]:
-    """What a node offers and its class does not tell."""
+    """Return the node resources that its computed class does not cover."""
     drivers = {name: (one.detected, one.healthy) for name, one in (node.drivers or {}).items()}
     return (node.node_resources, node.reserved_resources, node.host_volumes, drivers)
 

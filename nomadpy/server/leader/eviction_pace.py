@@ -25,5 +25,5 @@ class EvictionPace(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_slow(pace: EvictionPace, *, silent: int, nodes: int) -> bool:
-    """Whether so many of `nodes` are silent that they are marked down one by one. nodes: the silent ones included."""
+    """Whether enough of `nodes`, which includes the silent ones, are silent to trigger throttling."""
     return nodes >= pace.min_nodes and silent > pace.silent_share * nodes

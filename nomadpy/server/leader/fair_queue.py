@@ -21,19 +21,20 @@ import heapq
 from collections.abc import Callable, Iterable
 
 Entry = tuple[int, int, str]
-"""Minus the priority, the age (less is older), the evaluation's id."""
+"""The negated priority, the age (lower is older) and the evaluation ID."""
 
 Cost = Callable[[str, int], float]
-"""Namespace and priority to how far one evaluation moves the namespace's clock."""
+"""Maps a namespace and priority to how far one evaluation advances the namespace's clock."""
 
 _CLOCKS_KEPT = 10_000
 
 
 def weighted(weights: dict[str, float], share: Callable[[str], float] | None = None) -> Cost:
-    """Return the cost for namespaces of these weights (1 where none is given).
+    """Return the cost function for these namespace weights (1 by default).
 
-    share: how much of the cluster a namespace has, 0 to 1: one with twice the share has its turn half as often. Even at
-    share 0 a turn costs something, or who can place nothing would starve the others.
+    `share` returns a namespace's share of the cluster, from 0 to 1; twice the share gets half
+    the turns. A turn has a cost even at share 0, or a namespace that cannot place anything
+    would starve the others.
     """
 
     def cost(namespace: str, priority: int) -> float:
@@ -70,7 +71,7 @@ class FairQueue:
         heapq.heappush(self._heaps.setdefault(kind, {}).setdefault(namespace, []), entry)
 
     def pop(self, kinds: Iterable[str]) -> str | None:
-        """Take out the next evaluation of these kinds and return its id."""
+        """Take out the next evaluation of these kinds and return its ID."""
         heads: dict[str, tuple[Entry, str]] = {}
         for kind in kinds:
             for namespace, heap in self._heaps.get(kind, {}).items():

@@ -28,7 +28,7 @@ log = logs.get(__name__)
 CHECK_EVERY_S = 0.5
 CHECK_TIMEOUT_S = 1.5
 BATCH_TIMEOUT_S = 30.0
-"""For a follower that answers checks meanwhile; below the broker's own limit."""
+"""The time limit for a follower that keeps passing checks. It is below the broker's own limit."""
 PAUSE_S = 5.0
 """How long a follower that failed or declined gets no work."""
 
@@ -46,7 +46,7 @@ class FollowerWorker(Worker):
         self._problem = ""
 
     async def run(self) -> None:
-        """Work until cancelled, or until the follower has left the cluster."""
+        """Work until canceled, or until the follower has left the cluster."""
         helping = self._parts.gate.helping
         helping.add(self._server_id)
         try:
@@ -59,7 +59,7 @@ class FollowerWorker(Worker):
             helping.discard(self._server_id)
 
     async def _help(self) -> None:
-        """Take one batch, if the follower shows first that it is up to date."""
+        """Process one batch, after checking that the follower is up to date."""
         try:
             offered = await self._check(self._core.snapshot().index)
         except NomadError as error:
@@ -79,7 +79,7 @@ class FollowerWorker(Worker):
         types = [kind for kind in SCHEDULER_TYPES if kind not in left_to_leader]
         if not types or core.snapshot().scheduler_config().pause_eval_broker:
             return []
-        # Planners side by side would each take the whole share that frameworks leave to jobs.
+        # Concurrent planners would each take the entire share that frameworks leave to jobs.
         return types if self._parts.contention() is None else []
 
     async def _decide(self, held: list[Held], lane: Lane | None) -> Decisions | None:
@@ -101,7 +101,9 @@ class FollowerWorker(Worker):
         return decisions
 
     async def _plan(self, batch: PlanBatch) -> PlannedBatch:
-        """Wait for the reply as long as the follower answers checks: a long pass is no failure."""
+        """Wait for the response as long as the follower passes checks, because a long pass is not a
+        failure.
+        """
         # Errors are returned: a task group with a failed task drops a cancellation that arrives at the same time.
         async with asyncio.TaskGroup() as tasks:
             call = tasks.create_task(self._send(batch), name="plan-batch")

@@ -48,7 +48,7 @@ IN_ONE_ENTRY = 120
 """Few enough for a short pause. Fewer would not make a large entry, which is applied without scans (daemon/fsm_timing.py)."""
 PURGE_LOOK_S = 0.5
 JOIN_TOKEN_GC_S = 3600.0
-"""An expired join token stays in the list, where its maker sees why it is refused."""
+"""How long an expired join token stays listed, so that its creator can see why it is rejected."""
 
 T = TypeVar("T")
 
@@ -69,7 +69,7 @@ class Collected(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _sleeps(job: Job) -> bool:
-    """Whether a group has no allocations only until its scaling policy gives it some."""
+    """Whether a group is only temporarily scaled to zero by its scaling policy."""
     return any(
         not group.count and group.scaling is not None and group.scaling.enabled
         for group in job.task_groups or []
@@ -79,7 +79,9 @@ def _sleeps(job: Job) -> bool:
 def collect(
     snapshot: Snapshot, settings: ServerSettings, *, now_ns: int, force: bool = False
 ) -> Collected:
-    """Return what is over for longer than its threshold; with force, all that is over."""
+    """Return the objects that have been terminal for longer than their threshold, or all terminal
+    ones with `force`.
+    """
 
     def old(moment_ns: int, threshold_s: float) -> bool:
         return force or moment_ns <= now_ns - int(threshold_s * 1e9)
@@ -114,7 +116,8 @@ def collect(
         if key not in gone and not old(evaluation.modify_time, threshold):
             continue
         mine = snapshot.allocs_by_eval(evaluation.id)
-        # A batch job's finished allocations say that its work is done: they stay while the job does.
+        # A batch job's finished allocations record that its work is done, so they are kept as long as the
+        # job.
         keep = batch and job is not None and key not in gone and (not job.stop or key in needed)
         removable = [a for a in mine if _is_over(a) and not keep and _unneeded(snapshot, a)]
         if len(removable) == len(mine):
@@ -166,7 +169,9 @@ def collect(
 
 
 def _needed(snapshot: Snapshot) -> set[JobKey]:
-    """The jobs that living ones depend on: how they ended is asked again for the next version of those."""
+    """Return the jobs that live jobs depend on, because their outcome is checked again for each new
+    version.
+    """
     needed: set[JobKey] = set()
     for job in snapshot.jobs_with_dependencies():
         for key in targets(job) if job.status != "dead" else ():
@@ -205,7 +210,9 @@ def _unneeded(snapshot: Snapshot, alloc: Allocation) -> bool:
 
 
 def _outlived(snapshot: Snapshot, alloc: Allocation) -> bool:
-    """Whether an allocation without an evaluation may go: an operator can delete evaluations of living jobs."""
+    """Whether an allocation without an evaluation can be deleted. Operators can delete evaluations
+    of live jobs.
+    """
     job = snapshot.job(alloc.namespace, alloc.job_id)
     if job is None:
         return True
@@ -213,7 +220,7 @@ def _outlived(snapshot: Snapshot, alloc: Allocation) -> bool:
 
 
 def _pieces(ids: list[T]) -> Iterator[list[T]]:
-    """Empty the list in order. It may have the last references to a million ids, which must not be freed at once."""
+    """Empty the list in order. It may have the last references to a million IDs, which must not be freed at once."""
     ids.reverse()
     while ids:
         yield [ids.pop() for _ in range(min(IN_ONE_ENTRY, len(ids)))]
@@ -225,7 +232,7 @@ class Garbage(Duty):
     name = "garbage"
 
     def __init__(self, core: Core, run_blocking: RunBlocking) -> None:
-        """run_blocking: runs a function beside the event loop."""
+        """run_blocking: runs a function off the event loop."""
         self._core = core
         self._run_blocking = run_blocking
         self._purged: dict[tuple[str, str], None] = {}
@@ -242,7 +249,7 @@ class Garbage(Duty):
             self._purge(namespace, job_id)
 
     def changed(self, changes: ChangeSet) -> None:
-        """Take up the purge of every job that was deleted."""
+        """Start purging every deleted job."""
         for change in changes.changes:
             if change.table == "jobs" and change.after is None:
                 self._purge(change.before.namespace, change.before.id)
@@ -253,7 +260,7 @@ class Garbage(Duty):
         self._wake.set()
 
     async def run(self) -> None:
-        """Sweep on the interval, and after purges, until cancelled."""
+        """Sweep on the interval, and after purges, until canceled."""
         await self._resume_purges()
         loop = asyncio.get_running_loop()
         next_sweep = loop.time() + self._core.settings.gc_interval_s
@@ -280,14 +287,14 @@ class Garbage(Duty):
         async for key in in_steps(list(self._purged)):
             snapshot = self._core.snapshot()
             if snapshot.job(*key) is not None:
-                # Registered again: what is left of the old one is the new one's history.
+                # The job was registered again, so the old one's leftovers are now its history.
                 del self._purged[key]
                 continue
             allocs = list(snapshot.allocs_by_job(*key))
             evals = list(snapshot.evals_by_job(*key))
             if not all(_is_over(a) for a in allocs):
                 continue
-            # What waits for its time waits for a job that is gone.
+            # Delayed evaluations are waiting for a job that no longer exists.
             if not all(_is_done(e) or e.wait_until != ZERO_TIME for e in evals):
                 continue
             deployments = [d.id for d in snapshot.deployments_by_job(*key)]
@@ -309,13 +316,14 @@ class Garbage(Duty):
 
     @counted
     async def sweep(self, *, force: bool) -> None:
-        """Collect once; with force, whatever is over."""
+        """Collect once. With `force`, ignore the age thresholds."""
         core = self._core
         seen_at = core.snapshot().index
         look = functools.partial(
             collect, core.snapshot(), core.settings, now_ns=core.clock.now_ns(), force=force
         )
-        # It looks at every object. What is over stays over, so the result holds although the state goes on.
+        # This scans every object. Terminal objects stay terminal, so the result remains valid as the state
+        # advances.
         found: Collected = await self._run_blocking(look)
         # Its state would keep every deleted row in memory.
         del look

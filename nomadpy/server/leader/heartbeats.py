@@ -43,7 +43,7 @@ class Heartbeats:
             self._set(node_id, self._settings.heartbeat_failover_ttl_s)
 
     def reset(self, node_id: str) -> float:
-        """A heartbeat came; returns the TTL in seconds to tell the node."""
+        """Record a heartbeat, and return the node's TTL in seconds."""
         rate = self._settings.heartbeats_per_second
         nodes = len(self._deadline) + (node_id not in self._deadline)
         base = max(self._settings.heartbeat_min_ttl_s, nodes / rate)
@@ -60,7 +60,7 @@ class Heartbeats:
         return node_id in self._deadline
 
     def late(self) -> int:
-        """How many nodes should have been heard by now and are in their time of grace."""
+        """The number of nodes that are overdue but still within their grace period."""
         limit = self._clock.monotonic() + self._settings.heartbeat_grace_s
         return sum(deadline < limit for deadline in self._deadline.values())
 
@@ -68,7 +68,7 @@ class Heartbeats:
         return len(self._deadline)
 
     async def run(self) -> None:
-        """Report nodes whose time has passed, in batches; cancelling ends it."""
+        """Report nodes whose time has passed, in batches; canceling ends it."""
         while True:
             now = self._clock.monotonic()
             due: list[str] = []

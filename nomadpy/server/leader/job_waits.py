@@ -37,7 +37,9 @@ class JobWaits:
         self._dependents.clear()
 
     def wait(self, evaluation: Evaluation, snapshot: Snapshot) -> bool:
-        """Park it. False: what it waits for has changed since it was decided, so it is to be decided again."""
+        """Hold an evaluation. Returns False if its dependencies changed since it was scheduled, so
+        it must run again.
+        """
         key = (evaluation.namespace, evaluation.job_id)
         self.forget(*key)
         if _changed(evaluation, snapshot, Dependencies(snapshot)):
@@ -48,7 +50,7 @@ class JobWaits:
         return True
 
     def forget(self, namespace: str, job_id: str) -> None:
-        """The job was evaluated anew or is gone."""
+        """Drop a job's evaluation because the job was reevaluated or deleted."""
         evaluation = self._held.pop((namespace, job_id), None)
         for one in _sources(evaluation) if evaluation is not None else {}:
             dependents = self._dependents.get(one, {})
@@ -57,13 +59,13 @@ class JobWaits:
                 self._dependents.pop(one, None)
 
     def ended(self, evaluation: Evaluation) -> None:
-        """It was canceled or is done; another one of its job stays."""
+        """Drop a canceled or completed evaluation, keeping any other for the same job."""
         held = self._held.get((evaluation.namespace, evaluation.job_id))
         if held is not None and held.id == evaluation.id:
             self.forget(evaluation.namespace, evaluation.job_id)
 
     def changed(self, snapshot: Snapshot, changes: ChangeSet) -> list[Evaluation]:
-        """Return who is woken by the changes of one entry, and forget them."""
+        """Remove and return the evaluations that one entry's changes release."""
         if not self._held:
             return []
         concerned: dict[JobKey, None] = {}
@@ -111,9 +113,9 @@ def _is_busy(snapshot: Snapshot, key: JobKey) -> bool:
 
 
 def _sources(evaluation: Evaluation) -> dict[JobKey, bool]:
-    """The jobs whose changes matter to it, and whether it waits only until all of them is complete.
+    """Return the jobs that it depends on, and whether it waits only for all of them to complete.
 
-    Its turn in a queue is told by its own place there.
+    Its turn in a queue is determined by its own position.
     """
     waits: list[Wait] = evaluation.waits_for or []
     found: dict[JobKey, bool] = {}

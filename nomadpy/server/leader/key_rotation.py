@@ -43,7 +43,7 @@ BATCH = 100
 BATCH_BYTES = 512 * 1024
 _NS = 1_000_000_000
 LEAD_S = 48 * 3600.0
-"""How long before its rotation a key is published, so that all who check signatures know it when it is first used."""
+"""How far ahead a key is published, so that verifiers have it before its first use."""
 
 MakeKey = Callable[[], Awaitable[RootKey]]
 
@@ -60,7 +60,7 @@ class KeyRotation(Duty):
         self._changed = asyncio.Event()
 
     async def new_key(self, *, state: KeyState = "active", publish_time: int = 0) -> RootKey:
-        """Make a root key and wrap it; nothing is stored."""
+        """Generate and wrap a root key without storing it."""
         key = msgspec.structs.replace(
             await self._make_root_key(),
             state=state,
@@ -70,23 +70,23 @@ class KeyRotation(Duty):
         return self._keyring.wrap(key, self._core.entropy)
 
     def changed(self, changes: ChangeSet) -> None:
-        """Look at once when a root key came, changed or went."""
+        """Check immediately when a root key is added, changed or deleted."""
         if any(change.table == "root_keys" for change in changes.changes):
             self.look_again()
 
     def look_again(self) -> None:
-        """Look at the keys at once."""
+        """Check the keys immediately."""
         self._changed.set()
 
     async def run(self) -> None:
-        """Do what is due, whenever keys change and every gc interval; cancelling ends it."""
+        """Do what is due, whenever keys change and every gc interval; canceling ends it."""
         while True:
             self._changed.clear()
             wait_s = max(1.0, self._core.settings.root_key_gc_interval_s)
             try:
                 await self._look()
             except (NomadError, MemoryError, RuntimeError) as error:
-                # No memory, or no thread for a new key (RuntimeError): later there may be.
+                # Out of memory, or no thread for a new key (RuntimeError). Both may be temporary.
                 log.warning("root key maintenance failed", error=str(error) or type(error).__name__)
                 wait_s = RETRY_S
             wait_s = min(wait_s, self._until_publication())
@@ -95,7 +95,7 @@ class KeyRotation(Duty):
                     await self._changed.wait()
             except TimeoutError:
                 continue
-            # A refused look must not be repeated without a pause because of its own changes.
+            # A failed check must not retrigger itself immediately through its own changes.
             await asyncio.sleep(0)
 
     @counted
@@ -123,7 +123,7 @@ class KeyRotation(Duty):
             try:
                 wrapped = self._keyring.wrap(self._keyring.open(key), self._core.entropy)
             except (ConfigError, CorruptionError) as error:
-                # Not this server's to repair; requests that need the key say the same.
+                # This server cannot fix that. Requests that need the key report the same error.
                 log.error("cannot unwrap root key", key_id=key.key_id, error=error.message)
                 continue
             log.info("root key wrapped", key_id=key.key_id, provider=self._keyring.provider)
@@ -160,7 +160,7 @@ class KeyRotation(Duty):
         return max(RETRY_S, (min(times) - now_ns) / _NS) if times else float("inf")
 
     async def _reseal(self) -> None:
-        """Encrypt with the active key all that rekeying keys encrypted, in batches, until nothing is left."""
+        """Re-encrypt, in batches, every variable that uses a rekeying key with the active key."""
         core = self._core
         done = 0
         damaged: set[VariableKey] = set()

@@ -28,7 +28,7 @@ from nomadpy.server.node_script import run_script
 log = logs.get(__name__)
 
 REST_FACTOR = 20
-"""After a decision, a pool rests at least so many times as long as that took."""
+"""The minimum ratio of a pool's pause to the duration of its last decision."""
 LONGEST_REST_S = 120.0
 
 
@@ -46,11 +46,11 @@ class NodeScaler(Duty):
         self._deciding = asyncio.Lock()
 
     def stop(self) -> None:
-        """The next leader has to see for itself that a node is not needed."""
+        """Discard observations. The next leader must determine for itself that a node is unneeded."""
         self._unneeded.clear()
 
     async def run(self) -> None:
-        """Scale every pool until cancelled."""
+        """Scale every pool until canceled."""
         async with asyncio.TaskGroup() as tasks:
             for rules in self._pools:
                 tasks.create_task(self._scale(rules), name=f"node-scaler-{rules.name}")
@@ -72,7 +72,7 @@ class NodeScaler(Duty):
             except NomadError as error:
                 log.warning("failed to scale node pool", pool=rules.name, error=error.message)
             except Exception:
-                # The other duties of the leader must not end with this one.
+                # An error here must not take down the other leader duties.
                 log.exception("failed to scale node pool", pool=rules.name)
 
     @counted
@@ -129,7 +129,7 @@ class NodeScaler(Duty):
             message=f"Autoscaler: {told.message}", subsystem="Drain", timestamp=from_ns(told.time)
         )
         if removal is not None:
-            # Without a deadline: no task is killed to save a node.
+            # No deadline, because tasks are never killed just to scale in.
             strategy = DrainStrategy(started_at=event.timestamp)
             return NodeDrain(
                 node_id=node.id, drain=strategy, meta={DRAIN_MARK: removal.id}, event=event

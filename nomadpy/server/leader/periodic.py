@@ -30,7 +30,7 @@ log = logs.get(__name__)
 RETRY_S = 1.0
 AT_ONCE = 64
 LOOK_AGAIN_S = 30.0
-"""The clock may be set, so no wait is longer."""
+"""The maximum sleep, in case the wall clock is changed."""
 _NS = 1_000_000_000
 
 
@@ -52,7 +52,7 @@ class PeriodicJobs(Duty):
         self._restored = snapshot.rows(JOBS).members("periodic", True)
 
     async def _plan_restored(self) -> None:
-        """Take up every job where it was launched last, unless a change has planned it since."""
+        """Schedule each job from its last launch, unless a change has already scheduled it."""
         keys, self._restored = self._restored, ()
         async for key in in_steps(keys):
             snapshot = self._core.snapshot()
@@ -79,7 +79,7 @@ class PeriodicJobs(Duty):
                 self._plan(change.key, after, self._core.clock.now_ns())
 
     async def run(self) -> None:
-        """Launch what is due until cancelled."""
+        """Launch what is due until canceled."""
         await self._plan_restored()
         while True:
             now_ns = self._core.clock.now_ns()
@@ -149,9 +149,9 @@ class PeriodicJobs(Duty):
 
 
 async def launch(core: Core, parent: Job, launch_ns: int) -> tuple[Applied, str]:
-    """Register the job of one launch; return what applying it gave, and the evaluation's id.
+    """Register the job for one launch, and return the result and the evaluation ID.
 
-    Raises ConflictError when that launch has been made, and what Core.propose raises.
+    Raises ConflictError if it was already launched, and whatever Core.propose raises.
     """
     now_ns = core.clock.now_ns()
     child = launched(parent, launch_ns, now_ns)

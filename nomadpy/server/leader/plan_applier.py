@@ -50,7 +50,7 @@ log = logs.get(__name__)
 
 PLANS_IN_ONE_ENTRY = 32
 CHANGES_IN_ONE_ENTRY = 500
-"""Placements, and stops besides."""
+"""The maximum number of placements, with the same number of stops allowed in addition."""
 MAX_QUEUE = 1_024
 SETTLE_RETRY_S = 0.5
 
@@ -96,7 +96,7 @@ class PlanApplier(Duty):
         return await answer
 
     async def run(self) -> None:
-        """Apply plans until cancelled; plans still queued then fail definitely."""
+        """Apply plans until canceled; plans still queued then fail definitely."""
         try:
             while True:
                 while not self._queue:
@@ -148,9 +148,10 @@ class PlanApplier(Duty):
                 )
 
     async def _settle(self) -> None:
-        """Return when it is certain whether entries written so far are true: what comes after them in the log is.
+        """Wait until every entry written so far is known to be committed or lost, by committing a
+        later one.
 
-        Whoever plans again before that would plan for what may yet come.
+        Replanning before that could conflict with an entry that still commits.
         """
         while True:
             try:
@@ -163,10 +164,11 @@ class PlanApplier(Duty):
                 return
 
     def _take_batch(self) -> list[tuple[_Queued, list[Plan], list[str]]]:
-        """Check queued plans on the newest state; each comes with its parts and the nodes that were left out.
+        """Check queued plans against the latest state, and return each with its parts and rejected
+        nodes.
 
-        A plan of several parts goes alone. One that needs room which another of the batch gives back waits for the next
-        entry: should the other be refused, the room would not be there.
+        A multi-part plan is applied alone. A plan that needs capacity freed by another in the
+        batch waits for the next entry, in case that one is rejected.
         """
         metrics = self._core.metrics
         snapshot = self.catch_up()
@@ -205,7 +207,9 @@ class PlanApplier(Duty):
         return batch
 
     def _count_rejections(self, snapshot: Snapshot, node_ids: list[str]) -> None:
-        """A node that should have had room and did not; one that is not ready was refused with reason."""
+        """Count nodes that unexpectedly lacked capacity. Rejecting a node that is not ready is
+        expected.
+        """
         core = self._core
         for node_id in node_ids:
             node = snapshot.node(node_id)
@@ -248,7 +252,9 @@ class PlanApplier(Duty):
         return msgspec.structs.replace(plan, evaluations=[*plan.evaluations, *made])
 
     def restore(self, _: Snapshot) -> None:
-        """Begin a new node table: the former one lacks what changed while another server led."""
+        """Start a new node table, because the old one missed changes while another server was the
+        leader.
+        """
         self.table = NodeTable()
 
     def changed(self, changes: ChangeSet) -> None:
@@ -257,7 +263,9 @@ class PlanApplier(Duty):
         self.catch_up()
 
     def catch_up(self) -> Snapshot:
-        """Bring the table to the newest state; one that is past it saw another history, and begins anew."""
+        """Advance the table to the latest state. A table that is ahead saw a different history and
+        is rebuilt.
+        """
         snapshot = self._core.snapshot()
         if not self.table.catch_up(snapshot):
             self.table.clear()
@@ -266,7 +274,9 @@ class PlanApplier(Duty):
 
     @counted
     async def _commit(self, plans: list[list[Plan]]) -> tuple[int, list[str]]:
-        """Write the plans' parts, the first ones in one entry; returns the last index and why each was refused, "" not."""
+        """Write the plans' parts, the first ones in one entry. Return the last index and each
+        rejection reason, or "".
+        """
         refused = [""] * len(plans)
         index = 0
         for number in range(max(map(len, plans))):
@@ -282,17 +292,19 @@ class PlanApplier(Duty):
             for k, reason in zip(present, applied.value or [""] * len(present), strict=True):
                 refused[k] = refused[k] or reason
             if any(refused):
-                # The rest of a plan that is refused would be refused as well.
+                # The rest of a rejected plan would be rejected too.
                 break
         return index, refused
 
 
 def split_plan(plan: Plan, limit: int = CHANGES_IN_ONE_ENTRY) -> list[Plan]:
-    """Cut a plan into parts of at most `limit` placements and as many stops besides, so that no log entry grows without bound.
+    """Split a plan into parts of at most `limit` placements and `limit` stops, to bound the log
+    entry size.
 
-    A stop stays with the placement that replaces it, an eviction with the one that it makes room for, and the other stops come first, since
-    they make room too. The deployment comes first, the evaluations last: only a plan whose parts are all there has ended
-    its evaluation. What a gang (all_at_once) places is never cut.
+    A stop stays with its replacement, and an eviction with the placement that needs it. Other
+    stops come first because they also free capacity. The deployment comes first and the
+    evaluations last, so an evaluation completes only when all parts are written. Gang
+    (all_at_once) placements are never split.
     """
     if max(len(plan.placements), len(plan.stops)) <= limit or (
         plan.all_at_once and plan.placements
@@ -341,11 +353,12 @@ def _frees(table: NodeTable, plan: Plan) -> set[str]:
 def check_plan(
     snapshot: Snapshot, plan: Plan, table: NodeTable | None = None
 ) -> tuple[Plan, list[str]]:
-    """Return the part of the plan that holds on `snapshot`, and the nodes that had to be left out.
+    """Return the part of the plan that is valid on `snapshot`, and the rejected nodes.
 
-    table: the nodes of that very snapshot, with what other plans are assumed to bring.
-    Stops always hold: giving room back cannot break anything. With all_at_once nothing is placed unless everything is.
-    Nothing holds of a plan for a job that was purged and registered anew since, or whose evaluation has ended.
+    `table` holds that snapshot's nodes plus the assumed effects of other plans. Stops are
+    always valid, because freeing capacity is safe. With all_at_once, either everything is
+    placed or nothing is. The whole plan is rejected if its job was purged and re-registered, or
+    its evaluation has ended.
     """
     if _is_outdated(snapshot, plan):
         nodes = dict.fromkeys(
@@ -359,7 +372,7 @@ def check_plan(
     volumes = PlanVolumes(snapshot, plan)
     reservations = Reservations(snapshot)
     rejected: list[str] = []
-    # Who is new to its node, and that is nearly all, cannot have been evicted meanwhile.
+    # An allocation that is new to its node, as nearly all are, cannot have been evicted in the meantime.
     known = {one.id for one in plan.placements if table.alloc(one.node_id, one.id) is not None}
     for node_id, wanted in plan_by_node(plan).items():
         fits, reason = table.plan_fits(node_id, wanted, known)
@@ -385,7 +398,7 @@ def check_plan(
     part = msgspec.structs.replace(
         plan,
         placements=kept,
-        # Marks for a follow-up evaluation wait with it: the next pass makes both.
+        # Follow-up evaluation markers are deferred too. The next pass creates both.
         stops=[s for s in plan.stops if s.alloc_id not in needless and not s.followup_eval_id],
         deployment=None if plan.all_at_once else plan.deployment,
         evaluations=[],
@@ -438,7 +451,7 @@ def _without_needless_evictions(plan: Plan, table: NodeTable) -> Plan:
 
 
 def _stale(snapshot: Snapshot, plan: Plan, table: NodeTable, node_id: str, wanted: NodePlan) -> str:
-    """Why a plan may not do on a node what it was made for, or "": the state changed since."""
+    """Return why a state change has made the plan stale for a node, or ""."""
     for alloc in wanted.placements:
         present = table.alloc(node_id, alloc.id)
         if present is not None and server_terminal(present) and not server_terminal(alloc):

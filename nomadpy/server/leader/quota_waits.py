@@ -37,7 +37,7 @@ class QuotaWaits:
         self._needs: Needs = {}
 
     def restore(self, snapshot: Snapshot) -> list[Evaluation]:
-        """Look at every quota: whom the former leader had woken, nobody knows."""
+        """Check every quota, because the previous leader's unblocked set is unknown."""
         self._woken.clear()
         waited_for = self._blocked.quotas_got_room(snapshot.rows(QUOTAS).keys(), snapshot.index)
         return [
@@ -47,7 +47,7 @@ class QuotaWaits:
         ]
 
     def changed(self, snapshot: Snapshot, changes: ChangeSet) -> list[Evaluation]:
-        """Return who is woken by the changes of one entry."""
+        """Return the evaluations that one entry's changes unblock."""
         found: list[Evaluation] = []
         if not len(snapshot.tables[QUOTAS.name]):
             return found
@@ -78,7 +78,7 @@ class QuotaWaits:
 
 
 def quotas_with_room(snapshot: Snapshot, changes: ChangeSet) -> list[str]:
-    """Return the quotas that may have more room since these changes."""
+    """Return the quotas that may have gained capacity from these changes."""
     found: dict[str, None] = {}
     places: dict[str, None] = {}
     for change in changes.changes:
@@ -95,7 +95,7 @@ def quotas_with_room(snapshot: Snapshot, changes: ChangeSet) -> list[str]:
         elif change.table == "quotas":
             found[change.key] = None
         elif change.table == "namespaces":
-            # Its jobs waited for the former quota, which has room when the namespace has left it.
+            # Its jobs were waiting on the old quota, which gains capacity when the namespace leaves it.
             found.update({one.quota: None for one in (before, after) if one is not None})
     for place in places:
         namespace = snapshot.namespace(place)
@@ -113,16 +113,16 @@ class _Chooser:
         self._used = snapshot.use_of_quota(quota.name)
         self._live = snapshot.tables[ALLOCS.name]
         self._needs = needs
-        # What one of them did not find room for, no later one will: from here on only more is taken.
+        # Usage only grows from here, so whatever did not fit for one job will not fit for a later one.
         self._too_much: set[Need] = set()
 
     def fits(self, evaluation: Evaluation) -> bool:
-        """Whether it fits beside those that did before; then its part is taken."""
+        """Whether it fits alongside the earlier ones. If so, its share is reserved."""
         key = (evaluation.namespace, evaluation.job_id)
         job = self._snapshot.job(*key)
         failed = evaluation.failed_tg_allocs
         if job is None or not failed or self._live.count("live_job", key):
-            # What runs of the job may make room for what waits.
+            # The job's running allocations may free capacity for the pending ones.
             return True
         known = self._needs.get(evaluation.id)
         if known is None or known[0] is not job:

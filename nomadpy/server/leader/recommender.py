@@ -69,7 +69,7 @@ class Recommender(Duty):
         self._histories.clear()
 
     async def run(self) -> None:
-        """Make one round after another until cancelled."""
+        """Make one round after another until canceled."""
         while True:
             await asyncio.sleep(self._settings.sample_interval_s)
             keys = self._core.snapshot().rows(JOBS).members("sized", True)
@@ -87,7 +87,7 @@ class Recommender(Duty):
             except NomadError as error:
                 log.warning("failed to save recommendation", job_id=key[1], error=error.message)
             except Exception:
-                # The other duties of the leader must not end with this one.
+                # An error here must not take down the other leader duties.
                 log.exception("failed to compute recommendations for job", job_id=key[1])
             await asyncio.sleep(0)
 
@@ -155,7 +155,9 @@ class Recommender(Duty):
                 history.usages[target] = with_samples(usage, samples, elapsed_s)
 
     async def _offer(self, target: Target, sizing: Sizing, history: _History) -> bool:
-        """Make, change or withdraw the recommendation of a target; return whether anything was written."""
+        """Create, update or withdraw a target's recommendation. Return whether anything was
+        written.
+        """
         core, usage = self._core, history.usages[target]
         now_ns = core.clock.now_ns()
         present = core.snapshot().recommendation_for(target)

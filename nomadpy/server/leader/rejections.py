@@ -13,7 +13,7 @@ REASON = "Node marked as ineligible for scheduling due to multiple plan rejectio
 SUBSYSTEM = "Scheduler"
 MAX_NODES = 50_000
 
-# A fault of the servers would show on every node; it must not take the whole cluster out.
+# A server bug would affect every node, and must not make the whole cluster ineligible.
 _BURST = 10
 _REFILL_S = 360.0
 
@@ -29,7 +29,7 @@ class Rejections:
         self._refilled = 0.0
 
     def add(self, node_id: str, *, now: float) -> bool:
-        """Count one refusal; True when the node is to be taken out of scheduling now."""
+        """Count one rejection. Return True if the node should now be marked ineligible."""
         if not self._threshold:
             return False
         times = self._times.get(node_id)
@@ -49,7 +49,7 @@ class Rejections:
         return True
 
     def score(self, node_id: str, *, now: float) -> int:
-        """How many refusals of the node lie in the window."""
+        """The number of rejections for the node within the window."""
         return sum(at >= now - self._window_s for at in self._times.get(node_id, ()))
 
     def _drop_old(self, now: float) -> None:

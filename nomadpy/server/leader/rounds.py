@@ -25,7 +25,7 @@ class Rounds:
 
     @contextmanager
     def one(self, clock: Clock) -> Iterator[None]:
-        """Count what is done within as one round; its error goes on to the caller."""
+        """Count the enclosed block as one round. Errors propagate."""
         began_s = clock.monotonic()
         self._count += 1
         self._under_way += 1

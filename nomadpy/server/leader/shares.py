@@ -30,7 +30,7 @@ class Shares(Generic[K]):
         self._have = [0, 0, 0]
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Begin anew from a state."""
+        """Rebuild from a state."""
         self._used.clear()
         self._have = [0, 0, 0]
         for node in snapshot.nodes():
@@ -64,7 +64,7 @@ class Shares(Generic[K]):
         return min(1.0, max(shares, default=0.0))
 
     def total(self) -> Size:
-        """What the nodes have that are not down."""
+        """The total resources of the nodes that are not down."""
         return Size(*self._have)
 
     def used(self) -> dict[K, Size]:

@@ -63,7 +63,7 @@ class SilentNodes(Duty):
                 self._line.pop(change.key, None)
 
     async def run(self) -> None:
-        """Mark nodes as their timers run out, until cancelled."""
+        """Mark nodes as their timers run out, until canceled."""
         async with asyncio.TaskGroup() as tasks:
             self._tasks = tasks
             await self.heartbeats.run()
@@ -75,14 +75,14 @@ class SilentNodes(Duty):
 
     @counted
     async def _expired(self, node_ids: list[str]) -> None:
-        """Heartbeats were missed: mark the nodes now, or let them wait because they are many."""
+        """Handle missed heartbeats: mark the nodes now, or queue them if there are many."""
         pace, now = self._core.settings.eviction_pace, self._core.clock.monotonic()
         while self._marked and self._marked[0] <= now - pace.window_s:
             self._marked.popleft()
         if not self._line:
             gone = len(node_ids) + len(self._marked)
             nodes = len(self.heartbeats) + gone
-            # Those that are late by now will most likely follow.
+            # Nodes that are already overdue will probably expire too.
             silent = gone + (self.heartbeats.late() if nodes >= pace.min_nodes else 0)
             if not is_slow(pace, silent=silent, nodes=nodes):
                 self._marked.extend([now] * len(node_ids))
@@ -100,7 +100,7 @@ class SilentNodes(Duty):
         self._show_line()
 
     async def _mark_slowly(self) -> None:
-        """Mark one node of the line at each interval until nobody waits."""
+        """Mark one queued node per interval until the queue is empty."""
         returned = marked = 0
         while self._line:
             await asyncio.sleep(self._core.settings.eviction_pace.interval_s)
@@ -112,7 +112,7 @@ class SilentNodes(Duty):
                 waited_s = round(self._core.clock.monotonic() - since)
                 details = {"waited": f"{waited_s}s", "silent_nodes": str(len(self._line))}
                 await self._mark([node_id], details)
-                # Not before: whoever falls silent meanwhile joins this line.
+                # Only now, so that nodes that go silent in the meantime join this queue.
                 self._line.pop(node_id, None)
                 marked += 1
             self._show_line()
@@ -122,13 +122,15 @@ class SilentNodes(Duty):
         self._core.metrics.gauge("nomad.nomad.heartbeat.silent_waiting", len(self._line))
 
     async def _mark(self, node_ids: list[str], details: dict[str, str] | None = None) -> None:
-        """Mark nodes down or disconnected and have their jobs looked at. details: for the event."""
+        """Mark nodes down or disconnected and evaluate their jobs. `details` goes into the node
+        event.
+        """
         core = self._core
         for node_id in node_ids:
             snapshot = core.snapshot()
             node = snapshot.node(node_id)
             if node is None or node.status in SILENT or self.heartbeats.is_alive(node_id):
-                # Heard again while the ones before it were written.
+                # It sent a heartbeat while the earlier nodes were being written.
                 continue
             now_ns = core.clock.now_ns()
             node = msgspec.structs.replace(node, status=status_when_silent(snapshot, node_id))
@@ -157,7 +159,9 @@ class SilentNodes(Duty):
 
 
 def status_when_silent(snapshot: Snapshot, node_id: str) -> str:
-    """What a node is that missed its heartbeats: disconnected when it runs something that may outlive that, else down."""
+    """Return disconnected if the node runs something that tolerates disconnection, and otherwise
+    down.
+    """
     for alloc in snapshot.allocs_by_node(node_id):
         if alloc.desired_status != "run" or alloc.client_status in CLIENT_TERMINAL:
             continue

@@ -30,15 +30,15 @@ from nomadpy.state.snapshot import Snapshot
 log = logs.get(__name__)
 
 GATHER_S = 2.0
-"""Agents hear of a change one after the other, and groups of one job may share an input."""
+"""Clients see a change at different times, and a job's groups may share an input."""
 RETRY_S = 1.0
 
 
 def outdated_groups(snapshot: Snapshot, job: Job) -> list[str]:
-    """Return the groups that are to be deployed anew, sorted.
+    """Return the sorted groups that need to be redeployed.
 
-    Not those whose reports are older than a version that was begun for them, nor those that the present version replaces
-    anyway. A paused deployment stays as its operator has left it.
+    This excludes groups whose reports predate a version already created for them, and groups
+    that the current version replaces anyway. A paused deployment is left alone.
     """
     key = (job.namespace, job.id)
     latest = snapshot.latest_deployment(*key)
@@ -92,7 +92,7 @@ class TemplateDeployments(Duty):
         self._wake.set()
 
     def changed(self, changes: ChangeSet) -> None:
-        """Take up new reports, and jobs whose deployment goes on or has ended."""
+        """Track new reports, and jobs whose deployment resumed or ended."""
         for change in changes.changes:
             after = change.after
             if after is None:
@@ -112,7 +112,7 @@ class TemplateDeployments(Duty):
                 self._wake.set()
 
     async def run(self) -> None:
-        """Deploy until cancelled."""
+        """Deploy until canceled."""
         while True:
             await self._wake.wait()
             await asyncio.sleep(GATHER_S)

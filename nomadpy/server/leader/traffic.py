@@ -15,11 +15,11 @@ from nomadpy.models.calls import ServiceTraffic
 REPORT_INTERVAL_S = 5.0
 """How often a node reports while one of its services has traffic."""
 KEPT_S = 3 * REPORT_INTERVAL_S
-"""A report counts for so long; a node that is silent for longer has no traffic."""
+"""How long a report is valid. A node that is silent for longer counts as having no traffic."""
 MAX_SERVICES = 1000
-"""In one report."""
+"""The limit per report."""
 MAX_ROWS = 200_000
-"""Of all nodes together."""
+"""The limit across all nodes."""
 MAX_NAME = 256
 
 ServiceKey = tuple[str, str]

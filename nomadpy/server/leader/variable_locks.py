@@ -91,9 +91,10 @@ class VariableLocks(Duty):
             self._start(after)
 
     def renew(self, namespace: str, path: str, lock_id: str) -> bool:
-        """Give a held lock its full TTL from now; False when it is not held by this id, or has run out.
+        """Reset a held lock's TTL. Return False if it is not held by this ID or has expired.
 
-        The caller has made sure that this server led when the request had already come. Raises NotLeaderError.
+        The caller must have confirmed leadership after the request arrived. Raises
+        NotLeaderError.
         """
         if not self._active:
             raise NotLeaderError("this server is not the leader yet", leader_address="")
@@ -107,7 +108,7 @@ class VariableLocks(Duty):
         return True
 
     async def run(self) -> None:
-        """Propose what is due; cancelling ends it."""
+        """Propose what is due; canceling ends it."""
         clock = self._core.clock
         while True:
             due: list[tuple[VariableKey, _Timer]] = []
@@ -115,7 +116,7 @@ class VariableLocks(Duty):
             while self._heap and self._heap[0][0] <= now and len(due) < AT_ONCE:
                 deadline, key = heapq.heappop(self._heap)
                 timer = self._timers.get(key)
-                # Every renewal leaves its old place in the heap behind.
+                # Every renewal leaves a stale entry in the heap.
                 if timer is not None and timer.deadline == deadline:
                     timer.waiting = False
                     due.append((key, timer))

@@ -53,7 +53,9 @@ class WorkerPool(Duty):
         self._workers: list[LocalWorker] = []
 
     def restore(self, _: Snapshot) -> None:
-        """Make new workers: the node tables of the former ones lack what changed while another server led."""
+        """Create new workers, because the old node tables missed changes while another server was
+        the leader.
+        """
         count = max(1, self._core.settings.schedulers)
         self._workers = [LocalWorker(self._parts) for _ in range(count)]
 
@@ -79,7 +81,7 @@ class WorkerPool(Duty):
             worker.note(changes)
 
     async def run(self) -> None:
-        """Schedule until cancelled."""
+        """Schedule until canceled."""
         async with asyncio.TaskGroup() as tasks:
             for number, worker in enumerate(self._workers):
                 tasks.create_task(worker.run(), name=f"worker-{number}")

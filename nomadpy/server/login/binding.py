@@ -60,7 +60,9 @@ def bind(snapshot: Snapshot, method: AuthMethod, claims: Claims) -> Bindings:
 
 
 def matches(selector: str, claims: Claims) -> bool:
-    """Whether a selector is true of the claims; "" always is, one that cannot be read never."""
+    """Whether a selector matches the claims. An empty selector always matches, and an invalid one
+    never does.
+    """
     if not selector:
         return True
     try:

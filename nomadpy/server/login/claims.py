@@ -28,7 +28,7 @@ class Claims(msgspec.Struct, frozen=True):
 
 
 def with_user_info(identity: Raw, user_info: Raw) -> Raw:
-    """The claims of an ID token, and over them what the provider says of the user; who it is stays as it was signed."""
+    """Overlay the UserInfo claims on the ID token's, keeping the signed identity unchanged."""
     signed = {name: identity[name] for name in ("iss", "sub") if name in identity}
     return {**identity, **user_info, **signed}
 

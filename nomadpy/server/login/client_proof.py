@@ -109,7 +109,7 @@ def _encode(
     try:
         return jwt.encode(claims, key, algorithm=algorithm, headers=dict(headers))
     except (jwt.PyJWTError, ValueError, TypeError, AttributeError):
-        # Not the cause: its text may quote the key.
+        # Omit the cause, because its text may quote the key.
         raise InvalidRequestError(
             f"the OIDCClientAssertion key cannot sign with {algorithm}; check the auth method",
             status=500,
@@ -117,7 +117,7 @@ def _encode(
 
 
 def _key_headers(private: AssertionKey) -> dict[str, str]:
-    """By which name the provider finds the public key."""
+    """Return the headers that identify the public key to the provider."""
     if private.key_id:
         return {private.key_id_header or "kid": private.key_id}
     pem = private.pem_cert or _read(private.pem_cert_file, "PemCertFile")

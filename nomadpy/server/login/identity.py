@@ -11,7 +11,8 @@ from nomadpy.models.auth_method import AuthMethodConfig
 from nomadpy.server.login.claims import Raw
 
 LEEWAY_NS = 150_000_000_000
-"""How long a token without an end is good after its start, and the other way round."""
+"""The default leeway, which also sets the validity period of a token with only a start or end time.
+"""
 CLOCK_SKEW_NS = 60_000_000_000
 _SECOND = 1_000_000_000
 

@@ -68,7 +68,7 @@ def read_key_set(document: Any) -> list[Key]:
         # A symmetric key in a public document could be used by everybody.
         if row.get("use", "sig") != "sig" or row.get("kty") == "oct":
             continue
-        # PyJWT finds the algorithm of every other curve by itself.
+        # PyJWT infers the algorithm for every other curve.
         algorithm = "EdDSA" if row.get("crv") == "Ed448" else None
         try:
             public = jwt.PyJWK.from_dict(

@@ -24,7 +24,7 @@ EXPIRY_NS = 300 * 1_000_000_000
 MAX_STATE = 8192
 """Characters of a state."""
 _NAMESPACE, _PATH = "", "oidc login"
-"""No variable has these, so neither can be taken for the other."""
+"""No variable can have these values, so login states and variables cannot be confused."""
 _AGAIN = "log in again with `nomadpy login`"
 
 
@@ -56,7 +56,7 @@ def seal(state: LoginState, snapshot: Snapshot, keyring: Keyring, entropy: Entro
 
 
 def unseal(text: str, snapshot: Snapshot, keyring: Keyring) -> LoginState:
-    """The login that a text stands for. Raises InvalidRequestError when it is of no login of this cluster."""
+    """Decrypt a login state. Raises InvalidRequestError if this cluster did not issue it."""
     unknown = InvalidRequestError(f"the login state was not issued by this cluster: {_AGAIN}")
     if len(text) > MAX_STATE:
         raise unknown
@@ -79,7 +79,7 @@ def unseal(text: str, snapshot: Snapshot, keyring: Keyring) -> LoginState:
 def check_state(
     state: LoginState, *, method: str, redirect_uri: str, nonce: str, now_ns: int
 ) -> None:
-    """Raise InvalidRequestError unless a login ends as it began, and in time."""
+    """Raise InvalidRequestError if a login has expired or its parameters have changed."""
     if now_ns > state.expires_ns:
         raise InvalidRequestError(
             f"the login took longer than {EXPIRY_NS // 1_000_000_000} seconds: {_AGAIN}"

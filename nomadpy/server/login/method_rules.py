@@ -21,22 +21,24 @@ from nomadpy.server.login.binding import DEFAULT_NAME_FORMAT, selector_fault
 from nomadpy.server.login.keys import is_private_pem, read_pem
 
 ALGORITHMS = "RS256 RS384 RS512 ES256 ES384 ES512 PS256 PS384 PS512 EdDSA".split()
-"""Signatures by a private key. `none` and the HS family would let everybody who knows the public key sign."""
+"""Asymmetric algorithms only. With `none` or the HS family, anyone who knows the public key could
+sign.
+"""
 KEY_SOURCES = ("nomad", "private_key", "client_secret")
 _HMAC = ["HS256", "HS384", "HS512"]
 _ASSERTION_ALGORITHMS = {"nomad": ["RS256"], "client_secret": _HMAC, "private_key": ALGORITHMS}
 KEY_ID_HEADERS = ("", "kid", "x5t", "x5t#S256")
 MAX_TEXT = 256
 MAX_ITEMS = 100
-"""Of each list and map of a configuration."""
+"""The maximum size of each list and map in a configuration."""
 MAX_ITEM = 16_384
-"""Characters of each text in it; a PEM with a chain of certificates is the longest."""
+"""The maximum length of each string. A PEM certificate chain is the longest."""
 
 _NAME = re.compile(r"[a-zA-Z0-9-]{1,128}")
 
 
 def method_faults(method: AuthMethod, least_ns: int, most_ns: int) -> list[str]:
-    """What is wrong with an auth method; [] when nothing is. least_ns, most_ns: bounds of its tokens' life."""
+    """Return an auth method's validation errors. `least_ns` and `most_ns` bound its token TTL."""
     faults = []
     if not _NAME.fullmatch(method.name):
         faults.append(f"invalid name '{method.name[:MAX_TEXT]}'")
@@ -71,7 +73,7 @@ def method_faults(method: AuthMethod, least_ns: int, most_ns: int) -> list[str]:
 
 
 def rule_faults(rule: BindingRule) -> list[str]:
-    """What is wrong with a binding rule; [] when nothing is."""
+    """Return a binding rule's validation errors."""
     faults = [] if rule.auth_method else ["auth method is missing"]
     if len(rule.description) > MAX_TEXT:
         faults.append(f"description longer than {MAX_TEXT}")
@@ -207,7 +209,7 @@ def _assertion_faults(assertion: ClientAssertion, config: AuthMethodConfig) -> l
 
 
 def is_web_url(url: str) -> bool:
-    """Whether a URL is one that servers ask."""
+    """Whether servers can send requests to this URL."""
     try:
         parts = urlsplit(url)
         return parts.scheme in ("https", "http") and bool(parts.hostname) and parts.port != 0

@@ -54,7 +54,7 @@ class OidcLogins:
         self._used: dict[str, int] = {}
 
     async def auth_url(self, method: AuthMethod, redirect_uri: str, nonce: str) -> str:
-        """The provider's URL where the user proves who it is. Raises InvalidRequestError, ProviderError."""
+        """Return the provider's authorization URL. Raises InvalidRequestError, ProviderError."""
         config, core = method.config or AuthMethodConfig(), self._core
         if not redirect_allowed(redirect_uri, config.allowed_redirect_uris or []):
             raise InvalidRequestError(
@@ -95,7 +95,7 @@ class OidcLogins:
     async def identity(
         self, method: AuthMethod, request: CompleteAuthRequest
     ) -> tuple[Raw, LoginState]:
-        """The verified claims of who logged in, and the state, whose id must end up as the id of a write.
+        """The verified claims of who logged in, and the state, whose ID must end up as the ID of a write.
 
         Raises InvalidRequestError, LoginDeniedError, ProviderError.
         """
@@ -245,7 +245,7 @@ class OidcLogins:
 
 
 def used_twice() -> InvalidRequestError:
-    """The refusal of a login that was completed already."""
+    """Return the error for a login that was already completed."""
     return InvalidRequestError(
         "this login has already been completed; log in again with `nomadpy login`"
     )

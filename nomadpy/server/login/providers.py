@@ -28,7 +28,7 @@ from nomadpy.server.login.method_rules import is_web_url
 
 KEEP_S = 3600.0
 REFETCH_S = 10.0
-"""Between two tries to get the same document, after a failure too."""
+"""The minimum interval between fetches of the same document, including after a failure."""
 MAX_DOCUMENTS = 256
 IDENTITY_PROVIDER = "the identity provider "
 
@@ -54,10 +54,11 @@ class Web(Protocol):
         headers: dict[str, str] | None = None,
         peer: str = IDENTITY_PROVIDER,
     ) -> WebReply:
-        """GET, or POST a form. ca_pem: the authorities to trust in the place of the system's. peer: what errors call it.
+        """Send a GET, or POST a form. `ca_pem` replaces the system CAs, and `peer` names the remote
+        side in errors.
 
-        A GET without headers follows a few redirects, every other request none.
-        Raises ProviderError when there is no answer within the limits of time and size.
+        Only a GET without headers follows redirects. Raises ProviderError if there is no
+        response within the time and size limits.
         """
         ...
 
@@ -157,9 +158,9 @@ class Providers:
     async def _document(
         self, url: str, ca_pem: str, read: Callable[[Any], T], *, anew: bool = False
     ) -> T:
-        """A document as `read` understands it; read raises ValueError. anew: even if it is kept."""
+        """Return a document parsed by `read`, which raises ValueError. `anew` bypasses the cache."""
         name = (url, ca_pem)
-        # Whoever comes while it is being fetched gets what comes of that.
+        # Concurrent callers share the result of the fetch in progress.
         async with self._locks.setdefault(name, asyncio.Lock()):
             kept, now_s = self._kept.get(name) or _Kept(), self._clock.monotonic()
             if (anew or not kept.good(now_s)) and now_s - kept.tried_s >= REFETCH_S:
@@ -196,7 +197,7 @@ class Providers:
 
 
 def discovery_ca(config: AuthMethodConfig) -> str:
-    """The authorities for calls to the provider of an OIDCDiscoveryURL, as one PEM."""
+    """Return the CAs for requests to an OIDCDiscoveryURL, as one PEM."""
     return "\n".join(config.discovery_ca_pem or [])
 
 

@@ -18,7 +18,7 @@ from nomadpy.server.settings import AutoscalerSettings
 def all_sources(
     settings: AutoscalerSettings, nodes: NodeCaller, traffic: ProxyTraffic, web: Web, clock: Clock
 ) -> Mapping[str, Source]:
-    """Those that are always there, and those of the configuration."""
+    """Return the built-in and configured sources."""
     sources: dict[str, Source] = {
         "nomad-apm": AllocationUse(nodes),
         "proxy": traffic,

@@ -19,7 +19,7 @@ from nomadpy.scheduler.scaling.strategies import Measurement
 from nomadpy.server.measures.source import Group
 
 MOST_ASKED = 100
-"""Allocations of one group. Of a larger one, every second, third and so on is asked."""
+"""The maximum number of allocations to query per group. Larger groups are sampled evenly."""
 AT_ONCE = 16
 ANSWER_S = 5.0
 _MIB = 1 << 20

@@ -46,7 +46,9 @@ class ProxyTraffic:
         return per_allocation(query, float(total), len(group.running))
 
     def use(self, namespace: str, group: TaskGroup) -> Use:
-        """Connections to the group's services; one where that is not known yet, so that nothing in use is stopped."""
+        """Return the connections to the group's services, or 1 if unknown, so that nothing in use
+        is stopped.
+        """
         found = self._totals(namespace, services_of(group))
         connections = sum(one.connections for one in found)
         waiting = sum(one.waiting for one in found)

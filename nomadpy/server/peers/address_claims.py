@@ -32,13 +32,14 @@ class AddressClaims:
         self._claims: dict[str, _Claim] = {}
 
     def found_at(self, address: str) -> str:
-        """The id of the server that answered last at an address, "" when none has yet."""
+        """The ID of the server that answered last at an address, "" when none has yet."""
         return self._found.get(address, "")
 
     def contest(self, hello: ServerHello, *, holder: str = "") -> str:
-        """Note a claim to an address where another server is known. Return why it is refused, "" while that is open.
+        """Record a claim to another server's address. Return why it is rejected, or "" while
+        undecided.
 
-        holder: the name of the server that is certainly there, "" until a dial has found one.
+        `holder` is the name of the confirmed owner, or "" until a dial finds one.
         """
         claim = self._claims.get(hello.id)
         if claim is None or claim.rpc != hello.rpc:

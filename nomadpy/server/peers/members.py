@@ -35,9 +35,9 @@ log = logs.get(__name__)
 
 HELLO_INTERVAL_S = 1.0
 HELLO_TIMEOUT_S = 3.0
-"""With the dial, when there is no connection."""
+"""Includes the dial, if there is no connection yet."""
 FAILED_AFTER_S = 5.0
-"""Above the two together: one lost hello is no failure."""
+"""Longer than the two combined, so that one lost hello is not a failure."""
 GOODBYE = "left"
 
 
@@ -50,7 +50,7 @@ class Outgoing(Protocol):
 
 
 Bootstrap = Callable[[list[ServerAddress]], Awaitable[None]]
-"""Starts raft from a list of servers; see Server."""
+"""Starts Raft from a list of servers; see Server."""
 
 
 class Member(msgspec.Struct):
@@ -88,7 +88,7 @@ class Members:
         self._refused = ""
         self._claims = AddressClaims()
         self._differing: set[str] = set()
-        """Servers that were named for their acl.enabled."""
+        """Servers that were already logged for an acl.enabled mismatch."""
         self._silent: dict[str, bool] = {}  # address: whether it can never be used
         self.foreign: set[str] = set()  # addresses in other regions, set by regions/peers.py
         self.checked: StateSums | None = None  # sent with each hello, set by state_check.py
@@ -101,7 +101,7 @@ class Members:
 
     @property
     def configuration(self) -> list[ServerAddress]:
-        """The servers of raft's configuration, [] before there is one."""
+        """The servers of Raft's configuration, [] before there is one."""
         return self._configuration()
 
     def me(self) -> ServerHello:
@@ -134,7 +134,7 @@ class Members:
         )
 
     def leave(self) -> None:
-        """Tell the others from now on that this server goes, so that they do not add it again."""
+        """Announce that this server is leaving, so that the others do not add it again."""
         self._leaving = True
 
     def heard(self, hello: ServerHello) -> ServerHelloReply:
@@ -144,7 +144,7 @@ class Members:
             me=self.me(),
             members=[m.hello for m in self.all()],
             removed=hello.id in self._core.raft.removed,
-            # Whatever the field is called, the other side takes it as the reason why it cannot take part.
+            # Despite the field's name, the peer treats it as the reason it cannot participate.
             too_old=refusal or self.too_old(hello),
         )
 
@@ -170,7 +170,7 @@ class Members:
         return [ServerAddress(name=h.name, rpc=h.rpc, id=h.id) for h in live]
 
     def answering(self) -> dict[str, str]:
-        """The ids of the other live servers by the addresses at which they answered when dialed."""
+        """The IDs of the other live servers by the addresses at which they answered when dialed."""
         return {
             m.hello.rpc: m.hello.id
             for m in self.all()
@@ -178,12 +178,12 @@ class Members:
         }
 
     def other_addresses(self) -> list[str]:
-        """The rpc addresses of the other live servers."""
+        """The RPC addresses of the other live servers."""
         mine = self._settings.rpc_address
         return [server.rpc for server in self.addresses() if server.rpc != mine]
 
     async def run(self) -> None:
-        """Say hello to everyone until cancelled."""
+        """Say hello to everyone until canceled."""
         async with asyncio.TaskGroup() as group:
             greetings = OneForEach(group, self._greet, name="hello")
             while True:
@@ -191,7 +191,7 @@ class Members:
                     greetings.start(self._targets())
                     await asyncio.sleep(HELLO_INTERVAL_S)
                 else:
-                    # All have their say first: a cluster that exists already must not be overlooked.
+                    # Hear from every server first, so that an existing cluster is not overlooked.
                     await self.greet_all()
                     await self._maybe_bootstrap()
                     await asyncio.sleep(0.25)
@@ -205,7 +205,7 @@ class Members:
         known = {m.hello.rpc for m in self._members.values() if m.status != GOODBYE}
         known.update(server.rpc for server in self.configuration)
         if not self._core.raft.initialized or not self.other_addresses():
-            # All may have got other addresses since the last start, and the names here lead to those.
+            # Every address may have changed since the last start, and these names resolve to the new ones.
             known.update(set(self._settings.retry_join) - self.foreign)
         known.discard(self._settings.rpc_address)
         return sorted(known)
@@ -253,7 +253,7 @@ class Members:
         taken = {m.hello.rpc for m in self._members.values()} | {self._settings.rpc_address}
         for hello in reply.members:
             if hello.id not in self._members and hello.rpc not in taken:
-                # Only heard of: it counts once it has answered itself, but its address is worth a try.
+                # Known only secondhand. It counts once it responds, but its address is worth trying.
                 self._members[hello.id] = Member(hello, self._clock.monotonic())
 
     def _note(self, hello: ServerHello, *, found_at: str = "") -> str:
@@ -270,7 +270,7 @@ class Members:
             self._claims.answered(hello)
             self.found(hello.id, hello.rpc)
             for other in self._others_at(hello):
-                # Its place was taken: that host lost its data, and came back as another server.
+                # It was replaced: that host lost its data and came back as a different server.
                 del self._members[other]
         elif hello.rpc == self._settings.rpc_address or (
             self._claims.found_at(hello.rpc) != hello.id and self._others_at(hello)
@@ -279,7 +279,7 @@ class Members:
             refusal = self._claims.contest(hello, holder=self._settings.name if mine else "")
             if known is None:
                 return refusal
-            # It lives, and is looked for where it was.
+            # It is alive, so keep using its previous address.
             hello = msgspec.structs.replace(hello, rpc=known.hello.rpc)
         if known is None:
             log.info("server joined", name=hello.name, address=hello.rpc, id=hello.id)
@@ -304,7 +304,7 @@ class Members:
             )
 
     def _others_at(self, hello: ServerHello) -> list[str]:
-        """The ids of other servers that are known at the address that this one names."""
+        """The IDs of other servers that are known at the address that this one names."""
         return [
             m.hello.id
             for m in self._members.values()
@@ -321,7 +321,8 @@ class Members:
         if expect == 0:
             return
         if expect == 1 and any(self._silent.values()):
-            # It was meant to join a cluster whose address is mistyped: after forming its own it never could.
+            # It may be trying to join a cluster at a mistyped address, and could never join after
+            # bootstrapping its own.
             return
         together = {mine, *self._members}
         if len(together) > expect:
@@ -348,7 +349,7 @@ class Members:
         try:
             await self._bootstrap(listed)
         except NomadError as error:
-            # A leader may have sent us the others' list in this very moment.
+            # A leader may have just sent us the peer list.
             log.warning("this server did not bootstrap the cluster", error=error.message)
 
     def _warn_of(self, ids: frozenset[str], text: str, **fields: object) -> None:

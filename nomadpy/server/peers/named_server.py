@@ -10,7 +10,7 @@ LEADER = "leader"
 
 
 def address_of(core: Core, members: Members, name: str) -> str:
-    """The rpc address of a server: by its id, its name, its member name, or as `leader`; "" is this one.
+    """The RPC address of a server: by its ID, its name, its member name, or as `leader`; "" is this one.
 
     Raises InvalidRequestError for a server that nobody knows, NoLeaderError.
     """

@@ -90,7 +90,7 @@ class StateCheck:
         }
 
     async def run(self) -> None:
-        """Sum up and compare until cancelled."""
+        """Compute and compare checksums until canceled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._sum_up(), name="state-sums")
             tasks.create_task(self._look(), name="state-check")
@@ -132,7 +132,7 @@ class StateCheck:
     # -- comparing --------------------------------------------------------------------------------------
 
     def compare(self) -> None:
-        """Hold the newest sums of others against one's own of the same index."""
+        """Compare other servers' checksums with this server's at the same index."""
         told = {
             m.hello.id: m.hello.checked
             for m in self._members.all()
@@ -178,7 +178,7 @@ class StateCheck:
             log.info("server states are consistent again", index=index, servers=len(group))
 
     def _right(self, group: dict[str, StateSums]) -> StateSums:
-        """The sums of most; of equally many those of the leader, or of this server."""
+        """Return the majority's checksums. Ties go to the leader's, or else this server's."""
         counts = collections.Counter(_joined(sums) for sums in group.values())
         most = max(counts.values())
         leader = self._core.raft.leader

@@ -103,9 +103,10 @@ class SharedBodies:
     async def get(
         self, key: Hashable, versions: tuple[int, ...], make: Callable[[], Awaitable[Body]]
     ) -> Body:
-        """The body for `key` at these indexes of the tables, made by `make` when there is none.
+        """Return the body for `key` at these table indexes, calling `make` if it is not cached.
 
-        Indexes and not the tables themselves: a body would keep a whole old table in memory. The maker's error is the maker's own; the others try themselves.
+        Keying by index avoids keeping old tables in memory. If `make` fails, only its caller
+        gets the error, and the other waiters retry.
         """
         while True:
             entry = self._entries.get(key)

@@ -48,7 +48,7 @@ class Filter:
         return self._test(Scope(obj, self._names))
 
     def weigh(self, obj: object) -> tuple[bool, int]:
-        """The same, and how many comparisons it took beside those that every object takes.
+        """Return the result and the number of comparisons beyond the per-object baseline.
 
         Raises SlowMatchError instead of beginning a match that may take long.
         """

@@ -21,9 +21,11 @@ from nomadpy.regexp import Pattern
 MAX_WORK = 100_000
 """Comparisons that a filter may make for one object; some 50 ms."""
 ITEMS, CHARACTERS = 32, 1_024
-"""So many items of a list, or characters of a text, are searched in the time of one comparison."""
+"""The number of list items or characters that can be searched in the time of one comparison."""
 MATCH_STEPS = 20
-"""So many steps of a regular expression, one instruction for one character, take at worst the time of one comparison."""
+"""The number of regular expression steps (one instruction per character) that cost at most one
+comparison.
+"""
 QUICK_MATCHING = 10_000 * MATCH_STEPS
 """Steps for one object that may run on the event loop."""
 MAX_MATCHING = 1_000_000_000
@@ -191,7 +193,7 @@ def kind_of(value: Any) -> str:
 
 
 def _unfit(selector: Selector, operator: str, value: Any, text: str) -> NoReturn:
-    """Say what the field is, and what fits it."""
+    """Build an error that states the field's type and the operators it supports."""
     name, kind = selector.text, kind_of(value)
     wanted = f'"{text[:_SHOWN]}"' if text else "VALUE"
     fits = {

@@ -118,7 +118,7 @@ def _place(text: str, like: Any, *, falls: bool) -> Any:
         return text
     head, dot, rest = text.partition(".")
     if not dot and falls:
-        # A bare index begins with all that have it.
+        # A bare index starts at the first object with that index.
         rest = _LAST
     if not isinstance(like[0], int):
         return head, rest

@@ -13,11 +13,11 @@ from collections.abc import Awaitable, Callable, Iterator
 from nomadpy.clock import Clock
 
 SHARE_S = 0.005
-"""No further step begins in an iteration whose steps have taken so long."""
+"""The time budget per event loop iteration. No new step starts once it is spent."""
 
 Work = Callable[[], None]
 Steps = Iterator[Work | None]
-"""Each value is a pause. A function has to be run beside the event loop before the next step."""
+"""Each value is a pause. A function has to be run off the event loop before the next step."""
 
 _Waiting = tuple[Steps, "asyncio.Future[Work | None]"]
 

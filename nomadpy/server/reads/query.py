@@ -133,7 +133,7 @@ class Queries:
 
         def read_since_restore(snapshot: Snapshot) -> Found:
             found, restored = read(snapshot), snapshot.table_index(RESTORED)
-            # A restore brings rows back with their old indexes. Who waits for a change of one must hear of it.
+            # A restore brings rows back with their old indexes, and queries blocked on them must be told.
             if found.index >= restored:
                 return found
             return msgspec.structs.replace(found, index=restored)
@@ -146,7 +146,7 @@ class Queries:
         read: Callable[[Snapshot], Found],
         run: Callable[[Callable[[], Found]], Awaitable[Found]],
     ) -> Answer:
-        """The same for a long read of the whole state. run: runs it beside the event loop."""
+        """The same for a long read of the whole state. run: runs it off the event loop."""
         reached = await self.find(
             options, [("index",)], lambda snapshot: Found(index=snapshot.index, value=snapshot)
         )
@@ -179,7 +179,7 @@ class Queries:
         body_of: makes the body of the page and its index; None sends the rows as a JSON array. then: steps that follow
         those of the list, and prepare the body.
 
-        The page is made in steps, so that others are served meanwhile, and shared by all who ask for the same.
+        The page is built in steps so that other requests can run, and identical requests share it.
         """
         options = request.options
         found = await self.find(
@@ -197,7 +197,7 @@ class Queries:
                 return Body(array.body(listing.rows), listing.next_token)
             return Body(body_of(listing, found.index), listing.next_token)
 
-        # Whose token it was does not matter to those who have the same rights.
+        # Callers with the same permissions share a response, whichever token they use.
         asked = msgspec.structs.replace(
             options, token="", min_index=0, wait_ns=0, allow_stale=False
         )
@@ -209,7 +209,7 @@ class Queries:
         )
         return Answer(
             body=body.body,
-            # Never 0: who asks again with that would not wait.
+            # Never 0, because a query with index 0 would not block.
             index=max(found.index, 1),
             next_token=body.next_token,
             **self._headers(options, 0, plain=True),
@@ -270,7 +270,7 @@ class Queries:
                 handle.cancel()
 
     async def consistent(self) -> None:
-        """Return when what is applied here is no older than what was acknowledged anywhere before the call.
+        """Wait until the local state includes every write acknowledged before the call.
 
         Raises NoLeaderError when no leader confirms in time.
         """
@@ -290,7 +290,7 @@ class Queries:
                     )
                     await raft.wait_applied(reply.index, timeout_s=left)
             except _NO_ANSWER:
-                # Asking changes nothing, so whatever became of the question it may be asked again.
+                # The request has no side effects, so it is safe to retry whatever happened to it.
                 await asyncio.sleep(RETRY_S)
             else:
                 return
@@ -298,7 +298,7 @@ class Queries:
     def _wait_s(self, options: QueryOptions) -> float:
         wait = options.wait_ns / 1e9
         wait = DEFAULT_WAIT_S if wait <= 0 else min(wait, MAX_WAIT_S)
-        # Readers that started together must not come back together.
+        # Add jitter so that queries that started together do not return together.
         return wait + self._core.entropy.uniform(0.0, wait / 16)
 
     def _headers(self, options: QueryOptions, index: int, *, plain: bool = False) -> dict[str, Any]:
@@ -329,7 +329,7 @@ def check_uuid_prefix(prefix: str, what: str) -> None:
 
 
 def check_uuid(identity: str, what: str) -> None:
-    """Raise the wire's error for an id that is not 36 characters long."""
+    """Raise the wire's error for an ID that is not 36 characters long."""
     if len(identity) != 36:
         raise _lookup_error(what, "UUID must be 36 characters")
 

@@ -22,7 +22,7 @@ from nomadpy.state.store import StateStore
 from nomadpy.state.table import LAST_CHARACTER, Table, TableSpec, between, table_of
 
 _Key = tuple[str, str]
-"""The policy's id, then namespace and id of the job: dispatched jobs have the policies of their parent."""
+"""The policy's ID, then namespace and ID of the job: dispatched jobs have the policies of their parent."""
 
 
 class OwnedPolicy(NamedTuple):
@@ -53,7 +53,7 @@ class ScalingIndex:
         store.subscribe(self._changed)
 
     def by_prefix(self, prefix: str) -> Span[OwnedPolicy]:
-        """The policies whose id begins with `prefix`, by id. Later writes do not change the result."""
+        """The policies whose ID begins with `prefix`, by ID. Later writes do not change the result."""
         return between(self._built(), (prefix, ""), (prefix + LAST_CHARACTER, ""))
 
     def by_id(self, policy_id: str) -> Span[OwnedPolicy]:

@@ -99,7 +99,9 @@ def _clashes(
 
 
 def entries(difference: Difference, source: str) -> Iterator[Replicate]:
-    """The commands that remove a difference. Removals come first: they revoke rights, and free names."""
+    """Return the commands that resolve a difference. Deletions come first, because they revoke
+    permissions and free names.
+    """
     for start in range(0, len(difference.drop), ENTRY_KEYS):
         yield Replicate(source=source, dropped=difference.drop[start : start + ENTRY_KEYS])
     rows: dict[str, list[Any]] = {}

@@ -17,7 +17,9 @@ from nomadpy.models.job import Job
 from nomadpy.models.regions import CopyKey, CopyState
 
 FRESH_S = 8.0
-"""How long an answer counts; above the time limit of one question, and below the shortest `after`."""
+"""How long a response stays fresh: longer than one query's timeout, and shorter than the minimum
+`after`.
+"""
 
 
 class Contact(msgspec.Struct, kw_only=True):

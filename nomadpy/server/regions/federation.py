@@ -40,7 +40,7 @@ class Federation:
             SharedWrites(services, self._replication)
 
     async def run(self) -> None:
-        """Stay in contact with the other regions until cancelled."""
+        """Stay in contact with the other regions until canceled."""
         if self._settings.federated_regions:
             await self.peers.run()
 

@@ -32,11 +32,11 @@ ANSWER_S = 900.0
 _LOCAL_ONLY = {
     method.name for method in (joining.SET_AUTHORITY, joining.CREATE_TOKEN, joining.JOIN)
 }
-"""They lead to a certificate of this region."""
+"""Methods that issue a certificate for this region."""
 
 
 class Forwarding:
-    """Handlers."""
+    """RPC handlers."""
 
     def __init__(self, settings: ServerSettings, dispatcher: Dispatcher, peers: Peers) -> None:
         self._settings = settings
@@ -97,7 +97,9 @@ def not_authoritative(settings: ServerSettings) -> DefiniteError:
 
 @contextmanager
 def _errors_of(region: str) -> Iterator[None]:
-    """Name the region, with plain error types: for the special ones, callers would give up a server of this region."""
+    """Add the region to errors and use plain error types, because special types would make callers
+    drop a local server.
+    """
     try:
         yield
     except (UnreachableError, NoLeaderError, NotLeaderError) as error:

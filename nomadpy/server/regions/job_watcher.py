@@ -67,11 +67,11 @@ class MultiregionWatcher(Duty):
         return CopiesReply(states=states, heard_ago_s=ages)
 
     def stop(self) -> None:
-        """The next leadership measures silence anew."""
+        """Discard the timers. The next leadership term measures silence from scratch."""
         self._contacts = {}
 
     async def run(self) -> None:
-        """Ask and decide until cancelled."""
+        """Ask and decide until canceled."""
         async with asyncio.TaskGroup() as group:
             asking = OneForEach(group, self._ask, name="region-copies")
             while True:
@@ -134,7 +134,7 @@ class MultiregionWatcher(Duty):
             return
         deployment = _active_deployment(snapshot, job)
         wanted = failed_over(job, self._contacts, self._core.clock.monotonic())
-        # A new version would go on with what an operator has paused.
+        # A new version would resume a deployment that an operator paused.
         if wanted is not job and (deployment is None or deployment.status != "paused"):
             await self._scale(job, wanted)
         elif deployment is not None and deployment.is_multiregion:

@@ -128,7 +128,7 @@ class MultiregionWrites:
         try:
             names = self._regions_of(request)
         except ValidationError:
-            # The handler finds the same faults, and answers in its own form.
+            # The handler finds the same errors and reports them in its own format.
             names = []
         if not names:
             return await here(context, request)
@@ -204,7 +204,7 @@ def _copies(request: JobWrite, checks: dict[str, CheckedCopy]) -> dict[str, JobW
     copies = {}
     for name, check in checks.items():
         rollout = (check.unchanged if same else None) or RegionRollout(
-            # A repeated request has the same id, also under another leader.
+            # A retried request has the same ID, even under another leader.
             id=request.options.request_id,
             version=check.next_version,
             counts=file_counts(request.job),
@@ -215,7 +215,7 @@ def _copies(request: JobWrite, checks: dict[str, CheckedCopy]) -> dict[str, JobW
 
 
 def _from_region(answer: Answer, region: str, notes: list[str]) -> Answer:
-    """Add the region that the ids and indexes of an answer belong to."""
+    """Add the region that the IDs and indexes of an answer belong to."""
     body: dict[str, Any] = {**msgspec.json.decode(answer.body), "Region": region}
     if notes and "Warnings" in body:
         body["Warnings"] = f"{body['Warnings']}\n{format_warnings(notes)}".lstrip()

@@ -138,7 +138,7 @@ class Peers:
     # -- hellos -----------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Greet until cancelled."""
+        """Greet until canceled."""
         try:
             async with asyncio.TaskGroup() as group:
                 greetings = OneForEach(group, self._greet, name="region-hello")

@@ -93,7 +93,7 @@ class Replication(Duty):
         self._troubles.clear()
 
     async def run(self) -> None:
-        """Replicate until cancelled."""
+        """Replicate until canceled."""
         while True:
             failure = ""
             try:

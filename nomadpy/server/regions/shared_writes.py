@@ -57,7 +57,7 @@ def _local_login(snapshot: Snapshot, request: Login | AuthURL | CompleteAuth) ->
 
 
 _WRITES: dict[Method[Any, Answer], _IsLocal] = {
-    # Otherwise anybody could take the first management token of a region that works with copies.
+    # Otherwise anyone could claim the first management token of a replicating region.
     acl.BOOTSTRAP: lambda _snapshot, _request: False,
     acl.UPSERT_POLICY: _own("acl_policies", "policy.name"),
     acl.DELETE_POLICY: _own("acl_policies"),
