@@ -316,7 +316,7 @@ def _span_ns(value: Any) -> int:
 
 
 _READERS: dict[Any, tuple[Callable[[Any], Any], str]] = {
-    str: (_text, "text"),
+    str: (_text, "a string"),
     bool: (_flag, "true or false"),
     int: (_whole, "an integer"),
     float: (_decimal, "a number"),

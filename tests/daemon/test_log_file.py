@@ -55,7 +55,7 @@ def test_a_directory_gets_a_file_of_the_usual_name(tmp_path: Path) -> None:
 def test_a_file_that_cannot_be_opened_is_named(tmp_path: Path) -> None:
     (tmp_path / "taken").write_text("")
     config = config_of(f'log_file = "{tmp_path}/taken/agent.log"')
-    with pytest.raises(ConfigError, match=r"config\.hcl:5: .*agent\.log cannot be opened"):
+    with pytest.raises(ConfigError, match=r"config\.hcl:5: cannot open the log file .*agent\.log"):
         open_log_file(config, SystemClock())
 
 

@@ -72,7 +72,7 @@ async def test_a_get_follows_redirects_and_a_request_with_a_secret_does_not() ->
 
 async def test_an_answer_has_limits_of_size_and_time(monkeypatch: pytest.MonkeyPatch) -> None:
     async with serving() as url:
-        with pytest.raises(ProviderError, match="is longer than 1048576 bytes"):
+        with pytest.raises(ProviderError, match="is larger than 1048576 bytes"):
             await provider_web(f"{url}/much")
         monkeypatch.setattr(module, "ANSWER_S", 0.2)
         with pytest.raises(ProviderError, match=r"did not respond within 0\.2 seconds"):

@@ -180,7 +180,7 @@ async def test_a_node_without_a_connection_makes_nothing_and_the_error_says_so()
         node = await world.node()
         await node.register(attributes=MKDIR)
         message = await refused(world, asked())
-        assert f"node {node.id} said: No path to node" in message
+        assert f"node {node.id}: No path to node" in message
         assert stored(world) == []
 
 
@@ -249,7 +249,7 @@ async def test_constraints_pool_capacity_and_plugin_decide_about_a_node() -> Non
         async with volume_node(world) as node:
             rack = Constraint(l_target="${meta.rack}", operand="=", r_target="r9")
             for volume, reason in (
-                (asked(constraints=[rack]), "constraint ${meta.rack} = r9 does not hold"),
+                (asked(constraints=[rack]), "constraint ${meta.rack} = r9 is not satisfied"),
                 (asked(node_pool="gpu"), 'its node pool is "default", not "gpu"'),
                 (
                     asked(plugin_id="zfs"),
@@ -286,11 +286,11 @@ async def test_constraints_pool_capacity_and_plugin_decide_about_a_node() -> Non
         ({"requested_capabilities": None}, "at least one capability block"),
         (
             {"requested_capabilities": [HostVolumeCapability(access_mode="mine")]},
-            'invalid attachment mode: ""; there are file-system, block-device',
+            'invalid attachment mode: ""; must be one of file-system, block-device',
         ),
         (
             {"requested_capabilities": [HostVolumeCapability(access_mode="mine")]},
-            'invalid access mode: "mine"; there are single-node-reader-only',
+            'invalid access mode: "mine"; must be one of single-node-reader-only',
         ),
         (
             {"requested_capacity_min_bytes": 9, "requested_capacity_max_bytes": 8},

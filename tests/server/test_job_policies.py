@@ -78,7 +78,7 @@ def test_a_failure_has_its_reason_and_no_value_of_the_job(source, reason):
         ({"source": "\nmain = rule { true }"}, "line 2, column 6.*CEL expression"),
         ({"source": "jbo.ID == ''"}, 'no variable "jbo"'),
         ({"source": "1" * 20_000}, "1 to 16384 characters"),
-        ({"source": "job.ID.startswith('w')"}, 'no function "startswith".*startsWith'),
+        ({"source": "job.ID.startswith('w')"}, 'unknown function "startswith".*startsWith'),
         ({"level": "hard"}, "one of advisory"),
         ({"scope": "submit-host-volume"}, "must be submit-job"),
         ({"name": "a b"}, "its name"),
