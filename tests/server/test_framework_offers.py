@@ -156,7 +156,7 @@ async def test_a_reservation_is_kept_from_jobs_and_other_roles_until_it_is_delet
         await role(
             world, "db", reservations=[Reservation(node_id=node.id, resources=Size(500, 320))]
         )
-        with pytest.raises(InvalidRequestError, match="it has 1500 MHz"):
+        with pytest.raises(InvalidRequestError, match="only 1500 MHz"):
             await role(
                 world, "more", reservations=[Reservation(node_id=node.id, resources=Size(1501))]
             )

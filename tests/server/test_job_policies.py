@@ -76,12 +76,12 @@ def test_a_failure_has_its_reason_and_no_value_of_the_job(source, reason):
     ("wrong", "message"),
     [
         ({"source": "\nmain = rule { true }"}, "line 2, column 6.*CEL expression"),
-        ({"source": "jbo.ID == ''"}, 'no variable "jbo"'),
+        ({"source": "jbo.ID == ''"}, 'unknown variable "jbo"'),
         ({"source": "1" * 20_000}, "1 to 16384 characters"),
         ({"source": "job.ID.startswith('w')"}, 'unknown function "startswith".*startsWith'),
         ({"level": "hard"}, "one of advisory"),
         ({"scope": "submit-host-volume"}, "must be submit-job"),
-        ({"name": "a b"}, "its name"),
+        ({"name": "a b"}, "name must be"),
     ],
 )
 async def test_a_wrong_policy_is_not_stored(wrong, message):

@@ -204,7 +204,7 @@ async def test_only_a_private_key_of_the_method_signs() -> None:
         # The public key as the secret of an HMAC; PyJWT refuses to make this one, so it is made by hand.
         forged = jwt.encode(claims, SIGNER.pem.replace("-----", "") * 2, algorithm="HS256")
         for token, said in (
-            (forged, "signed by 'HS256'"),
+            (forged, "signed with 'HS256'"),
             (jwt.encode(claims, None, algorithm="none"), "signed by 'none'"),
             (c.signed(Signer()), "not signed by any of the auth method's keys"),
             ("a.b.c", "not a signed JWT"),

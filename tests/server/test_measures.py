@@ -160,7 +160,7 @@ async def test_a_document_has_a_number_or_names_its_place() -> None:
     site = Site({"mail": [{"depth": "12"}]})
     assert (await document(site, "sum_value/mail.0.depth")).points == (12,)
     for path in ("mail.1.depth", "mail.x", "mail.0", "mail.0.depth.z", "mail.99999999999999999999"):
-        with pytest.raises(DefiniteError, match="the answer"):
+        with pytest.raises(DefiniteError, match="the response"):
             await document(site, f"sum_value/{path}")
     # Whatever a query says, the address is the operator's.
     with pytest.raises(DefiniteError):

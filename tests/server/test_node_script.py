@@ -27,7 +27,7 @@ async def test_a_failure_names_its_cause(tmp_path, text, mode, failure):
 
 
 async def test_a_script_is_ended_at_its_time_limit():
-    assert "within 0.1 s" in await run_script(["/bin/sleep", "100"], {}, 0.1)
+    assert "timed out after 0.1s" in await run_script(["/bin/sleep", "100"], {}, 0.1)
 
 
 async def test_what_a_successful_script_starts_goes_on(tmp_path):

@@ -41,7 +41,10 @@ def test_the_newest_report_of_each_node_counts_until_it_is_too_old() -> None:
 @pytest.mark.parametrize(
     ("services", "message"),
     [
-        ([of(f"s{n}") for n in range(traffic.MAX_SERVICES + 1)], "at most 1000 services"),
+        (
+            [of(f"s{n}") for n in range(traffic.MAX_SERVICES + 1)],
+            "1001 services, but the limit is 1000",
+        ),
         ([of("")], "service names in a traffic report"),
         ([of("x" * 257)], "service names in a traffic report"),
         ([of("web", float("nan"))], "non-negative numbers"),
