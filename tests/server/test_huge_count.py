@@ -32,7 +32,7 @@ async def test_a_job_with_a_huge_count_fails_its_evaluation_and_can_be_stopped()
         )
         ended = await world.evaluated(evaluation.id)
         assert ended.status == "failed"
-        assert "asks for 10000000 allocations" in ended.status_description
+        assert "requests 10000000 allocations" in ended.status_description
         assert len(node.wanted()) == 2
         await world.call(jobs.DEREGISTER, JobDeregister(job_id="web"))
         await world.settled()

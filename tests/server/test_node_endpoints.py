@@ -109,7 +109,7 @@ async def test_a_new_node_with_tasks_of_another_cluster_waits_until_a_snapshot_i
         assert home == world.state.cluster_metadata().cluster_id
         node = msgspec.structs.replace(known.node, id="e" * 36, secret_id="s")
         lost = calls.NodeRegister(node=node, cluster_id="another")
-        with pytest.raises(ConflictError, match="Restore the snapshot of that cluster here"):
+        with pytest.raises(ConflictError, match="Restore that cluster's snapshot here"):
             await world.call(nodes.REGISTER, lost)
         own = calls.NodeRegister(node=known.node, cluster_id="another")
         await world.call(nodes.REGISTER, own)
