@@ -107,10 +107,10 @@ async def test_a_certificate_never_has_the_names_of_a_server_unless_it_is_one() 
 @pytest.mark.parametrize(
     ("fields", "reason"),
     [
-        ({"secret": "00" * 16}, "not known"),
-        ({"secret": ""}, "not known"),
-        ({"id": "00000000"}, "not known"),
-        ({"id": "", "secret": ""}, "not known"),
+        ({"secret": "00" * 16}, "unknown join token"),
+        ({"secret": ""}, "unknown join token"),
+        ({"id": "00000000"}, "unknown join token"),
+        ({"id": "", "secret": ""}, "unknown join token"),
         ({"role": "server"}, "for clients, not for servers"),
     ],
 )

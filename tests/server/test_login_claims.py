@@ -109,5 +109,5 @@ def test_what_the_provider_says_of_a_user_cannot_change_who_it_is() -> None:
 def test_names_are_replaced_once_and_unknown_ones_refused() -> None:
     values = {"value.a": "${value.b}", "value.b": "x"}
     assert interpolate("${value.a}-${ value.b }-$${value.a}", values) == "${value.b}-x-${value.a}"
-    with pytest.raises(InvalidRequestError, match=r"it has: value\.a, value\.b"):
+    with pytest.raises(InvalidRequestError, match=r"available values: value\.a, value\.b"):
         interpolate("${value.c}", values)

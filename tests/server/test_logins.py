@@ -205,7 +205,7 @@ async def test_only_a_private_key_of_the_method_signs() -> None:
         forged = jwt.encode(claims, SIGNER.pem.replace("-----", "") * 2, algorithm="HS256")
         for token, said in (
             (forged, "signed with 'HS256'"),
-            (jwt.encode(claims, None, algorithm="none"), "signed by 'none'"),
+            (jwt.encode(claims, None, algorithm="none"), "signed with 'none'"),
             (c.signed(Signer()), "not signed by any of the auth method's keys"),
             ("a.b.c", "not a signed JWT"),
             ("x" * 70_000, "longer than 65536"),
