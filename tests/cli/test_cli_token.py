@@ -13,6 +13,7 @@ from nomadpy.cli.registry import COMMANDS
 
 METHOD = ("-type=JWT", "-max-token-ttl=1h", "-token-locality=local", "-config={}")
 MORE = {
+    "cluster revoke": ("-serial=ab",),
     "acl auth-method create": ("-name=a", *METHOD),
     "acl auth-method update": METHOD,
     "acl binding-rule create": ("-auth-method=a", "-bind-type=role", "-bind-name=a"),
