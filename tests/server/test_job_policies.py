@@ -156,8 +156,6 @@ async def test_an_endless_policy_is_ended_and_the_next_one_is_evaluated():
         endless = f"{list(range(100))}.all(x, {endless})"
     async with asyncio.TaskGroup() as tasks:
         owner = tasks.create_task(enforcement.run())
-        assert (
-            "longer than 2s" in (await enforcement.evaluate(Question(endless, VARIABLES))).reason
-        )
+        assert "longer than 2s" in (await enforcement.evaluate(Question(endless, VARIABLES))).reason
         assert (await enforcement.evaluate(Question("job.ID == 'web'", VARIABLES))).passed
         owner.cancel()

@@ -185,7 +185,7 @@ async def test_bad_requests_change_nothing():
         one = await submit(user, resource="MemoryMB", value=451)
         for fields, fault in [
             ({"resource": "cpu"}, "Resource must be"),
-            ({"value": 0}, "must be 1 to"),
+            ({"value": 0}, "must be between 1 and"),
             ({"task": "other"}, 'no task "other"'),
             ({"id": one}, "another task or resource"),
             ({"meta": {"text": "x" * 20_000}}, "at most"),

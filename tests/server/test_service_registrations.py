@@ -130,7 +130,7 @@ async def test_a_report_needs_the_secret_of_the_node() -> None:
         node, alloc_id = await placed(world)
         with pytest.raises(PermissionDeniedError):
             await report(world, node, {alloc_id: [service("web")]}, secret="wrong")
-        with pytest.raises(InvalidRequestError, match="more than 1000"):
+        with pytest.raises(InvalidRequestError, match="1001 services; the limit is 1000"):
             await report(world, node, {alloc_id: [service("web", n) for n in range(1001)]})
         assert await world.get(service_registrations.LIST) == []
 
