@@ -225,7 +225,7 @@ class StateMachine:
         self.store.advance(index)
         if self.on_checkpoint is not None:
             extras = {
-                REQUESTS: dedup.encode(self._requests.capture()),
+                REQUESTS: dedup.comparable(self._requests.capture()),
                 RESTORING: self._restoring.capture(),
             }
             try:

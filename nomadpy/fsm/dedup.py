@@ -101,3 +101,17 @@ def encode(captured: tuple[int, list[Request]]) -> Iterator[bytes]:
     latest_ns, requests = captured
     for start in range(0, max(1, len(requests)), _PIECE):
         yield msgspec.msgpack.encode((latest_ns, requests[start : start + _PIECE]))
+
+
+def comparable(captured: tuple[int, list[Request]]) -> Iterator[bytes]:
+    """Encode a captured table for the state check, without error messages.
+
+    After an upgrade, one server may load a result from its snapshot while another replays the entry with reworded text.
+    """
+    latest_ns, requests = captured
+    for start in range(0, max(1, len(requests)), _PIECE):
+        piece = [
+            msgspec.structs.replace(one, error=one.error | {"message": ""}) if one.error else one
+            for one in requests[start : start + _PIECE]
+        ]
+        yield msgspec.msgpack.encode((latest_ns, piece))

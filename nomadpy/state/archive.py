@@ -145,14 +145,14 @@ def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Conte
     wanted = {name: digest for digest, _, name in lines}
     for name in (META, STATE):
         if name not in found or found[name] != wanted.get(name):
-            raise CorruptionError(f"the snapshot is damaged: the digest of {name} does not hold")
+            raise CorruptionError(f"the snapshot is damaged: the checksum of {name} does not match")
     try:
         meta = msgspec.json.decode(meta_data, type=Meta)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise CorruptionError(f"the snapshot's {META} cannot be read: {error}") from error
     if meta.version > VERSION:
         raise CorruptionError(
-            f"the snapshot is of version {meta.version}, this program knows {VERSION}; use the newer one"
+            f"the snapshot has version {meta.version}, but this release reads version {VERSION}; use a newer release"
         )
     state.seek(0)
     # The live state stays in memory, so avoid building a second copy just to verify the file.

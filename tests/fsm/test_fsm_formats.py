@@ -9,7 +9,7 @@ import pytest
 from fsm.fsm_samples import Machine, job
 
 from nomadpy.errors import ConflictError, LogFormatError
-from nomadpy.fsm import commands, formats
+from nomadpy.fsm import commands, dedup, formats
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
 from nomadpy.fsm.commands import (
@@ -154,3 +154,13 @@ def test_a_checkpoint_changes_nothing_and_sums_up_the_state_at_it() -> None:
     again = Machine()
     again.machine.restore(one.machine.snapshot()())
     assert sums(again) == sums(one)
+
+
+def test_the_state_check_compares_the_kind_of_a_remembered_error_but_not_its_wording():
+    def compared(error):
+        requests = dedup.Requests()
+        requests.remember("r1", 5, 1, error)
+        return list(dedup.comparable(requests.capture()))
+
+    assert compared(ConflictError("old text")) == compared(ConflictError("new text"))
+    assert compared(ConflictError("text")) != compared(LogFormatError("text"))
