@@ -72,12 +72,6 @@ def blocks_of(document: Path, *, hidden: bool = False) -> list[Block]:
     return found
 
 
-def comments_of(document: Path) -> list[str]:
-    """Every HTML comment that stands alone on its line."""
-    lines = document.read_text(encoding="utf-8").splitlines()
-    return [found[1] for line in lines if (found := _COMMENT.match(line.strip()))]
-
-
 def prose_of(document: Path) -> str:
     """The text without fenced blocks."""
     kept: list[str] = []

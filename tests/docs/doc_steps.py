@@ -6,7 +6,7 @@ import dataclasses
 import re
 from pathlib import Path
 
-from doc_blocks import DOCUMENTS, ROOT, Block, blocks_of, comments_of
+from doc_blocks import Block, blocks_of
 
 SHELL_LANGUAGES = ("sh", "console")
 _FILE_NAME = re.compile(r"# ([\w.-]+\.(?:hcl|yaml|awk))\n")
@@ -63,26 +63,6 @@ def steps_of_block(block: Block) -> list[Step]:
     return steps
 
 
-def steps_of(document: Path, *, section: str = "") -> list[Step]:
-    """Return the steps of a page or of one of its sections, with those of the pages that share its shell."""
-    steps: list[Step] = []
-    for comment in comments_of(document):
-        if comment.startswith("begins after:") and not section:
-            name, _, heading = comment.removeprefix("begins after:").strip().partition("#")
-            steps += steps_of(ROOT / name, section=heading)
-    for block in blocks_of(document, hidden=True):
-        if not section or block.heading == section:
-            steps += steps_of_block(block)
-    if not section:
-        for other in DOCUMENTS:
-            if runs_after(other) == document:
-                steps += steps_of(other)
-    return steps
-
-
-def runs_after(document: Path) -> Path | None:
-    """Return the page whose shell and cluster this one shares, or None if it has its own."""
-    for comment in comments_of(document):
-        if comment.startswith("runs after:"):
-            return ROOT / comment.removeprefix("runs after:").strip()
-    return None
+def steps_of(document: Path) -> list[Step]:
+    """Return the steps of a page, including its hidden setup."""
+    return [step for block in blocks_of(document, hidden=True) for step in steps_of_block(block)]

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 from doc_blocks import DOCUMENTS, blocks_of, name_of
 from doc_shell import namespaces, run
-from doc_steps import SHELL_LANGUAGES, runs_after, steps_of, steps_of_block
+from doc_steps import SHELL_LANGUAGES, steps_of, steps_of_block
 
 WITH_COMMANDS = [
     document
     for document in DOCUMENTS
     # test_readme_pasted.py runs the README in a fresh checkout.
-    if document.name != "README.md" and runs_after(document) is None and steps_of(document)
+    if document.name != "README.md" and steps_of(document)
 ]
 # PostgreSQL is installed only by `./run docs` and `./run test-long`.
 LONG = ("web-app.md",)
@@ -78,10 +78,6 @@ def test_few_blocks_are_left_out_and_each_says_why() -> None:
                 name = name_of(document)
                 left_out[name] = left_out.get(name, 0) + 1
     assert left_out == NOT_RUN
-
-
-def test_a_document_that_shares_a_shell_names_one_that_is_run() -> None:
-    assert {runs_after(document) for document in DOCUMENTS} <= {None, *WITH_COMMANDS}
 
 
 def test_commands_hold_no_placeholders() -> None:
