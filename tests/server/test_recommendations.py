@@ -188,7 +188,7 @@ async def test_bad_requests_change_nothing():
             ({"value": 0}, "must be between 1 and"),
             ({"task": "other"}, 'no task "other"'),
             ({"id": one}, "another task or resource"),
-            ({"meta": {"text": "x" * 20_000}}, "at most"),
+            ({"meta": {"text": "x" * 20_000}}, "is limited to"),
         ]:
             with pytest.raises(InvalidRequestError, match=fault):
                 await submit(user, **fields)
