@@ -84,7 +84,7 @@ def test_a_token_comes_back_and_a_damaged_one_does_not() -> None:
     assert "ssss" not in repr(SAID)
     for place in range(9, len(token)):
         other = "A" if token[place] != "A" else "B"
-        with pytest.raises(InvalidRequestError, match="damaged"):
+        with pytest.raises(InvalidRequestError, match="is corrupt"):
             decode(token[:place] + other + token[place + 1 :])
     for text in ("", "nomadpy1_", token[:-1], token + "A", "nomadpy1_é", "nomadpy1_" + "A" * 5000):
         with pytest.raises(InvalidRequestError):
