@@ -231,11 +231,12 @@ def last_index(cluster, server):
 
 def recover(cluster, saved, file, examples=None, prepare=()):
     """Lose every server, and follow "All servers lost" on a host with a new address. saved: when the backup began."""
-    defaults = (cluster.console.config / "00-cluster-defaults.hcl").read_text()
+    defaults = cluster.console.config / "00-cluster-defaults.hcl"
     cluster.lose(*cluster.servers)
     cluster.rolled_back = (saved, time.time())
     host = cluster.new_host("server")
-    host.write("/etc/nomadpy/00-cluster-defaults.hcl", defaults)
+    # A cluster that the previous release created has no such file.
+    host.write(f"/etc/nomadpy/{defaults.name}", defaults.read_text() if defaults.exists() else "")
     shutil.copy(file, host.home)
     type_in(host, *prepare, *Section("recovery", "All servers lost").steps, examples=examples)
     cluster.adopt(host)
@@ -355,11 +356,13 @@ def test_damaged_files(cluster):
 
 def test_expired_node(cluster):
     cluster.is_reusable = False
+    # Replace a client, because only new certificates get the short lifetime. Lose it before the restarts: a new
+    # leader waits five minutes for a silent node.
+    cluster.clients.pop().power_off()
+    cluster.wait_healthy()
     for server in cluster.servers:
         server.write("/etc/nomadpy/own.hcl", 'server {\n  node_certificate_ttl = "60s"\n}')
     restart_servers(cluster)
-    # Only a certificate that is issued from now on has the short lifetime.
-    cluster.clients.pop().power_off()
     client = cluster.join("client", create_client_token(cluster))
     cluster.wait_healthy()
     node_id = cluster.ready_node(client)["ID"]
