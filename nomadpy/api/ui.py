@@ -111,7 +111,7 @@ async def answer(files: Files, config: ApiConfig, request: Request) -> Reply:
     name = request.match_info["rest"]
     is_asset = name.startswith("assets/")
     if is_asset and not _ASSET.fullmatch(name):
-        return _reply(request, 404, b"There is no such file", kind="text/plain; charset=utf-8")
+        return _reply(request, 404, b"File not found", kind="text/plain; charset=utf-8")
     found = await files.read(name if is_asset else "index.html")
     if found is not None and not is_asset and config.web_label[0]:
         found = (_labelled(found[0], config.web_label), b"")
@@ -121,7 +121,7 @@ async def answer(files: Files, config: ApiConfig, request: Request) -> Reply:
             kind = _TYPES[".html"]
         return _reply(request, 200, *found, kind=kind, caching=_FOREVER if is_asset else "no-cache")
     if is_asset:
-        return _reply(request, 404, b"There is no such file", kind="text/plain; charset=utf-8")
+        return _reply(request, 404, b"File not found", kind="text/plain; charset=utf-8")
     return _reply(request, 200, MISSING.encode(), kind=_TYPES[".html"])
 
 

@@ -188,7 +188,7 @@ def _run(
                 began = clock.monotonic()
             try:
                 if began >= ends:
-                    raise _LostError("it could not be renewed in time")
+                    raise _LostError("it could not be renewed before it expired")
                 if _renew(client, target, body):
                     failed, ends, pause = 0, began + held.ttl_s, held.ttl_s / 3
                     continue

@@ -31,8 +31,8 @@ def load_gate(data_dir: Path, certificate_file: Path, gate: PeerGate | None = No
         pass
     except (OSError, msgspec.DecodeError) as cause:
         raise ConfigError(
-            f"cannot read the list of revoked certificates in {path}: {cause}. Delete this file "
-            "so that the agent fetches the list from the servers again"
+            f"cannot read the certificate revocation list {path}: {cause}. Delete the file to make "
+            "the agent refetch it from the servers"
         ) from cause
     else:
         if saved.cas and not _is_issued_by_any(certificate_file, saved.cas):

@@ -186,7 +186,7 @@ def _parts(columns: Scores) -> Iterator[dict[str, float] | None]:
             made[key] = dict(zip(names, columns.parts[start:end], strict=True))
         yield made[key]
     if end != len(exact):
-        raise ValueError("as many parts of scores as there are names are needed")
+        raise ValueError("the number of score components does not match the number of names")
 
 
 def _allocations(placed: Placed) -> Iterator[Allocation]:
@@ -196,7 +196,7 @@ def _allocations(placed: Placed) -> Iterator[Allocation]:
     scores = _scores(placed.scores)
     scored = [scores[place] for place in placed.scored]
     if sum(told for told in placed.told if told > 0) != len(scored):
-        raise ValueError("as many scores as are told of are needed")
+        raise ValueError("the number of scores does not match the declared count")
     read = 0
     columns = (placed.ids, placed.names, placed.at, placed.metric_at, placed.told)
     for alloc_id, name, at, metric_at, told in zip(*columns, strict=True):

@@ -269,7 +269,9 @@ class RaftNode(RoundLoop):
                 while self.last_index < index:
                     await self._propose(fill, timeout_s)
         except TimeoutError as cause:
-            raise DeadlineError(f"raft: the log did not reach {index} in time") from cause
+            raise DeadlineError(
+                f"raft: timed out waiting for the log to reach index {index}"
+            ) from cause
 
     async def remove_server(
         self, server_id: str, *, final: bool = True, timeout_s: float = 10
@@ -284,7 +286,7 @@ class RaftNode(RoundLoop):
             return
         if server_id == self.config.server_id:
             if not self.core.members():
-                raise InvalidRequestError("raft: the last server cannot be removed")
+                raise InvalidRequestError("raft: cannot remove the last voter")
             await self.transfer_leadership(None)
             raise self._not_leader()
         await self._change(conf.Remove(server_id, final), timeout_s)
@@ -297,9 +299,11 @@ class RaftNode(RoundLoop):
         self._require_leader()
         voters = {peer.id for peer in self.core.members()}
         if to is not None and to not in voters:
-            raise InvalidRequestError(f"raft: {to} is not another voter in the configuration")
+            raise InvalidRequestError(
+                f"raft: cannot transfer leadership: {to} is not another voter"
+            )
         if not voters:
-            raise InvalidRequestError("raft: there is no other server")
+            raise InvalidRequestError("raft: cannot transfer leadership: no other voters")
         term = self.term
         self.core.holding_proposals = True
         try:

@@ -460,7 +460,7 @@ class ConnectionStream:
             if self._over:
                 raise self._error or stream_is_over()
             if self._finished:
-                raise DefiniteError("the stream was finished from this side")
+                raise DefiniteError("cannot send on a finished stream")
             if not connection._frames.may_send(self._id):
                 self.room.clear()
                 await self.room.wait()

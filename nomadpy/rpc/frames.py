@@ -227,7 +227,7 @@ class Multiplexer:
         match frame:
             case Request(id=call_id) | Open(id=call_id):
                 if call_id <= self._highest_theirs or call_id % 2 == self._our_parity:
-                    raise ProtocolError(f"call id {call_id} is not the next of the peer")
+                    raise ProtocolError(f"call id {call_id} is out of sequence")
                 self._highest_theirs = call_id
                 self._theirs[call_id] = _Call(stream=isinstance(frame, Open))
             case Reply(id=call_id):
@@ -290,14 +290,14 @@ class Multiplexer:
         if call is None:
             return False
         if call.finished_there or call.receive_window <= 0:
-            raise ProtocolError("a chunk after the end of a stream, or beyond its window")
+            raise ProtocolError("received a chunk after the end of the stream or beyond its window")
         call.receive_window -= len(data) + CHUNK_OVERHEAD
         return True
 
     def _stream(self, call_id: int) -> _Call | None:
         call = self._known(call_id, ours=call_id % 2 == self._our_parity)
         if call is not None and not call.stream:
-            raise ProtocolError("a stream's frame for a call that is not one")
+            raise ProtocolError("received a stream frame for a non-streaming call")
         return call
 
     def _known(self, call_id: int, *, ours: bool) -> _Call | None:

@@ -157,7 +157,7 @@ class Pool:
             async with asyncio.timeout(DIAL_TIMEOUT_S):
                 stream = await self._network.dial(address, role=role)
         except TimeoutError:
-            error: NomadError = UnreachableError(f"{address}: no answer to the dial")
+            error: NomadError = UnreachableError(f"{address}: the connection attempt timed out")
         except NomadError as cause:
             error = cause
         except OSError as cause:

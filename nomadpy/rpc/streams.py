@@ -74,7 +74,7 @@ class LocalStream:
             if self._over:
                 raise self._error or stream_is_over()
             if self._finished:
-                raise DefiniteError("the stream was finished from this side")
+                raise DefiniteError("cannot send on a finished stream")
             if self._other._inbox.size < WINDOW:
                 break
             self._room.clear()

@@ -122,7 +122,9 @@ def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Conte
             for member in tar:
                 file = tar.extractfile(member)
                 if file is None or member.name not in (META, STATE, SUMS) or member.name in found:
-                    raise CorruptionError(f"not a snapshot: it holds {member.name!r}")
+                    raise CorruptionError(
+                        f"not a snapshot: unexpected file {member.name!r} in the archive"
+                    )
                 digest = hashlib.sha256()
                 while data := file.read(_READ):
                     digest.update(data)
@@ -165,7 +167,7 @@ def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Conte
         raise CorruptionError(f"snapshot cannot be decoded: {error}") from error
     if restored.snapshot.index != meta.index:
         raise CorruptionError(
-            f"the snapshot says index {meta.index} and holds {restored.snapshot.index}"
+            f"the snapshot's metadata has index {meta.index}, but its state has index {restored.snapshot.index}"
         )
     state.seek(0)
     snapshot = restored.snapshot

@@ -204,9 +204,9 @@ class Reader:
     def finish(self) -> Restored:
         """What the stream held, now that it is over."""
         if self._buffer:
-            raise CorruptionError("snapshot ends within a frame")
+            raise CorruptionError("snapshot is truncated in the middle of a frame")
         if self.header is None or not self._ended:
-            raise CorruptionError("snapshot ends before its end")
+            raise CorruptionError("snapshot is truncated: its end marker is missing")
         indexes = {**FIRST_INDEXES, **self.header.table_indexes}
         return Restored(Snapshot(self.header.index, self._tables, indexes), self._extras)
 
@@ -216,7 +216,7 @@ class Reader:
 
     def _take(self, frame: _Frame) -> None:
         if self._ended:
-            raise CorruptionError("snapshot goes on behind its end")
+            raise CorruptionError("snapshot has unexpected data after its end marker")
         known = VERSIONS.get(frame.section)
         if known is None or frame.version > known:
             raise CorruptionError(
@@ -228,7 +228,7 @@ class Reader:
         if frame.section == "header":
             self.header = msgspec.msgpack.decode(frame.payload, type=Header)
             if self.header.format != FORMAT:
-                raise CorruptionError(f"not a snapshot of a state but {self.header.format!r}")
+                raise CorruptionError(f"not a state snapshot: its format is {self.header.format!r}")
         elif frame.section == "jobs":
             self._decoder.take_jobs(frame.payload)
         elif frame.section == "table":
@@ -247,12 +247,14 @@ class Reader:
         else:
             self._ended = True
             if msgspec.msgpack.decode(frame.payload, type=int) != self._count:
-                raise CorruptionError("snapshot lacks frames")
+                raise CorruptionError("snapshot is missing frames")
         self._count += 1
 
     def _take_pack(self, pack: _Pack) -> None:
         if not self._packed:
-            raise CorruptionError("snapshot has packed rows, which no saved snapshot has")
+            raise CorruptionError(
+                "snapshot has packed rows, which are not valid in a saved snapshot"
+            )
         rows = self._decoder.rows(TABLES[pack.table], unpacked(pack.data), pack.jobs)
         self._tables[pack.table] = _with_rows(self._tables[pack.table], rows)
 

@@ -72,7 +72,7 @@ async def test_named_files_are_kept_for_ever_and_sent_compressed() -> None:
 async def test_nothing_else_is_served(path: str) -> None:
     async with serving() as api:
         status, headers, body = await api.get(f"/ui/{path}")
-        assert (status, body) == (404, b"There is no such file")
+        assert (status, body) == (404, b"File not found")
         assert "immutable" not in headers["Cache-Control"]
 
 

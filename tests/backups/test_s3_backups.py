@@ -98,7 +98,7 @@ async def test_a_prefix_selects_the_newest_backup_unless_clusters_share_it(
         monkeypatch.setenv(name, value)
     target = destination(s3, s3.new_bucket(), key_file)
     inspect = ("operator", "snapshot", "inspect", "-backup-key", str(key_file), target.name)
-    assert "There are no backups" in run(capsys, *inspect)[2]
+    assert "No backups found" in run(capsys, *inspect)[2]
     await save(target, NOW_NS - HOUR_NS)
     newest = await save(target, NOW_NS)
     assert f"saved-{NOW_NS}" in run(capsys, *inspect)[1]

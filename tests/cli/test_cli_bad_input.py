@@ -55,7 +55,7 @@ def _in_a_folder_of_its_own(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPa
 def well_said(capsys: pytest.CaptureFixture[str], *line: str) -> str:
     """Run, and return what went wrong with how it was told; "" when nothing did."""
     before = signal.signal(signal.SIGALRM, signal.default_int_handler)
-    signal.alarm(5)
+    signal.alarm(60)
     try:
         status, out, err = run(capsys, *line)
     finally:

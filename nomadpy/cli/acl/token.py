@@ -23,7 +23,7 @@ _ROLE_NAME = many("role-name", "The name of a role to attach to the token.", "na
 @command(
     "acl bootstrap [options] [<path>]",
     "Create the initial management token for a cluster with ACLs enabled. You can do this only once.\n\n"
-    "To choose the token's secret, pass a file that contains a UUID, or - to read it from stdin.",
+    "To set the token's secret, pass a file that contains a UUID, or - to read it from stdin.",
     flags=(JSON,),
     operands=(0, 1),
     examples=("nomadpy acl bootstrap",),

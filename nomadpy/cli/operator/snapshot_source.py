@@ -116,7 +116,7 @@ class SnapshotSource:
     def _newest(self, bucket: Bucket, directory: str) -> str:
         newest = {backup.cluster: backup.key for backup in bucket.backups(directory)}
         if not newest:
-            raise CliError(f"There are no backups in {self.location}. Check the prefix.")
+            raise CliError(f"No backups found in {self.location}. Check the prefix.")
         if len(newest) > 1:
             urls = "".join(f"\n  {bucket.url(key)}" for key in sorted(newest.values()))
             raise CliError(
