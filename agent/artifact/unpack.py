@@ -163,7 +163,7 @@ class _Target:
                 _make_folder(folder)
             if folder.is_symlink() or not folder.is_dir():
                 raise ArtifactError(
-                    f"archive entry {name!r} has a symlink or a file as a parent directory"
+                    f"archive entry {name!r} cannot be extracted: its parent is a symlink or a file"
                 )
         return (folder / parts[-1] if parts else folder), "/".join(parts)
 

@@ -131,7 +131,9 @@ def stop_tasks_units(alloc_dir: str) -> None:
             _slice_file().unlink()
     except (OSError, subprocess.SubprocessError) as error:
         reason = getattr(error, "stderr", None) or error
-        raise DefiniteError(f"cannot stop the tasks unit: {reason}") from error
+        raise DefiniteError(
+            f"failed to stop the systemd unit nomadpy-tasks.service: {reason}"
+        ) from error
 
 
 def _slice_file() -> Path:

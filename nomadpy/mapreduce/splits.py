@@ -65,7 +65,7 @@ def _files_below(path: Path, visited: set[Path]) -> Iterator[Path]:
                 yield from _files_below(entry, visited)
     else:
         raise InvalidRequestError(
-            f"The input {path} is not a regular file. Save it to a file first, because retries read it again."
+            f"The input {path} is not a regular file, so retries could not reread it. Save it to disk first."
         )
 
 

@@ -370,7 +370,7 @@ def test_the_lock_is_renewed_while_the_command_runs(
     [
         ((409, json.dumps(ZERO)), "the servers released it"),
         ((404, "variable doesn't exist"), "the servers released it"),
-        ((500, "No cluster leader"), "could not be renewed in time"),
+        ((500, "No cluster leader"), "could not be renewed before it expired"),
     ],
 )
 def test_a_lost_lock_ends_the_command_and_all_it_started(

@@ -163,7 +163,7 @@ def _binds(container: Container, group: Group) -> list[str]:
             binds.append((f"../alloc/{folder}", one.target, one.read_only))
     for source, target, _ in binds:
         if ":" in source + target:
-            raise InvalidRequestError(f"the mount at {target} has a path that contains a colon")
+            raise InvalidRequestError(f"invalid mount {target}: mount paths cannot contain a colon")
     return [f"{source}:{target}{':ro' * read_only}" for source, target, read_only in binds]
 
 
