@@ -87,7 +87,7 @@ def parse(data: bytes) -> Chain:
     if not isinstance(plugins, list) or not plugins:
         raise ValueError("the network has no plugins")
     if not all(isinstance(one, dict) and isinstance(one.get("type"), str) for one in plugins):
-        raise ValueError("a plugin has no type")
+        raise ValueError("every plugin needs a type")
     return {**found, "cniVersion": version}
 
 

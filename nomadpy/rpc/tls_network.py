@@ -317,7 +317,9 @@ class TLSNetwork:
             byte = await stream.read(1)
             line += byte
             if not byte or len(line) > _CLAIM_LIMIT or not _CLAIM.startswith(line[: len(_CLAIM)]):
-                raise PermissionDeniedError("the peer does not speak our protocol without TLS")
+                raise PermissionDeniedError(
+                    "unexpected data on a plaintext connection; check whether the peer has TLS enabled"
+                )
         stream.peer = parse_common_name(line[len(_CLAIM) : -1].decode("ascii", "replace"))
 
     async def _resolve(self, host: str, port: int, *, passive: bool) -> Addresses:

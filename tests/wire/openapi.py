@@ -188,9 +188,9 @@ def needs_of(method: str, path: str) -> str:
         assert (
             any(same_shape(path, one) or path in one for one in NOT_ASKED) or path == "/ui/{path}"
         )
-        return "nothing"
+        return "none"
     if found[0] in (OPEN, ANY):
-        return "nothing"
+        return "none"
     parts = [
         " or ".join(f"`{one.removeprefix('namespace:')}`" for one in part.split("|"))
         for part in found[0].split("&")
