@@ -23,6 +23,7 @@ from nomadpy.models.joining import Renewal
 from nomadpy.pki.ca import read_pem
 from nomadpy.pki.requests import Names, names_of_certificate, signing_request
 from nomadpy.pki.tls import TLSMaterial
+from nomadpy.raft.files import RealFiles
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import joining
 
@@ -133,6 +134,8 @@ class CertificateRenewal:
             candidate = msgspec.structs.replace(self._material(), certificate_file=aside)
             candidate.read_again(now_ns=self._clock.now_ns())
             aside.replace(target)
+            # After a CA rotation, a power failure must not bring back the old certificate.
+            RealFiles().sync_directory(str(target.parent))
         finally:
             with contextlib.suppress(FileNotFoundError):
                 aside.unlink()

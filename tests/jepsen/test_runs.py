@@ -237,6 +237,13 @@ def test_lifecycle_operations_keep_histories_linearizable_and_tasks_running(kit,
 
 
 @pytest.mark.long
+def test_certificates_from_joining_and_rotation_survive_a_power_failure(kit):
+    faults = ("--nemesis", "power-all,rotate-ca", "--time-limit", "22")
+    done = kit.run(*faults, "--rate", "40", "--liveness", "4", timeout_s=900)
+    assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.long
 def test_a_suite_ends_with_a_table_of_verdicts(kit: Kit) -> None:
     done = kit.run("test-all", "--suite", "smoke", timeout_s=300)
     assert done.returncode == 0, done.stdout

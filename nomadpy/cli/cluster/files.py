@@ -20,6 +20,8 @@ def make_folders(machine: Machine) -> None:
         machine.config_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
         for directory in (machine.data_dir, machine.tls_dir):
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for directory in (machine.config_dir, machine.data_dir, machine.tls_dir):
+            _sync_parent(directory)
     except OSError as cause:
         raise CliError(
             f"Cannot create {cause.filename}: {cause.strerror}.\n"
@@ -40,8 +42,21 @@ def write(path: Path, content: bytes | str, mode: int = 0o644) -> None:
             file.flush()
             os.fsync(descriptor)
         temporary.replace(path)
+        _sync_parent(path)
     except OSError as cause:
         raise CliError(f"Cannot write {path}: {cause.strerror}.") from cause
+
+
+def _sync_parent(path: Path) -> None:
+    """Make a new directory entry survive a power failure, unless this user cannot open its directory."""
+    try:
+        descriptor = os.open(path.parent, os.O_RDONLY)
+    except PermissionError:
+        return
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def key_of(machine: Machine) -> bytes:
