@@ -3,6 +3,12 @@ job "web" {
   group "web" {
     count = 2
 
+    update {
+      healthy_deadline  = "1m"
+      progress_deadline = "2m"
+      auto_revert       = true
+    }
+
     network {
       port "https" {}
     }

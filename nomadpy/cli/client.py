@@ -284,7 +284,7 @@ class Client:
         if isinstance(error, ConnectionRefusedError | FileNotFoundError):
             return CliError(
                 f"Cannot connect to the agent at {address}: connection refused.\n"
-                "Set NOMAD_ADDR to the address of a running agent, or start one with: nomadpy agent -dev",
+                "Check that the agent is running and that NOMAD_ADDR is correct. For a local test cluster, run: nomadpy agent -dev",
                 away=True,
             )
         if isinstance(error, socket.gaierror):

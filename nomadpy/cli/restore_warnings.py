@@ -17,7 +17,7 @@ def new_cluster_warning(state: Snapshot, created: str) -> str:
     contents = f"only these revocations:{''.join(known)}" if known else "no revocations."
     return (
         f"Warning: The snapshot was saved at {created} and contains {contents}\n"
-        "A new cluster does not know about later revocations. Repeat them now with `nomadpy node revoke` or "
+        "If you revoked a node or certificate after that, revoke it again now with `nomadpy node revoke` or "
         "`nomadpy cluster revoke`. If the CA was rotated since then, every agent has to rejoin."
     )
 

@@ -167,7 +167,7 @@ async def test_a_body_over_the_limit_is_413_whether_or_not_its_length_is_told() 
     async with serving(max_body_bytes=1024) as api:
         status, _, body = await api.ask("PUT", "/v1/jobs", data=b" " * 2000)
         assert status == 413
-        assert b"larger than the limit of 1024 bytes" in body
+        assert b"exceeds the limit of 1024 bytes" in body
         status, _, _ = await api.ask("PUT", "/v1/jobs", data=endless())
         assert status == 413
 

@@ -104,7 +104,7 @@ def test_faults_need_their_right_and_a_listed_target_and_end_by_themselves(
     unlisted = fault(cluster, tester, "kill-task", job="other", node_id=node)
     assert "job/other" in unlisted
     assert "is not among the targets" in unlisted
-    assert "from 1 to 300 seconds" in fault(cluster, tester, "kill-agent", 3600, node_id=node)
+    assert "between 1 and 300 seconds" in fault(cluster, tester, "kill-agent", 3600, node_id=node)
 
     cluster.token, management = tester, cluster.token
     assert cluster.command(server, "operator", "fault", "kill-task=web") == "client-1: kill-task\n"

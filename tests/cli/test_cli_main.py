@@ -125,7 +125,7 @@ def test_too_many_operands_say_what_is_taken(capsys: pytest.CaptureFixture[str])
     [
         (
             "http://127.0.0.1:9",
-            "Set NOMAD_ADDR to the address of a running agent, or start one with: nomadpy agent -dev",
+            "Check that the agent is running and that NOMAD_ADDR is correct. For a local test cluster, run: nomadpy agent -dev",
         ),
         ("127.0.0.1:9", "Cannot connect to the agent at http://127.0.0.1:9"),
         ("http://no-such-host.invalid:1", "cannot be resolved"),

@@ -121,7 +121,7 @@ def test_the_command_demo_offers_a_service_and_a_login_and_survives_the_loss_of_
         for name, pattern in {
             "api": r"Web UI +http://(\S+)/ui/",
             "ticket": r"ott=(\S+)",
-            "service": r"The service +(\S+)",
+            "service": r"Web service +(\S+)",
             "token": r"NOMAD_TOKEN=(\S+)",
             "leader": r"kill -9 (\d+)",
         }.items()

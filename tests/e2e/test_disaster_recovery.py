@@ -88,7 +88,7 @@ def test_a_client_accepts_a_new_ca_only_from_a_cluster_restored_from_its_own(clu
     assert "cluster init -restore" in output
     assert (client.config_dir / "nomad-agent-ca.pem").read_bytes() == cluster.ca
 
-    assert "later revocations" in server.cli("operator", "snapshot", "restore", cluster.snapshot)
+    assert "revoke it again now" in server.cli("operator", "snapshot", "restore", cluster.snapshot)
     (server.config_dir / "admin.env").write_text(f"export NOMAD_TOKEN={cluster.token}\n")
     assert "rejoined" in client.join(server)
     assert_recovered(cluster)

@@ -296,7 +296,7 @@ def test_the_command_line_logs_in_through_a_browser(site: Site) -> None:
 
 def _visited(back: str) -> bool:
     with urllib.request.urlopen(back, timeout=10) as response:
-        return b"Go on in the terminal" in response.read()
+        return b"Check your terminal for the login result" in response.read()
 
 
 def _answers(site: Site, daemon: Daemon) -> bool:

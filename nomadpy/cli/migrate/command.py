@@ -21,7 +21,7 @@ _ADDRESS = re.compile(
 )
 _KIND_NAMES = [kind.name for kind in KINDS]
 _ADVICE_FOR_SOURCE = {
-    "Set NOMAD_ADDR to the address of a running agent, or start one with: nomadpy agent -dev": "Check NOMAD_ADDR",
+    "Check that the agent is running and that NOMAD_ADDR is correct. For a local test cluster, run: nomadpy agent -dev": "Check NOMAD_ADDR",
     "NOMAD_ADDR": "the source address",
     "NOMAD_CACERT": "-source-ca-cert",
     "NOMAD_CLIENT_CERT": "-source-client-cert",
