@@ -99,7 +99,10 @@ def test_intact_files_with_unusable_contents_fail(rows):
     for file, error in (
         (snapshot(rows, "variables", sealed=replace(sealed, data=bytes(40))), 'variable "db"'),
         (snapshot(rows, "variables", sealed=replace(sealed, key_id="deleted")), 'variable "db"'),
-        (snapshot(rows, "node_authority", wrapped=replace(wrapped, data=bytes(40))), "decrypted"),
+        (
+            snapshot(rows, "node_authority", wrapped=replace(wrapped, data=bytes(40))),
+            "cannot decrypt",
+        ),
         (snapshot(rows, "node_authority", ca_certificate_pem=other_ca), "CA key"),
         (snapshot(rows, "cluster", log_format=HIGHEST + 1), "log format"),
         (snapshot(rows, redact=True), "redacted"),
