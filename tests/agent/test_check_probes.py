@@ -135,7 +135,7 @@ async def test_grpc_checks_ask_the_health_service(web: int) -> None:
         for name, status, text in (
             ("", "success", "grpc ok"),
             ("up", "success", "grpc ok"),
-            ("down", "failure", "answers NOT_SERVING"),
+            ("down", "failure", "status is NOT_SERVING"),
             ("none", "failure", "grpc status 5"),
         ):
             found = await probe(spec(port, type="grpc", grpc_service=name, timeout=5 * SECOND))

@@ -157,7 +157,7 @@ async def test_a_page_of_another_site_may_change_nothing() -> None:
     async with serving(caller()) as api:
         own = f"http://{api.host_port[0]}:{api.host_port[1]}"
         status, _, text = await put(api, "/v1/jobs", job, Origin="http://evil.example")
-        assert (status, "pages of http://evil.example" in text) == (403, True)
+        assert (status, "cross-origin writes from http://evil.example" in text) == (403, True)
         assert not api.caller.calls
         assert (await put(api, "/v1/jobs", job, Origin=own))[0] == 200
         token = {"X-Nomad-Token": "t", "Origin": "http://console.example"}

@@ -62,5 +62,5 @@ async def test_tls_without_its_files_is_refused(tmp_path: Path) -> None:
     text = refusal(
         f'{SERVER}data_dir = "{tmp_path}"\ntls {{\n  rpc = true\n  ca_file = "/nowhere/ca.pem"\n}}\n'
     )
-    assert "tls.cert_file is missing" in text
-    assert "tls.key_file is missing" in text
+    assert "tls.cert_file is required" in text
+    assert "tls.key_file is required" in text
