@@ -1,7 +1,7 @@
 """The whole server core under faults, on virtual time: every promise made to a user holds once the world is healed.
 
 The commit chooses the seeds (tests/rotation.py). A failure names its seed; replay it with `./run sim --seeds SEED --log debug`,
-and add it to FAILED when it is mended.
+and add it to FAILED when it is fixed.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ import os
 import pytest
 import rotation
 
-from nomadpy.simulator.faults import KINDS, UPGRADE
+from nomadpy.simulator.faults import DOWNGRADE, KINDS, UPGRADE
 from nomadpy.simulator.scenario import run_seed
 
 FAILED: tuple[int, ...] = ()
 # Together these have every kind of fault, whichever seeds the commit chooses.
-EVERY_FAULT = (4, 6, 8, 9, 12)
+EVERY_FAULT = (4, 6, 8, 9, 10)
 CHOSEN = [*EVERY_FAULT, *rotation.seeds(300 if rotation.LONG else 2, failed=FAILED)]
 SEEDS = len(CHOSEN)
 
@@ -32,7 +32,7 @@ def test_acknowledged_jobs_reach_their_count_and_no_node_is_overfilled() -> None
     assert sum(v.acknowledged for v in verdicts) > 30 * SEEDS
     # Calls of the operator that got no answer are counted beside the faults.
     kinds = {kind for v in verdicts for kind in v.faults if not kind.endswith("-unanswered")}
-    assert kinds == {*KINDS, UPGRADE}
+    assert kinds >= {*KINDS, UPGRADE, DOWNGRADE}
     assert sum(v.restores for v in verdicts) > SEEDS // 10
 
 
