@@ -14,7 +14,7 @@ from nomadpy.acl.rights import EVERYTHING
 from nomadpy.acl.shared_rights import SharedRights
 from nomadpy.agent.local_state import LocalState
 from nomadpy.clock import Clock
-from nomadpy.errors import NomadError, PermissionDeniedError
+from nomadpy.errors import ConnectionLostError, DeadlineError, NomadError, PermissionDeniedError
 from nomadpy.models.calls import AccessReply, AccessRequest
 from nomadpy.pki.roles import Identity
 from nomadpy.rpc.caller import Caller
@@ -84,12 +84,12 @@ class TokenCheck:
         now_s = self._clock.monotonic()
         if known is not None and not newest and now_s - known.asked_s < FRESH_S:
             return _identified(self._unless_expired(known), newest=False)
+        if known is not None and now_s - known.asked_s >= self._ttl_s:
+            known = None
         try:
-            reply = await self._caller.call(
-                access.IDENTIFY, AccessRequest(token=token), timeout_s=ASK_TIMEOUT_S
-            )
+            reply = await self._resolve(token, retry=known is None)
         except NomadError as error:
-            if known is None or now_s - known.asked_s >= self._ttl_s:
+            if known is None:
                 self._known.pop(token, None)
                 log.warning("failed to resolve ACL token", error=error.message)
                 raise PermissionDeniedError(
@@ -98,6 +98,16 @@ class TokenCheck:
                 ) from error
             return _identified(self._unless_expired(known), newest=True)
         return Identified(self._learned(token, reply, now_s), newest=True, expired=reply.expired)
+
+    async def _resolve(self, token: str, *, retry: bool) -> AccessReply:
+        """Ask a server. With `retry`, ask the next one if the first does not respond."""
+        request = AccessRequest(token=token)
+        try:
+            return await self._caller.call(access.IDENTIFY, request, timeout_s=ASK_TIMEOUT_S)
+        except (ConnectionLostError, DeadlineError):
+            if not retry:
+                raise
+        return await self._caller.call(access.IDENTIFY, request, timeout_s=ASK_TIMEOUT_S)
 
     def _learned(self, token: str, reply: AccessReply, now_s: float) -> Principal | None:
         self._known.pop(token, None)

@@ -9,7 +9,7 @@ import pytest
 
 from nomadpy.agent.access import FRESH_S, TokenCheck
 from nomadpy.agent.local_state import MemoryState
-from nomadpy.errors import PermissionDeniedError, UnreachableError
+from nomadpy.errors import DeadlineError, PermissionDeniedError, UnreachableError
 from nomadpy.models.calls import AccessReply, AccessRequest
 from nomadpy.simulator.loop import SimClock
 
@@ -23,10 +23,14 @@ class Servers:
     def __init__(self, **tokens: AccessReply) -> None:
         self.tokens = tokens
         self.down = False
+        self.timeouts = 0
         self.asked = 0
 
     async def call(self, _method: Any, request: AccessRequest, *, timeout_s: float) -> AccessReply:
         self.asked += 1
+        if self.timeouts:
+            self.timeouts -= 1
+            raise DeadlineError("no response")
         if self.down:
             raise UnreachableError("nobody there")
         return self.tokens.get(request.token, AccessReply())
@@ -80,6 +84,21 @@ async def test_without_servers_what_is_known_is_good_for_a_while_and_nothing_els
     await asyncio.sleep(1)
     with pytest.raises(PermissionDeniedError):
         await reads(tokens, "reader")
+
+
+async def test_one_unresponsive_server_does_not_deny_a_token() -> None:
+    servers = Servers(reader=READER)
+    tokens = check(servers)
+    servers.timeouts = 1
+    assert await reads(tokens, "reader")
+    assert servers.asked == 2
+    # A cached token does not wait for a second server.
+    await asyncio.sleep(FRESH_S)
+    servers.timeouts = 3
+    assert await reads(tokens, "reader")
+    assert servers.asked == 3
+    with pytest.raises(PermissionDeniedError, match="no server is reachable"):
+        await reads(tokens, "other")
 
 
 async def test_an_expired_token_ends_although_no_server_says_so() -> None:
