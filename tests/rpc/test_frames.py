@@ -178,7 +178,7 @@ def test_a_call_id_cannot_be_used_twice() -> None:
     request = encode(Request(5, "m", msgspec.Raw(NIL)))
     mux.receive(request)
     list(mux.reply(5, NIL))
-    with pytest.raises(ProtocolError, match="not the next"):
+    with pytest.raises(ProtocolError, match="out of sequence"):
         mux.receive(request)
 
 

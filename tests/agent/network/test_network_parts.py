@@ -72,7 +72,7 @@ def test_files_of_networks_are_read_and_one_with_a_fault_is_left_out(tmp_path: P
         ("[]", "no name"),
         ('{"name": ""}', "no name"),
         ('{"name": "x", "plugins": []}', "no plugins"),
-        ('{"name": "x", "plugins": [{"type": 3}]}', "no type"),
+        ('{"name": "x", "plugins": [{"type": 3}]}', "needs a type"),
         (" " * (chains.MAX_FILE_BYTES + 1), "larger than"),
     ],
 )
