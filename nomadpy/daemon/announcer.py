@@ -1,7 +1,7 @@
-"""Tell disconnected clients the address of a cluster's only server.
+"""Tell disconnected clients the leader's address.
 
-Clients learn of a moved server from the other servers. When there are none, after an address change or a restore on
-another host, the server contacts each client's HTTP API instead. The client then connects with mutual TLS as usual.
+Clients learn of a moved server from the other servers. A client may know none of the current addresses, after a restore on
+another host or after every server has moved, so the leader contacts its HTTP API. It then connects with mutual TLS as usual.
 """
 
 from __future__ import annotations
@@ -52,9 +52,8 @@ class Announcer:
 
     def _due(self) -> list[Node]:
         server, raft, now = self._process.server, self._process.raft, self._clock.monotonic()
-        is_alone = raft.is_leader and len(raft.peers()) == 1
         earlier, self._retries, due = self._retries, {}, []
-        for node in self._process.store.snapshot().nodes() if is_alone else ():
+        for node in self._process.store.snapshot().nodes() if raft.is_leader else ():
             if node.tls_enabled and node.http_addr and server.nodes.get(node.id) is None:
                 # A client that knows the address gets one round to reconnect on its own.
                 next_s, backoff_s = earlier.get(node.id, (now + ROUND_S / 2, ROUND_S / 2))
