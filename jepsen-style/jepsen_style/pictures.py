@@ -45,7 +45,7 @@ def leader_lanes(
     # A leader may be none of the nodes that were asked: it is shown by its address.
     answers = [str(op.value) for op in history.events(OBSERVER) if op.f == "leader"]
     leaders = dict.fromkeys([*nodes, *(a for a in answers if a not in AWAY)])
-    colours = {n: f"node{i % 7}" for i, n in enumerate(leaders)}
+    colors = {n: f"node{i % 7}" for i, n in enumerate(leaders)}
     shapes = [label(17, "term")]
     for start, end, node, term in _terms(logs, began_ns, axis.end_ns):
         shapes.append(
@@ -54,7 +54,7 @@ def leader_lanes(
                 end,
                 6,
                 14,
-                colours.get(node, "nobody"),
+                colors.get(node, "nobody"),
                 f"term {term}: {node} was the leader",
             )
         )
@@ -68,9 +68,9 @@ def leader_lanes(
         for op, end in zip(said, ends, strict=False):
             who = str(op.value)
             words = {"": "no leader", "?": "no response"}.get(who, f"{who} leads")
-            kind = colours.get(who, "silent" if who == "?" else "nobody")
+            kind = colors.get(who, "silent" if who == "?" else "nobody")
             shapes.append(axis.bar(op.time, end, y, 14, kind, f"{node}: {words}"))
-    marks = [(kind, f"{node} leads") for node, kind in colours.items()]
+    marks = [(kind, f"{node} leads") for node, kind in colors.items()]
     return key([*marks, ("nobody", "no leader"), ("silent", "no response")]) + axis.svg(
         8 + ROW * (len(nodes) + 1), shapes
     )
@@ -113,7 +113,7 @@ def load_lanes(history: History, known: Sequence[str], axis: Axis) -> str:
             samples.setdefault(op.node, []).append((op.time, op.value))
     if not samples:
         return "<p>Resource usage was not measured.</p>"
-    # In the colours that they have as leaders.
+    # Each node keeps the color that it has as leader.
     nodes = [*known, *sorted(samples.keys() - set(known))]
     parts = [lines_key((f"line node{i % 7}", "", node) for i, node in enumerate(nodes))]
     for what, unit, least in (("cpu_percent", "% CPU", 100.0), ("rss_mb", "MB", 100.0)):

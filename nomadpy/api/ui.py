@@ -127,8 +127,8 @@ async def answer(files: Files, config: ApiConfig, request: Request) -> Reply:
 
 def _labelled(index: bytes, label: tuple[str, str, str]) -> bytes:
     """The page with the label of the configuration, for its program to show."""
-    text, ground, colour = (html.escape(part) for part in label)
-    meta = f'<meta name="label" content="{text}" data-ground="{ground}" data-color="{colour}">'
+    text, ground, color = (html.escape(part) for part in label)
+    meta = f'<meta name="label" content="{text}" data-ground="{ground}" data-color="{color}">'
     return index.replace(b"</head>", meta.encode() + b"</head>", 1)
 
 
