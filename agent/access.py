@@ -8,18 +8,23 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy import logs
 from nomadpy.acl.principal import OPEN, Principal
 from nomadpy.acl.rights import EVERYTHING
 from nomadpy.acl.shared_rights import SharedRights
-from nomadpy.agent.local_state import LocalState
-from nomadpy.clock import Clock
-from nomadpy.errors import ConnectionLostError, DeadlineError, NomadError, PermissionDeniedError
+from nomadpy.agent.state.local_state import LocalState
 from nomadpy.models.calls import AccessReply, AccessRequest
 from nomadpy.pki.roles import Identity
+from nomadpy.rpc.acl_guard import Identified
 from nomadpy.rpc.caller import Caller
-from nomadpy.rpc.guard import Identified
 from nomadpy.rpc.methods import access
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.errors import (
+    ConnectionLostError,
+    DeadlineError,
+    NomadError,
+    PermissionDeniedError,
+)
 
 log = logs.get(__name__)
 
@@ -35,7 +40,7 @@ class _Known(msgspec.Struct, frozen=True):
 
 
 class TokenCheck:
-    """The client's implementation of Authority (rpc/guard.py)."""
+    """The client's implementation of Authority (rpc/acl_guard.py)."""
 
     def __init__(
         self, caller: Caller, state: LocalState, clock: Clock, *, enabled: bool, ttl_s: float

@@ -8,46 +8,43 @@ from pathlib import Path
 
 import msgspec
 
-from nomadpy import __version__, logs
+from nomadpy import __version__
 from nomadpy.agent.access import TokenCheck
+from nomadpy.agent.alloc_dir.disk_migration import DiskMigration
+from nomadpy.agent.alloc_dir.task_dir import HostDirectories, TaskDirectories
 from nomadpy.agent.alloc_sync import AllocSync
 from nomadpy.agent.artifact.fetch import Fetcher
 from nomadpy.agent.artifact.settings import ArtifactSettings
-from nomadpy.agent.capacity import with_compute_for
 from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.endpoints import Endpoints, Registry, TaskLogs
-from nomadpy.agent.garbage import GarbageCollector, GarbageLimits
-from nomadpy.agent.home_cluster import HomeCluster
+from nomadpy.agent.garbage_collector import GarbageCollector, GarbageLimits
 from nomadpy.agent.hooks.disk_limit import FULL_PERCENT
 from nomadpy.agent.hooks.order import HookOrder, standard_hooks
 from nomadpy.agent.hooks.services import NodeServices
-from nomadpy.agent.host_volumes import HostVolumes
-from nomadpy.agent.local_state import LocalState, NodeIdentity, SQLiteState
-from nomadpy.agent.migrate import DiskMigration
-from nomadpy.agent.pressure import Pressure, PressureLimits
-from nomadpy.agent.proxy.places import peer_attribute
-from nomadpy.agent.registration import Fingerprint, Registration, load_identity
+from nomadpy.agent.node.capacity import with_compute_for
+from nomadpy.agent.node.pressure import Pressure, PressureLimits
+from nomadpy.agent.node.registration import Fingerprint, Registration, load_identity
+from nomadpy.agent.proxy.listen_addresses import peer_attribute
 from nomadpy.agent.runner.context import RunnerContext
-from nomadpy.agent.server_list import ServerList
+from nomadpy.agent.servers.home_cluster import HomeCluster
+from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.agent.services.addresses import allowed_networks
 from nomadpy.agent.services.certificates import Credentials, NodeProof, ServerCredentials
 from nomadpy.agent.services.checks import Checks
 from nomadpy.agent.services.cluster_reads import ClusterReads
 from nomadpy.agent.services.node_identity import NodeIdentityToken
 from nomadpy.agent.services.registrations import ServiceReports
-from nomadpy.agent.task_dir import HostDirectories, TaskDirectories
+from nomadpy.agent.state.local_state import LocalState, NodeIdentity, SQLiteState
 from nomadpy.agent.template.renderer import ProcessRenderer, Renderer
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.agent.template.task_templates import TemplateParts
 from nomadpy.agent.template.watches import Watches
-from nomadpy.agent.volume_mounts import uses
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy
-from nomadpy.errors import InvalidRequestError
+from nomadpy.agent.volumes.host_volumes import HostVolumes
+from nomadpy.agent.volumes.volume_mounts import uses
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.calls import NodeReply
-from nomadpy.models.node import (
+from nomadpy.models.nodes.node import (
     FEATURES,
     FEATURES_ATTRIBUTE,
     PRESSURE_ATTRIBUTE,
@@ -56,8 +53,12 @@ from nomadpy.models.node import (
     Node,
     NodeReservedResources,
 )
-from nomadpy.models.stats import HostStats
+from nomadpy.models.nodes.stats import HostStats
 from nomadpy.rpc.caller import Caller
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import InvalidRequestError
 
 log = logs.get(__name__)
 

@@ -14,16 +14,15 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
-from nomadpy import logs
-from nomadpy.agent.local_state import AllocRecord
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.runner.context import RunnerContext
-from nomadpy.agent.server_list import Backoff
+from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
-from nomadpy.agent.strays import end_strays
-from nomadpy.errors import NomadError, NotFoundError
+from nomadpy.agent.state.local_state import AllocRecord
+from nomadpy.agent.state.orphaned_tasks import end_strays
 from nomadpy.models import gotime
-from nomadpy.models.allocation import Allocation
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.exclusive_resources import clash, followed
 from nomadpy.models.calls import (
     AllocsGetReply,
     AllocsGetRequest,
@@ -32,11 +31,12 @@ from nomadpy.models.calls import (
     UpdateAllocsRequest,
 )
 from nomadpy.models.envelope import QueryOptions
-from nomadpy.models.exclusive import clash, followed
-from nomadpy.models.job import TaskGroup
+from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import allocs, nodes
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError, NotFoundError
 
 log = logs.get(__name__)
 

@@ -11,23 +11,17 @@ from typing import Any, ParamSpec, Protocol, TypeVar
 
 import msgspec
 
-from nomadpy.agent import exec_session, migrate, task_env
+from nomadpy.agent import exec_session, task_env
+from nomadpy.agent.alloc_dir import disk_migration
+from nomadpy.agent.alloc_dir.files import AllocFiles
 from nomadpy.agent.alloc_sync import AllocSync
 from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import ExecInput, ExecOutput
-from nomadpy.agent.files import AllocFiles
-from nomadpy.agent.garbage import GarbageCollector
+from nomadpy.agent.garbage_collector import GarbageCollector
 from nomadpy.agent.runner.task_runner import TaskRunner
 from nomadpy.agent.services.node_identity import NodeIdentityToken
-from nomadpy.agent.stats import total
-from nomadpy.clock import Clock
-from nomadpy.errors import (
-    DefiniteError,
-    InvalidRequestError,
-    NotFoundError,
-    PermissionDeniedError,
-)
-from nomadpy.models.allocation import Allocation
+from nomadpy.agent.usage.stats import total
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.calls import (
     AllocRestart,
@@ -40,9 +34,9 @@ from nomadpy.models.calls import (
     NodeRead,
 )
 from nomadpy.models.envelope import Answer
-from nomadpy.models.node import NodeMetaResponse
-from nomadpy.models.service import AllocCheckStatus
-from nomadpy.models.stats import (
+from nomadpy.models.jobs.service import AllocCheckStatus
+from nomadpy.models.nodes.node import NodeMetaResponse
+from nomadpy.models.nodes.stats import (
     AllocResourceUsage,
     AllocUse,
     HostAndAllocStats,
@@ -55,6 +49,13 @@ from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import Handler, StreamHandler
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.rpc.methods import client
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.errors import (
+    DefiniteError,
+    InvalidRequestError,
+    NotFoundError,
+    PermissionDeniedError,
+)
 
 RESTORE_WAIT_S = 10.0
 
@@ -351,7 +352,7 @@ class Endpoints:
         if not runner.is_terminal:
             raise DefiniteError(f'allocation "{request.alloc_id}" is not terminal')
         root = self._alloc_root(request.alloc_id)
-        await migrate.send_disk(stream, root, list(runner.tasks))
+        await disk_migration.send_disk(stream, root, list(runner.tasks))
 
     async def files_read_at(self, _context: object, request: FileRead, stream: Stream) -> None:
         """FS.ReadAt: the raw bytes of a part."""

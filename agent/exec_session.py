@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator, Callable
 import msgspec
 
 from nomadpy.agent.drivers.base import ExecInput, ExecOutput
-from nomadpy.errors import InvalidRequestError
 from nomadpy.rpc.caller import Stream
+from nomadpy.runtime.errors import InvalidRequestError
 
 _PIECE = 32 * 1024
 

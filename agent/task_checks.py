@@ -10,7 +10,7 @@ import msgspec
 
 from nomadpy.agent.drivers.config_schema import faults
 from nomadpy.jobspec.findings.blocks import Block
-from nomadpy.jobspec.suggestions import likely_key
+from nomadpy.jobspec.parsing.suggestions import likely_key
 
 SCHEMAS = {
     "docker": ("nomadpy.agent.drivers.docker.policy", "DockerTaskConfig"),

@@ -14,11 +14,11 @@ import msgspec
 from nomadpy.agent.drivers.base import TaskPaths, translated
 from nomadpy.jobspec.config_expressions import evaluated, is_expression
 from nomadpy.jobspec.interpolate import interpolate, interpolate_value, lookup, references
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.job import TaskGroup
-from nomadpy.models.node import Node
-from nomadpy.models.resources import AllocatedTaskResources, PortMapping
-from nomadpy.models.task import Task
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.jobs.resources import AllocatedTaskResources, PortMapping
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.nodes.node import Node
 
 _UNFIT = re.compile(r"[^A-Za-z0-9_]")
 _UNFIT_IN_META = re.compile(r"[^A-Za-z0-9_.]")

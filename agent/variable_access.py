@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import shlex
 
-from nomadpy.models.allocation import Allocation
+from nomadpy.models.allocations.allocation import Allocation
 
 
 def explain_denial(alloc: Allocation, path: str, namespace: str) -> str:

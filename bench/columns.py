@@ -22,9 +22,9 @@ import time
 from typing import Any, NamedTuple
 
 from bench.in_process import START_NS, Cluster, one_group
-from nomadpy.entropy import SeededEntropy, SystemEntropy
-from nomadpy.models.job import Job
-from nomadpy.models.node import Node
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.nodes.node import Node
+from nomadpy.runtime.entropy import SeededEntropy, SystemEntropy
 from nomadpy.scheduler.placement.ranking import anti_affinity, pack_score
 from nomadpy.scheduler.schedule import schedule
 from nomadpy.simulator.nodes import simulated

@@ -21,9 +21,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.in_process import Cluster, one_group
-from nomadpy.entropy import SeededEntropy
-from nomadpy.models.constraint import Constraint
-from nomadpy.models.resources import RequestedDevice
+from nomadpy.models.jobs.constraint import Constraint
+from nomadpy.models.jobs.resources import RequestedDevice
+from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.simulator.nodes import simulated
 from nomadpy.simulator.trace_files import read_rows
 

@@ -16,10 +16,10 @@ import tempfile
 import time
 from pathlib import Path
 
-from nomadpy.clock import SystemClock
-from nomadpy.pki.ca import write_ca, write_certificate
+from nomadpy.pki.issuing import write_ca, write_certificate
 from nomadpy.pki.roles import common_name
 from nomadpy.pki.tls import load_material, rpc_client_context, rpc_server_context
+from nomadpy.runtime.clock import SystemClock
 
 
 def step_ms(end: ssl.SSLObject) -> float:

@@ -14,13 +14,13 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 from bench.placement import Figures
-from nomadpy.entropy import SystemEntropy
-from nomadpy.errors import NomadError
 from nomadpy.models.calls import NodeHeartbeat, NodeRegister
 from nomadpy.pki.tls import load_material
 from nomadpy.rpc.methods import nodes
 from nomadpy.rpc.pool import Pool
 from nomadpy.rpc.tls_network import TLSNetwork
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.errors import NomadError
 from nomadpy.simulator.nodes import Shape, make_node
 
 PAUSE_S = 0.02

@@ -5,20 +5,20 @@ Each job is registered, scheduled and applied before the next, as one evaluation
 
 from __future__ import annotations
 
-from nomadpy.entropy import Entropy, SeededEntropy
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import EphemeralDisk, Job, TaskGroup
-from nomadpy.models.node import Node
-from nomadpy.models.operator import SchedulerConfiguration
-from nomadpy.models.resources import RequestedDevice, Resources
-from nomadpy.models.task import Task
+from nomadpy.models.cluster.operator import SchedulerConfiguration
+from nomadpy.models.jobs.job import EphemeralDisk, Job, TaskGroup
+from nomadpy.models.jobs.resources import RequestedDevice, Resources
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.runtime.entropy import Entropy, SeededEntropy
 from nomadpy.scheduler.capacity.fit import allocs_fit
 from nomadpy.scheduler.decision import Decision
 from nomadpy.scheduler.placement.node_table import NodeTable
 from nomadpy.scheduler.schedule import schedule
-from nomadpy.state import evals, jobs, nodes, operator, plan_results
-from nomadpy.state.store import StateStore
-from nomadpy.state.transaction import Transaction
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.tables import evals, jobs, nodes, operator, plan_results
 
 START_NS = 1_795_000_000_000_000_000
 

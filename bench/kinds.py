@@ -24,11 +24,11 @@ from bench.kinds_table import KINDS, Kind, prepare
 from bench.placement import job
 from bench.timed_server import Cost, TimedServer, timed_server
 from nomadpy.demo.client import until
-from nomadpy.jobspec.limits import MAX_GROUPS
-from nomadpy.rpc.turns import IN_ONE_STEP
+from nomadpy.jobspec.validation.limits import MAX_GROUPS
+from nomadpy.runtime.event_loop.task_pacing import IN_ONE_STEP
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.store import StateStore
 from nomadpy.state.schema import EVALS, JOBS
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.store import StateStore
 
 STEPS = ("write", "read", "first 100", "whole list", "search", "duties")
 REPEATS = 5

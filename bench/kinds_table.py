@@ -11,14 +11,14 @@ from bench.offers import SIZE
 from bench.placement import job
 from bench.timed_server import TimedServer
 from nomadpy.demo.client import until
-from nomadpy.entropy import SeededEntropy
 from nomadpy.fsm import commands
-from nomadpy.models.host_volume import HostVolume
-from nomadpy.models.job import Job, JobVersionTag
-from nomadpy.models.service import ServiceRegistration
+from nomadpy.models.jobs.job import Job, JobVersionTag
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.simulator.cluster import make_node
 from nomadpy.state import schema
-from nomadpy.state.table import TableSpec
+from nomadpy.state.engine.table import TableSpec
 
 Write = Callable[[TimedServer, int], object]
 Copy = Callable[[Any, int], tuple[Any, Any]]

@@ -15,14 +15,14 @@ import tracemalloc
 
 from bench.in_process import START_NS, Cluster, one_group
 from nomadpy.agent.runner import events
-from nomadpy.entropy import SeededEntropy
 from nomadpy.fsm import commands, formats
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import EntryCodec
 from nomadpy.models import gotime
-from nomadpy.models.allocation import Allocation, TaskState
+from nomadpy.models.allocations.allocation import Allocation, TaskState
+from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.simulator.nodes import simulated
-from nomadpy.state.store import StateStore
+from nomadpy.state.engine.store import StateStore
 
 
 def _encoded(command: commands.Command) -> bytes:

@@ -13,10 +13,10 @@ import statistics
 import time
 
 from nomadpy.daemon.gauges.jobs import JobSummaryGauges
-from nomadpy.metrics import Registry
-from nomadpy.models.job import JobSummary, TaskGroupSummary
+from nomadpy.models.jobs.job import JobSummary, TaskGroupSummary
+from nomadpy.runtime.metrics import Registry
 from nomadpy.state import schema
-from nomadpy.state.store import StateStore
+from nomadpy.state.engine.store import StateStore
 
 
 def change(store: StateStore, numbers: range, running: int) -> None:

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from bench import interrupt
 from bench.in_process import Cluster, one_group
-from nomadpy.entropy import SeededEntropy
+from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.simulator.nodes import simulated
 
 AGAINST = """\

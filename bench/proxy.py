@@ -28,15 +28,15 @@ from typing import NamedTuple
 import msgspec
 
 from nomadpy.agent.proxy import peers
-from nomadpy.agent.proxy.client import ProxyClient
+from nomadpy.agent.proxy.controller.client import ProxyClient
 from nomadpy.agent.proxy.messages import Request
 from nomadpy.agent.proxy.table import Listener, Resident, Table
 from nomadpy.agent.services.certificates import key_and_request
-from nomadpy.clock import SystemClock
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import free_ports
-from nomadpy.models.proxy import ProxiedInstance, ProxiedService
+from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.pki.workload import create_workload_ca, job_identity, sign_task_certificate, spiffe_id
+from nomadpy.runtime.clock import SystemClock
 
 HOST = "127.0.0.1"
 RECEIVE_S = 2.0

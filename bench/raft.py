@@ -26,15 +26,15 @@ from typing import Any
 
 import psutil
 
-from nomadpy import logs
-from nomadpy.clock import SystemClock
-from nomadpy.entropy import SystemEntropy
-from nomadpy.errors import NomadError
-from nomadpy.pki.ca import write_ca, write_certificate
+from nomadpy.pki.issuing import write_ca, write_certificate
 from nomadpy.pki.tls import load_material
 from nomadpy.raft import PeerSpec, RaftConfig, RaftNode, RealFiles
 from nomadpy.rpc.network import ByteStream
 from nomadpy.rpc.tls_network import TLSNetwork
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.errors import NomadError
 
 SERVERS = 3
 _LAG_SAMPLE_S = 0.005

@@ -35,7 +35,7 @@ from bench import interrupt, watchers
 from bench.heartbeats import heartbeats
 from bench.holds import holds
 from bench.placement import Api, Figures, Target, job, servers, simulated_nodes
-from nomadpy.daemon.tls_buffers import use_growing_buffers
+from nomadpy.runtime.event_loop.tls_buffers import use_growing_buffers
 
 PATIENCE_S = 1800.0
 CLIENTS = 8

@@ -16,21 +16,21 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from nomadpy.clock import SystemClock
 from nomadpy.config.autoscaler import ScaledPool
 from nomadpy.daemon.settings import pool_rules
-from nomadpy.entropy import SeededEntropy
-from nomadpy.jobspec.canonicalize import canonicalize
+from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.models.envelope import Answer
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.scheduler.explain.what_if import World
 from nomadpy.scheduler.pools.pool_decision import decide
 from nomadpy.scheduler.pools.pool_requests import Pool
 from nomadpy.server.core import Core, Replication
-from nomadpy.server.leader.recommender import Recommender
+from nomadpy.server.leader.autoscaling.recommender import Recommender
 from nomadpy.server.settings import AutoscalerSettings, ServerSettings
 from nomadpy.simulator.cluster import make_node
-from nomadpy.state import allocs, jobs, nodes
-from nomadpy.state.store import StateStore
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.tables import allocs, jobs, nodes
 
 NOW_NS = 1_800_000_000_000_000_000
 SAMPLED_S = 15

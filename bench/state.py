@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from nomadpy.entropy import SeededEntropy
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import decode_entry, encode_entry
 from nomadpy.fsm.commands import (
@@ -18,30 +17,31 @@ from nomadpy.fsm.commands import (
     NodeRegister,
     PlanResults,
 )
-from nomadpy.models.allocation import (
+from nomadpy.models.allocations.allocation import (
     Allocation,
     AllocationMetric,
     NodeScoreMeta,
     TaskEvent,
     TaskState,
 )
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.node import Node
-from nomadpy.models.plan import JobRef, Plan
-from nomadpy.models.resources import (
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.resources import (
     AllocatedCpuResources,
     AllocatedMemoryResources,
     AllocatedResources,
     AllocatedSharedResources,
     AllocatedTaskResources,
 )
-from nomadpy.models.task import Task
-from nomadpy.state import persist
-from nomadpy.state.checksum import checksum, table_sums
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.plan import JobRef, Plan
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.engine.table import table_of
+from nomadpy.state.persistence import persist
+from nomadpy.state.persistence.checksum import checksum, table_sums
 from nomadpy.state.schema import ALLOCS
-from nomadpy.state.store import StateStore
-from nomadpy.state.table import table_of
 
 NODES = 5_000
 ALLOCS_HELD = 50_000

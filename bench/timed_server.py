@@ -18,16 +18,16 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from bench.reads import Connection
-from nomadpy import logs
-from nomadpy.clock import SystemClock
 from nomadpy.config.load import load
-from nomadpy.daemon.gc_tuning import collect_what_is_new
 from nomadpy.daemon.main import SWITCH_INTERVAL_S
 from nomadpy.daemon.process import Node
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import HOST, free_ports
-from nomadpy.rpc.lanes import LanesLoop, LanesSelector
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.event_loop.fair_selector import LanesLoop, LanesSelector
+from nomadpy.runtime.gc_tuning import collect_what_is_new
+from nomadpy.state.engine.snapshot import Snapshot
 
 T = TypeVar("T")
 START_S = 60.0

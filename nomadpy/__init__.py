@@ -1,6 +1,10 @@
 """nomadpy: a distributed orchestrator that is compatible with Nomad's API."""
 
+import sys
 from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from importlib.machinery import ModuleSpec
 
 NOMAD_COMPATIBLE = "2.0.0"
 """The Nomad version whose API is served. Nomad's tools and job constraints read it wherever they expect a version."""
@@ -16,3 +20,18 @@ else:
         from nomadpy.version import running_version
 
         return globals().setdefault(name, running_version())
+
+
+class _FormerNames:
+    """The import finder of last resort, so it costs nothing until a module is missing."""
+
+    @staticmethod
+    def find_spec(name: str, _path: object, _target: object = None) -> "ModuleSpec | None":
+        if not name.startswith("nomadpy.") or name == "nomadpy.former_names":
+            return None
+        from nomadpy.former_names import find_former_module
+
+        return find_former_module(name)
+
+
+sys.meta_path.append(_FormerNames)

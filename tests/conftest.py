@@ -14,12 +14,12 @@ from typing import Any
 
 import hypothesis
 import pytest
-import rotation
 
 from nomadpy.demo.dockerd import DockerUnavailableError, find_or_start
 from nomadpy.demo.leftovers import remove_folder
-from nomadpy.rpc.lanes import new_loop
-from nomadpy.timeouts import repair_timeouts
+from nomadpy.runtime.event_loop.fair_selector import new_loop
+from nomadpy.runtime.event_loop.timeouts import repair_timeouts
+from tests.support import rotation
 
 repair_timeouts()
 # With Python's own 700, a fifth of the time of collecting tests goes to looking for garbage.

@@ -17,15 +17,15 @@ from urllib.parse import unquote, urlsplit
 
 import msgspec
 
+from nomadpy.agent.alloc_dir.safe_directories import pinned_file
 from nomadpy.agent.artifact import checksum, git, place, s3, s3_prefix, source, unpack, web
 from nomadpy.agent.artifact.cache import ArtifactCache, key_of
 from nomadpy.agent.artifact.checksum import Checksum
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.artifact.source import Source
 from nomadpy.agent.drivers.base import TaskPaths
-from nomadpy.agent.folders import pinned_file
-from nomadpy.clock import Clock
-from nomadpy.models.task_blocks import TaskArtifact
+from nomadpy.models.jobs.task_blocks import TaskArtifact
+from nomadpy.runtime.clock import Clock
 
 _MOST_SUMS_BYTES = 1 << 20
 

@@ -10,14 +10,14 @@ from pathlib import Path
 
 import msgspec
 
+from nomadpy.agent.alloc_dir.task_dir import owner_of
 from nomadpy.agent.artifact.cache import key_of
 from nomadpy.agent.artifact.fetch import Fetcher
 from nomadpy.agent.artifact.settings import ArtifactError
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
-from nomadpy.agent.task_dir import owner_of
 from nomadpy.agent.task_env import TaskEnvironment
-from nomadpy.models.agent_folders import ARTIFACTS_DIR
-from nomadpy.models.task_blocks import TaskArtifact
+from nomadpy.models.allocations.reserved_directories import ARTIFACTS_DIR
+from nomadpy.models.jobs.task_blocks import TaskArtifact
 
 
 class ArtifactHook(TaskHook):

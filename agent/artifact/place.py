@@ -13,9 +13,9 @@ import shutil
 import stat
 from pathlib import Path
 
+from nomadpy.agent.alloc_dir.safe_directories import open_below
 from nomadpy.agent.artifact.settings import ArtifactError
 from nomadpy.agent.drivers.base import TaskPaths
-from nomadpy.agent.folders import open_below
 
 _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 

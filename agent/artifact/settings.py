@@ -6,8 +6,8 @@ import ipaddress
 
 import msgspec
 
-from nomadpy.agent.private_paths import PrivatePaths
-from nomadpy.errors import DefiniteError
+from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
+from nomadpy.runtime.errors import DefiniteError
 
 GIB = 1 << 30
 

@@ -13,10 +13,10 @@ from typing import Any, Protocol, runtime_checkable
 import msgspec
 
 from nomadpy.agent.drivers.base import TaskDevice, TaskMount
-from nomadpy.errors import DefiniteError
-from nomadpy.models.node import NodeDeviceResource
-from nomadpy.models.resources import AllocatedDeviceResource
-from nomadpy.models.stats import DeviceGroupStats
+from nomadpy.models.jobs.resources import AllocatedDeviceResource
+from nomadpy.models.nodes.node import NodeDeviceResource
+from nomadpy.models.nodes.stats import DeviceGroupStats
+from nomadpy.runtime.errors import DefiniteError
 
 WHOLE = 1000
 """One whole device, in thousandths."""

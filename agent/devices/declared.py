@@ -12,10 +12,10 @@ import msgspec
 from nomadpy.agent.devices.base import DeviceError, Reservation, held
 from nomadpy.agent.drivers.base import TaskDevice, TaskMount
 from nomadpy.jobspec.interpolate import interpolate
-from nomadpy.models.node import NodeDevice, NodeDeviceLocality, NodeDeviceResource
-from nomadpy.models.quantities import parse_attribute
-from nomadpy.models.resources import AllocatedDeviceResource
-from nomadpy.models.stats import DeviceGroupStats
+from nomadpy.models.jobs.resources import AllocatedDeviceResource
+from nomadpy.models.nodes.device_attributes import parse_attribute
+from nomadpy.models.nodes.node import NodeDevice, NodeDeviceLocality, NodeDeviceResource
+from nomadpy.models.nodes.stats import DeviceGroupStats
 
 
 class DeclaredInstance(msgspec.Struct, frozen=True, kw_only=True):

@@ -17,16 +17,16 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from nomadpy import logs
 from nomadpy.agent.devices import wire
 from nomadpy.agent.devices.base import DeviceError, Reservation
-from nomadpy.agent.server_list import Backoff
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy
+from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.models import gotime
-from nomadpy.models.node import NodeDeviceResource
-from nomadpy.models.resources import AllocatedDeviceResource
-from nomadpy.models.stats import DeviceGroupStats
+from nomadpy.models.jobs.resources import AllocatedDeviceResource
+from nomadpy.models.nodes.node import NodeDeviceResource
+from nomadpy.models.nodes.stats import DeviceGroupStats
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
 
 log = logs.get(__name__)
 

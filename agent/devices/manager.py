@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
-from nomadpy import logs
 from nomadpy.agent.devices.base import (
     DeviceError,
     DevicePlugin,
@@ -20,10 +19,11 @@ from nomadpy.agent.devices.base import (
     generic_env,
     merged,
 )
-from nomadpy.clock import Clock
-from nomadpy.models.node import NodeDevice, NodeDeviceResource, NodeResources
-from nomadpy.models.resources import AllocatedDeviceResource
-from nomadpy.models.stats import DeviceGroupStats
+from nomadpy.models.jobs.resources import AllocatedDeviceResource
+from nomadpy.models.nodes.node import NodeDevice, NodeDeviceResource, NodeResources
+from nomadpy.models.nodes.stats import DeviceGroupStats
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
 
 log = logs.get(__name__)
 

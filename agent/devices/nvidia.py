@@ -13,13 +13,13 @@ from pathlib import Path
 
 import msgspec
 
-from nomadpy import logs
 from nomadpy.agent.devices.base import DeviceError, Reservation
-from nomadpy.clock import Clock
 from nomadpy.models import gotime
-from nomadpy.models.node import NodeDevice, NodeDeviceLocality, NodeDeviceResource
-from nomadpy.models.resources import AllocatedDeviceResource, Attribute
-from nomadpy.models.stats import DeviceGroupStats, DeviceStats, StatObject, StatValue
+from nomadpy.models.jobs.resources import AllocatedDeviceResource, Attribute
+from nomadpy.models.nodes.node import NodeDevice, NodeDeviceLocality, NodeDeviceResource
+from nomadpy.models.nodes.stats import DeviceGroupStats, DeviceStats, StatObject, StatValue
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
 
 log = logs.get(__name__)
 

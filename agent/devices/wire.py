@@ -20,10 +20,10 @@ import msgspec
 
 from nomadpy.agent.devices.base import WHOLE, Reservation
 from nomadpy.agent.drivers.base import TaskDevice, TaskMount
-from nomadpy.models.node import NodeDevice, NodeDeviceLocality, NodeDeviceResource
-from nomadpy.models.quantities import parse_attribute
-from nomadpy.models.resources import AllocatedDeviceResource, Attribute
-from nomadpy.models.stats import DeviceGroupStats, DeviceStats, StatObject, StatValue
+from nomadpy.models.jobs.resources import AllocatedDeviceResource, Attribute
+from nomadpy.models.nodes.device_attributes import parse_attribute
+from nomadpy.models.nodes.node import NodeDevice, NodeDeviceLocality, NodeDeviceResource
+from nomadpy.models.nodes.stats import DeviceGroupStats, DeviceStats, StatObject, StatValue
 
 PROTOCOL = 1
 

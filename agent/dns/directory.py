@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from nomadpy.agent.proxy.table import ServiceKey
-from nomadpy.models.proxy import ProxiedInstance, ProxiedService
+from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 
 SERVICE, PROXY, ADDRESS = "service", "proxy", "addr"
 ZONES = (SERVICE, PROXY, ADDRESS)

@@ -7,19 +7,19 @@ from collections.abc import Callable
 
 import msgspec
 
-from nomadpy import logs
 from nomadpy.agent.dns.settings import DnsSettings
+from nomadpy.agent.proxy.controller.local_allocations import Residents
+from nomadpy.agent.proxy.controller.table_watcher import tables
+from nomadpy.agent.proxy.listen_addresses import Names
 from nomadpy.agent.proxy.messages import Fault, Status
-from nomadpy.agent.proxy.places import Names
-from nomadpy.agent.proxy.residents import Residents
-from nomadpy.agent.proxy.server_tables import tables
 from nomadpy.agent.proxy.table import Table
-from nomadpy.agent.pulse import Pulse
 from nomadpy.agent.services.certificates import NodeProof
-from nomadpy.entropy import Entropy
-from nomadpy.models.proxy import ProxiedService, unpack
+from nomadpy.models.nodes.proxy import ProxiedService, unpack
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import proxies
+from nomadpy.runtime import logs
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.event_loop.notifier import Pulse
 
 log = logs.get(__name__)
 

@@ -15,7 +15,7 @@ from nomadpy.agent.dns.messages import SERVER_FAILURE, refusal
 from nomadpy.agent.dns.settings import DnsSettings
 from nomadpy.agent.proxy.lookups import readable
 from nomadpy.agent.proxy.table import Resident, Table
-from nomadpy.entropy import SystemEntropy
+from nomadpy.runtime.entropy import SystemEntropy
 
 MOST_AT_ONCE = 64
 MOST_FORWARDED = 1000

@@ -11,9 +11,9 @@ from typing import Any, Protocol, runtime_checkable
 
 import msgspec
 
-from nomadpy.errors import DefiniteError, NotFoundError
-from nomadpy.models.resources import AllocatedTaskResources, PortMapping
-from nomadpy.models.stats import ResourceUsage
+from nomadpy.models.jobs.resources import AllocatedTaskResources, PortMapping
+from nomadpy.models.nodes.stats import ResourceUsage
+from nomadpy.runtime.errors import DefiniteError, NotFoundError
 
 
 class DriverError(DefiniteError):

@@ -17,7 +17,8 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.agent.drivers import cgroups, dynamic_users, oci, oci_runtime
+from nomadpy.agent.alloc_dir.mount_stage import MountStage
+from nomadpy.agent.alloc_dir.private_paths import PrivatePaths, ResolvedPaths
 from nomadpy.agent.drivers.base import (
     DriverError,
     DriverFingerprint,
@@ -28,13 +29,14 @@ from nomadpy.agent.drivers.base import (
     TaskConfig,
     TaskPaths,
 )
-from nomadpy.agent.drivers.capabilities import Granted, grant, last_known
 from nomadpy.agent.drivers.config_schema import decode, faults
 from nomadpy.agent.drivers.exec_config import ExecTaskConfig
 from nomadpy.agent.drivers.exec_policy import ExecModes, ExecPolicy
-from nomadpy.agent.drivers.exec_root import ExecRoot
-from nomadpy.agent.drivers.host_sources import volume_source
-from nomadpy.agent.drivers.host_users import DeniedIds, HostUser, host_user
+from nomadpy.agent.drivers.isolation import cgroups, dynamic_users, oci, oci_runtime
+from nomadpy.agent.drivers.isolation.capabilities import Granted, grant, last_known
+from nomadpy.agent.drivers.isolation.exec_root import ExecRoot
+from nomadpy.agent.drivers.isolation.host_sources import volume_source
+from nomadpy.agent.drivers.isolation.host_users import DeniedIds, HostUser, host_user
 from nomadpy.agent.drivers.supervised import (
     SupervisedDriver,
     SupervisedTask,
@@ -42,10 +44,8 @@ from nomadpy.agent.drivers.supervised import (
     logs_of,
 )
 from nomadpy.agent.drivers.supervisor import process, tasks
-from nomadpy.agent.mount_stage import MountStage
-from nomadpy.agent.private_paths import PrivatePaths, ResolvedPaths
-from nomadpy.clock import Clock
-from nomadpy.models.agent_folders import STATE_DIR
+from nomadpy.models.allocations.reserved_directories import STATE_DIR
+from nomadpy.runtime.clock import Clock
 
 __all__ = ["SEEN", "ExecDriver", "ExecPolicy"]
 

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.agent.drivers.capabilities import DEFAULT_CAPS
+from nomadpy.agent.drivers.isolation.capabilities import DEFAULT_CAPS
 
 
 class ExecModes(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -4,31 +4,16 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from importlib import import_module
-from importlib.abc import Loader, MetaPathFinder
+from importlib.abc import MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from types import ModuleType
 
 import nomadpy.agent
+from nomadpy.former_names import alias_spec
 
 _FORMER = "agent"
 _OURS = Path(nomadpy.agent.__file__).resolve()
-
-
-class _Alias(Loader):
-    """An import loader that returns the renamed module for its former name."""
-
-    def __init__(self, name: str) -> None:
-        self._module = import_module(f"nomadpy.{name}")
-        self._spec = self._module.__spec__
-
-    def create_module(self, spec: ModuleSpec) -> ModuleType:  # noqa: ARG002
-        return self._module
-
-    def exec_module(self, module: ModuleType) -> None:
-        """The module already ran under its real name. Restore the attributes that the import system replaced."""
-        module.__spec__ = self._spec
 
 
 class _FormerName(MetaPathFinder):
@@ -48,7 +33,7 @@ class _FormerName(MetaPathFinder):
                 return None
         elif sys.modules.get(_FORMER) is not nomadpy.agent:
             return None
-        return ModuleSpec(fullname, _Alias(fullname), is_package=True)
+        return alias_spec(fullname, f"nomadpy.{fullname}")
 
 
 def accept_former_name() -> None:

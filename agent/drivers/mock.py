@@ -24,8 +24,8 @@ from nomadpy.agent.drivers.base import (
     TaskNotFoundError,
 )
 from nomadpy.agent.drivers.config_schema import decode, faults, seconds
-from nomadpy.clock import Clock
-from nomadpy.models.stats import CpuStats, MemoryStats, ResourceUsage
+from nomadpy.models.nodes.stats import CpuStats, MemoryStats, ResourceUsage
+from nomadpy.runtime.clock import Clock
 
 Duration = str | float
 

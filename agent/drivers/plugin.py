@@ -22,7 +22,7 @@ from nomadpy.agent.drivers.base import (
     TaskConfig,
     TaskHandle,
 )
-from nomadpy.models.stats import ResourceUsage
+from nomadpy.models.nodes.stats import ResourceUsage
 
 
 class TaskDriver(abc.ABC):

@@ -14,7 +14,6 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.agent.drivers import cgroups
 from nomadpy.agent.drivers.base import (
     DriverError,
     DriverFingerprint,
@@ -24,11 +23,12 @@ from nomadpy.agent.drivers.base import (
     TaskConfig,
 )
 from nomadpy.agent.drivers.config_schema import decode, faults
-from nomadpy.agent.drivers.host_users import DeniedIds, host_user
+from nomadpy.agent.drivers.isolation import cgroups
+from nomadpy.agent.drivers.isolation.host_users import DeniedIds, host_user
 from nomadpy.agent.drivers.raw_exec_config import RawExecTaskConfig
 from nomadpy.agent.drivers.supervised import DEFAULT_PATH, SupervisedDriver, key_of, logs_of
 from nomadpy.agent.drivers.volume_links import link_volumes
-from nomadpy.clock import Clock
+from nomadpy.runtime.clock import Clock
 
 
 class RawExecPolicy(msgspec.Struct, frozen=True, kw_only=True):

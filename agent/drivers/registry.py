@@ -8,22 +8,22 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.agent.drivers import foreign
+from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
+from nomadpy.agent.drivers import third_party
 from nomadpy.agent.drivers.base import PROBE_TIMED_OUT, Driver, DriverFingerprint
-from nomadpy.agent.drivers.cgroups import DEFAULT_PARENT
 from nomadpy.agent.drivers.config_schema import decode
-from nomadpy.agent.drivers.cpu_control import CpuControl
 from nomadpy.agent.drivers.docker.driver import DockerDriver
 from nomadpy.agent.drivers.docker.policy import DockerPolicy
-from nomadpy.agent.drivers.dynamic_users import DEFAULT_IDS, DynamicUsers
 from nomadpy.agent.drivers.exec import ExecDriver, ExecPolicy
+from nomadpy.agent.drivers.isolation.cgroups import DEFAULT_PARENT
+from nomadpy.agent.drivers.isolation.cpu_control import CpuControl
+from nomadpy.agent.drivers.isolation.dynamic_users import DEFAULT_IDS, DynamicUsers
 from nomadpy.agent.drivers.mock import MockDriver
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
-from nomadpy.agent.private_paths import PrivatePaths
-from nomadpy.clock import Clock
-from nomadpy.errors import ConfigError
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.errors import ConfigError
 
 log = logs.get(__name__)
 
@@ -138,7 +138,7 @@ def build(
     }
     if mock:
         drivers["mock_driver"] = MockDriver(clock)
-    drivers |= foreign.load(plugins, drivers)
+    drivers |= third_party.load(plugins, drivers)
     for name in plugins:
         if name not in drivers:
             log.warning("plugin block refers to an unknown driver", driver=name)

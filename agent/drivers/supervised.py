@@ -17,8 +17,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.agent.drivers import cgroups, shutdown, terminal
+from nomadpy.agent.drivers import shutdown, terminal
 from nomadpy.agent.drivers.base import (
     DriverError,
     ExecInput,
@@ -29,14 +28,16 @@ from nomadpy.agent.drivers.base import (
     TaskHandle,
     TaskNotFoundError,
 )
-from nomadpy.agent.drivers.cpu_control import CpuControl
+from nomadpy.agent.drivers.isolation import cgroups
+from nomadpy.agent.drivers.isolation.cpu_control import CpuControl
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.drivers.supervisor.client import SupervisorClient, SupervisorGoneError
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
-from nomadpy.agent.stats import ProcessSampler
-from nomadpy.clock import Clock
-from nomadpy.models.agent_folders import STATE_DIR
-from nomadpy.models.stats import ResourceUsage, TaskResourceUsage
+from nomadpy.agent.usage.stats import ProcessSampler
+from nomadpy.models.allocations.reserved_directories import STATE_DIR
+from nomadpy.models.nodes.stats import ResourceUsage, TaskResourceUsage
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
 
 log = logs.get(__name__)
 

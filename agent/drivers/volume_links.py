@@ -12,8 +12,8 @@ import posixpath
 import stat
 from pathlib import Path
 
+from nomadpy.agent.alloc_dir.safe_directories import open_below
 from nomadpy.agent.drivers.base import DriverError, TaskConfig, TaskVolume
-from nomadpy.agent.folders import open_below
 
 
 def link_volumes(task: TaskConfig) -> None:

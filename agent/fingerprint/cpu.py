@@ -17,7 +17,7 @@ from nomadpy.agent.fingerprint.parts import (
     format_ids,
     parse_ids,
 )
-from nomadpy.models.node import NodeCore, NodeCpuResources, NodeProcessors, NodeTopology
+from nomadpy.models.nodes.node import NodeCore, NodeCpuResources, NodeProcessors, NodeTopology
 
 # A fallback for hosts that report no frequency (some virtual machines), so that jobs can be placed.
 GUESS_MHZ = 1000

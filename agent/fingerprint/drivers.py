@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from nomadpy.agent.drivers.base import DriverFingerprint
 from nomadpy.models import gotime
-from nomadpy.models.node import DriverInfo
+from nomadpy.models.nodes.node import DriverInfo
 
 
 def infos(found: Mapping[str, DriverFingerprint], now_ns: int) -> dict[str, DriverInfo]:

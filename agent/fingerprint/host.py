@@ -8,7 +8,7 @@ import socket
 import uuid
 
 from nomadpy import __version__
-from nomadpy.agent.drivers import cgroups
+from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part, file_text
 
 # The signals that runtimes support as a job's kill_signal.

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 
 import psutil
 
-from nomadpy import logs
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part
 from nomadpy.config.interfaces import default_interface, default_interface_ipv6
-from nomadpy.models.node import NodeNetworkAddress, NodeNetworkResource
-from nomadpy.models.resources import NetworkResource
+from nomadpy.models.jobs.resources import NetworkResource
+from nomadpy.models.nodes.node import NodeNetworkAddress, NodeNetworkResource
+from nomadpy.runtime import logs
 
 if TYPE_CHECKING:
     from psutil._ntuples import snicaddr

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.models.node import (
+from nomadpy.models.jobs.resources import NetworkResource
+from nomadpy.models.nodes.node import (
     DriverInfo,
     HostNetworkInfo,
     HostVolumeInfo,
@@ -15,7 +16,6 @@ from nomadpy.models.node import (
     NodeReservedResources,
     NodeResources,
 )
-from nomadpy.models.resources import NetworkResource
 
 
 class FingerprintConfig(msgspec.Struct, frozen=True, kw_only=True):

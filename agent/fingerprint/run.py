@@ -9,12 +9,11 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from nomadpy import logs
 from nomadpy.agent.drivers.base import DriverFingerprint
 from nomadpy.agent.fingerprint import cpu, drivers, host, memory, network, storage
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, FingerprintResult, Part, parse_ids
-from nomadpy.clock import Clock
-from nomadpy.models.node import (
+from nomadpy.models.jobs.resources import NetworkResource
+from nomadpy.models.nodes.node import (
     Node,
     NodeCpuResources,
     NodeDiskResources,
@@ -28,7 +27,8 @@ from nomadpy.models.node import (
     NodeReservedResources,
     NodeResources,
 )
-from nomadpy.models.resources import NetworkResource
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
 
 log = logs.get(__name__)
 

@@ -6,9 +6,9 @@ import os
 
 import psutil
 
-from nomadpy import logs
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part
-from nomadpy.models.node import HostVolumeInfo
+from nomadpy.models.nodes.node import HostVolumeInfo
+from nomadpy.runtime import logs
 
 log = logs.get(__name__)
 

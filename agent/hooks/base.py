@@ -30,14 +30,14 @@ from nomadpy.agent.drivers.base import (
     TaskPaths,
     TaskVolume,
 )
-from nomadpy.agent.pulse import Pulse
 from nomadpy.agent.task_env import TaskEnvironment
-from nomadpy.errors import DefiniteError
-from nomadpy.models.allocation import Allocation, AllocNetworkStatus
+from nomadpy.models.allocations.allocation import Allocation, AllocNetworkStatus
 from nomadpy.models.calls import Read
 from nomadpy.models.envelope import Answer
-from nomadpy.models.task import Task
+from nomadpy.models.jobs.task import Task
 from nomadpy.rpc.method import Method
+from nomadpy.runtime.errors import DefiniteError
+from nomadpy.runtime.event_loop.notifier import Pulse
 
 
 class SetupError(DefiniteError):

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from nomadpy import logs
+from nomadpy.agent.alloc_dir.disk_migration import BringsDisk
+from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState, Prepared
-from nomadpy.agent.migrate import BringsDisk
-from nomadpy.agent.task_dir import DirectoryError, TaskDirectories
 from nomadpy.agent.task_env import group_of
+from nomadpy.runtime import logs
 
 log = logs.get(__name__)
 

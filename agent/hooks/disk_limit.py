@@ -15,13 +15,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState
-from nomadpy.agent.pressure import used_percent
-from nomadpy.agent.task_dir import TaskDirectories
+from nomadpy.agent.node.pressure import used_percent
 from nomadpy.agent.task_env import group_of
-from nomadpy.clock import Clock
-from nomadpy.jobspec.defaults import EPHEMERAL_DISK
-from nomadpy.models.stats import HostStats
+from nomadpy.jobspec.canonical.defaults import EPHEMERAL_DISK
+from nomadpy.models.nodes.stats import HostStats
+from nomadpy.runtime.clock import Clock
 
 LOOK_EVERY_S = 5.0
 COUNT_EVERY_S = 60.0

@@ -9,9 +9,9 @@ import msgspec
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
 from nomadpy.agent.services.certificates import Credentials
 from nomadpy.agent.services.tokens import Lives
-from nomadpy.agent.template.places import place
-from nomadpy.models.task import Task
-from nomadpy.models.task_blocks import WorkloadIdentity
+from nomadpy.agent.template.paths import place
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.jobs.task_blocks import WorkloadIdentity
 
 
 class IdentityHook(TaskHook):

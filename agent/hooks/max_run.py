@@ -10,7 +10,7 @@ import asyncio
 
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState
 from nomadpy.agent.task_env import group_of
-from nomadpy.clock import Clock
+from nomadpy.runtime.clock import Clock
 
 REASON = "allocation exceeded max_run_duration"
 """The same description that Nomad uses."""

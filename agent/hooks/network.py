@@ -17,7 +17,6 @@ from collections.abc import Callable
 
 import msgspec
 
-from nomadpy import logs
 from nomadpy.agent import task_env
 from nomadpy.agent.dns.settings import PORT
 from nomadpy.agent.drivers.base import DriverError, TaskMount
@@ -39,13 +38,19 @@ from nomadpy.agent.network.alloc_networks import (
 )
 from nomadpy.agent.network.plugins import PluginError
 from nomadpy.agent.network.settings import NetworkSettings
-from nomadpy.agent.proxy.residents import Residents, guarded_ports, redirects, upstream_variables
+from nomadpy.agent.proxy.controller.local_allocations import (
+    Residents,
+    guarded_ports,
+    redirects,
+    upstream_variables,
+)
 from nomadpy.jobspec.interpolate import interpolate, interpolate_value
-from nomadpy.jobspec.patterns import valid_hostname
-from nomadpy.models.allocation import Allocation, AllocNetworkStatus
-from nomadpy.models.host_ports import INGRESS, agent_ports
-from nomadpy.models.node import Node
-from nomadpy.models.resources import NetworkResource, PortMapping
+from nomadpy.jobspec.validation.patterns import valid_hostname
+from nomadpy.models.allocations.allocation import Allocation, AllocNetworkStatus
+from nomadpy.models.jobs.resources import NetworkResource, PortMapping
+from nomadpy.models.nodes.host_ports import INGRESS, agent_ports
+from nomadpy.models.nodes.node import Node
+from nomadpy.runtime import logs
 
 log = logs.get(__name__)
 

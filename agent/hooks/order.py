@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
+from nomadpy.agent.alloc_dir.disk_migration import BringsDisk
+from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.artifact.fetch import Fetcher
 from nomadpy.agent.artifact.hook import ArtifactHook
 from nomadpy.agent.devices.manager import Devices
@@ -25,13 +27,11 @@ from nomadpy.agent.hooks.templates import AllocTemplatesHook, TemplatesHook
 from nomadpy.agent.hooks.unsupported import UnsupportedBlocks
 from nomadpy.agent.hooks.values import ValuesHook
 from nomadpy.agent.hooks.volumes import VolumesHook
-from nomadpy.agent.migrate import BringsDisk
 from nomadpy.agent.services.certificates import Credentials
-from nomadpy.agent.task_dir import TaskDirectories
 from nomadpy.agent.template.task_templates import TemplateParts
-from nomadpy.clock import Clock
-from nomadpy.models.node import Node
-from nomadpy.models.stats import HostStats
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.stats import HostStats
+from nomadpy.runtime.clock import Clock
 
 
 @dataclass(frozen=True, kw_only=True)

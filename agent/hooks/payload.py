@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, TaskHook
-from nomadpy.agent.task_dir import TaskDirectories
 
 
 class PayloadHook(TaskHook):

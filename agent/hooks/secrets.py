@@ -9,7 +9,12 @@ import msgspec
 
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
 from nomadpy.agent.variable_access import explain_denial
-from nomadpy.errors import (
+from nomadpy.models import calls
+from nomadpy.models.access.variable import Variable
+from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.jobs.task_blocks import Secret
+from nomadpy.rpc.methods import variables
+from nomadpy.runtime.errors import (
     IndefiniteError,
     NoLeaderError,
     NomadError,
@@ -17,11 +22,6 @@ from nomadpy.errors import (
     PermissionDeniedError,
     UnreachableError,
 )
-from nomadpy.models import calls
-from nomadpy.models.envelope import QueryOptions
-from nomadpy.models.task_blocks import Secret
-from nomadpy.models.variable import Variable
-from nomadpy.rpc.methods import variables
 
 _decoder = msgspec.json.Decoder(Variable)
 

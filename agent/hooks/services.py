@@ -9,9 +9,9 @@ from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookedTask, HookSta
 from nomadpy.agent.services.alloc_services import AllocServices
 from nomadpy.agent.services.checks import Checks
 from nomadpy.agent.services.registrations import ServiceReports
-from nomadpy.clock import Clock
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.service import AllocCheckStatus
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.service import AllocCheckStatus
+from nomadpy.runtime.clock import Clock
 
 SETTLE_S = 0.5
 """How long restored tasks have to report that they are running before their services count as missing."""

@@ -10,10 +10,10 @@ import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
+from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, TaskHook
-from nomadpy.agent.task_dir import DirectoryError, TaskDirectories
 from nomadpy.agent.task_env import group_of
-from nomadpy.entropy import Entropy
+from nomadpy.runtime.entropy import Entropy
 
 FILE = "secrets/.agent-values"
 # Each key encrypts one message.

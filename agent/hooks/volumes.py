@@ -7,8 +7,8 @@ import os
 from collections.abc import Callable
 
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
-from nomadpy.agent.volume_mounts import task_volumes
-from nomadpy.models.node import Node
+from nomadpy.agent.volumes.volume_mounts import task_volumes
+from nomadpy.models.nodes.node import Node
 
 
 class VolumesHook(TaskHook):

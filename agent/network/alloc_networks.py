@@ -23,7 +23,6 @@ from typing import Any
 import msgspec
 import psutil
 
-from nomadpy import logs
 from nomadpy.agent.network import chains, namespaces
 from nomadpy.agent.network.firewall import Firewall, belonging
 from nomadpy.agent.network.namespaces import NamespaceError
@@ -34,7 +33,8 @@ from nomadpy.agent.network.plugins import (
     Plugins,
     PluginTimeoutError,
 )
-from nomadpy.clock import Clock
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
 
 log = logs.get(__name__)
 

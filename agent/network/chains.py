@@ -12,12 +12,12 @@ import os
 from collections.abc import Collection
 from typing import Any
 
-from nomadpy import logs
 from nomadpy.agent.network.plugins import SPEC_VERSION
 from nomadpy.agent.network.settings import NetworkSettings
 from nomadpy.hcl.text_files import read_text
-from nomadpy.models.allocation import AllocNetworkStatus
-from nomadpy.models.resources import DNSConfig, PortMapping
+from nomadpy.models.allocations.allocation import AllocNetworkStatus
+from nomadpy.models.jobs.resources import DNSConfig, PortMapping
+from nomadpy.runtime import logs
 
 log = logs.get(__name__)
 

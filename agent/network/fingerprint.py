@@ -18,7 +18,6 @@ from typing import Any
 
 import psutil
 
-from nomadpy import logs
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part
 from nomadpy.agent.network import chains, namespaces
 from nomadpy.agent.network.firewall import VARIANTS, Firewall
@@ -31,8 +30,9 @@ from nomadpy.agent.network.plugins import (
     search_path,
 )
 from nomadpy.agent.network.settings import NetworkSettings
-from nomadpy.models.node import NodeNetworkResource
-from nomadpy.models.resources import NetworkResource
+from nomadpy.models.jobs.resources import NetworkResource
+from nomadpy.models.nodes.node import NodeNetworkResource
+from nomadpy.runtime import logs
 
 log = logs.get(__name__)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 import re
 
-from nomadpy.models.resources import DNSConfig
+from nomadpy.models.jobs.resources import DNSConfig
 
 RESOLV_CONF = "/etc/resolv.conf"
 HOSTS = "/etc/hosts"

@@ -10,7 +10,7 @@ import os
 import subprocess
 import sys
 
-from nomadpy.errors import DefiniteError
+from nomadpy.runtime.errors import DefiniteError
 
 # These commands are slow only on a CPU-starved host.
 _TIMEOUT_S = 30.0

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.errors import DefiniteError
+from nomadpy.runtime.errors import DefiniteError
 
 TIMEOUT_S = 30.0
 SPEC_VERSION = "0.4.0"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Container, Mapping, Sequence
 
-from nomadpy.models.proxy import ProxiedInstance
+from nomadpy.models.nodes.proxy import ProxiedInstance
 
 LEAST_CONNECTIONS = "least_connections"
 

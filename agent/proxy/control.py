@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from nomadpy.agent.proxy.messages import FDS_AT_ONCE, MAX_MESSAGE, SOCKET, Request, Status
-from nomadpy.rpc.accept import accept_connection
+from nomadpy.runtime.event_loop.accept import accept_connection
 
 ACCEPT_PAUSE_S = 0.1
 REQUEST_S = 30.0

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from nomadpy.agent.proxy.loop import READ, RelaySelector
 from nomadpy.agent.proxy.services import Service
-from nomadpy.models.proxy import ProxiedInstance
+from nomadpy.models.nodes.proxy import ProxiedInstance
 
 SILENT_S = 60.0
 """How long an idle client stays pinned to its instance."""

@@ -9,7 +9,7 @@ import socket
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from nomadpy.agent.proxy.inside import socket_in
+from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.proxy.table import Listener, ServiceKey, changes
 
 BACKLOG = 4096

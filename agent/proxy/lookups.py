@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.agent.proxy.table import Resident, Table, may_connect
-from nomadpy.models.proxy import ProxiedService
+from nomadpy.models.nodes.proxy import ProxiedService
 
 ALL = "*"
 

@@ -15,7 +15,7 @@ import msgspec
 from nomadpy.agent.dns import settings
 from nomadpy.agent.proxy.stats import ServiceFigures
 from nomadpy.agent.proxy.table import Listener, Table
-from nomadpy.models import proxy as shared
+from nomadpy.models.nodes import proxy as shared
 
 SOCKET = "proxy.sock"
 MAX_MESSAGE = 256 * 1024 * 1024

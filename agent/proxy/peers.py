@@ -17,14 +17,14 @@ import ssl
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from nomadpy.agent.folders import pinned_file
+from nomadpy.agent.alloc_dir.safe_directories import pinned_file
 from nomadpy.agent.proxy.listening import ACCEPTED_AT_ONCE, FULL, PAUSE_S
 from nomadpy.agent.proxy.loop import RelaySelector
 from nomadpy.agent.proxy.relay import End, Relay, prepare
 from nomadpy.agent.proxy.secure import SecureEnd, step
 from nomadpy.agent.proxy.stats import ServiceStats
 from nomadpy.agent.proxy.table import Listener, Resident, ServiceKey, may_connect
-from nomadpy.models.proxy import ProxiedInstance, ProxiedService
+from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 
 CERTIFICATE = "secrets/task-cert.pem"
 KEY = "secrets/task-key.pem"

@@ -26,6 +26,7 @@ from nomadpy.agent.dns.serving import NameServer
 from nomadpy.agent.dns.settings import PORT
 from nomadpy.agent.proxy import control
 from nomadpy.agent.proxy.datagrams import Datagrams
+from nomadpy.agent.proxy.host_routing import WebPort
 from nomadpy.agent.proxy.listening import Listening
 from nomadpy.agent.proxy.lookups import may_find
 from nomadpy.agent.proxy.loop import RelaySelector, make_loop
@@ -47,10 +48,9 @@ from nomadpy.agent.proxy.table import (
     service_named,
     split,
 )
-from nomadpy.agent.proxy.web import WebPort
-from nomadpy.clock import SystemClock
-from nomadpy.models.proxy import ProxiedService
-from nomadpy.timeouts import repair_timeouts
+from nomadpy.models.nodes.proxy import ProxiedService
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 
 LOOK_S = 1.0
 """How often to check that the directory still exists and to retry ports that were in use."""

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 import msgspec
 
 from nomadpy.agent.dns.settings import DnsSettings
-from nomadpy.models.proxy import LookupGrant, ProxiedInstance, ProxiedService
+from nomadpy.models.nodes.proxy import LookupGrant, ProxiedInstance, ProxiedService
 
 LOOPBACK = ("127.0.0.1", "::1")
 ANYWHERE = ("0.0.0.0", "::")  # noqa: S104 - only for services that say `publish`

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from nomadpy import logs
+from nomadpy.agent.alloc_dir.task_dir import DirectoryError
 from nomadpy.agent.hooks.base import HookedAlloc
-from nomadpy.agent.hooks.walk import HookWalk
+from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.task_runner import TaskRunner
-from nomadpy.agent.server_list import Backoff
-from nomadpy.agent.task_dir import DirectoryError
+from nomadpy.agent.servers.server_list import Backoff
+from nomadpy.runtime import logs
 
 log = logs.get(__name__)
 

@@ -6,17 +6,22 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
-from nomadpy import logs
-from nomadpy.agent.local_state import AllocRecord
-from nomadpy.agent.pulse import Pulse
 from nomadpy.agent.runner import events, health
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.task_runner import TaskRunner
+from nomadpy.agent.state.local_state import AllocRecord
 from nomadpy.models import gotime
-from nomadpy.models.allocation import Allocation, AllocDeploymentStatus, TaskEvent, TaskState
-from nomadpy.models.fetching import fetch_began
-from nomadpy.models.job import TaskGroup
-from nomadpy.models.task import Task
+from nomadpy.models.allocations.allocation import (
+    Allocation,
+    AllocDeploymentStatus,
+    TaskEvent,
+    TaskState,
+)
+from nomadpy.models.allocations.download_status import fetch_began
+from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.jobs.task import Task
+from nomadpy.runtime import logs
+from nomadpy.runtime.event_loop.notifier import Pulse
 
 log = logs.get(__name__)
 

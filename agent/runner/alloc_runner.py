@@ -10,12 +10,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 
-from nomadpy import logs
 from nomadpy.agent import task_env
 from nomadpy.agent.hooks.base import HookedAlloc, SetupError
-from nomadpy.agent.hooks.walk import HookWalk
-from nomadpy.agent.local_state import AllocRecord
-from nomadpy.agent.pulse import Pulse
+from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner import events, lifecycle
 from nomadpy.agent.runner import task_messages as messages
 from nomadpy.agent.runner.alloc_cleanup import AllocCleanup
@@ -23,18 +20,21 @@ from nomadpy.agent.runner.alloc_health import AllocHealth
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.task_machine import Phase
 from nomadpy.agent.runner.task_runner import TaskNotRunningError, TaskRunner
-from nomadpy.agent.server_list import Backoff
-from nomadpy.errors import DefiniteError, NomadError
+from nomadpy.agent.servers.server_list import Backoff
+from nomadpy.agent.state.local_state import AllocRecord
 from nomadpy.models import gotime
-from nomadpy.models.allocation import (
+from nomadpy.models.allocations.allocation import (
     Allocation,
     AllocNetworkStatus,
     TaskEvent,
     TaskState,
 )
-from nomadpy.models.job import TaskGroup
+from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.jobs.task import Task
 from nomadpy.models.statuses import DESIRED_TERMINAL
-from nomadpy.models.task import Task
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import DefiniteError, NomadError
+from nomadpy.runtime.event_loop.notifier import Pulse
 
 log = logs.get(__name__)
 

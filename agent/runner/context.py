@@ -6,16 +6,16 @@ import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
+from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.hooks.order import HookOrder
-from nomadpy.agent.local_state import LocalState
 from nomadpy.agent.services.cluster_reads import ClusterReads
-from nomadpy.agent.task_dir import TaskDirectories
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.node import Node
-from nomadpy.models.task import Task
+from nomadpy.agent.state.local_state import LocalState
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.nodes.node import Node
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from nomadpy.agent.drivers.base import ExitResult
-from nomadpy.jobspec.durations import format_duration
-from nomadpy.models.allocation import TaskEvent
+from nomadpy.jobspec.parsing.durations import format_duration
+from nomadpy.models.allocations.allocation import TaskEvent
 
 MAX_EVENTS = 10
 

@@ -12,10 +12,10 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from nomadpy.agent.runner import lifecycle
-from nomadpy.jobspec.durations import format_duration
-from nomadpy.models.allocation import Allocation, AllocDeploymentStatus, TaskState
-from nomadpy.models.job import TaskGroup
-from nomadpy.models.task import Task
+from nomadpy.jobspec.parsing.durations import format_duration
+from nomadpy.models.allocations.allocation import Allocation, AllocDeploymentStatus, TaskState
+from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.jobs.task import Task
 
 _SECOND = 1_000_000_000
 

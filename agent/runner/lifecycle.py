@@ -11,10 +11,10 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from nomadpy.models.allocation import TaskState
+from nomadpy.models.allocations.allocation import TaskState
 from nomadpy.models.base import ZERO_TIME
-from nomadpy.models.lifecycle import START_AFTER
-from nomadpy.models.task import Task
+from nomadpy.models.jobs.lifecycle import START_AFTER
+from nomadpy.models.jobs.task import Task
 
 PENDING = "pending"
 RUNNING = "running"

@@ -9,10 +9,10 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.agent.runner.events import WITHIN_POLICY
-from nomadpy.entropy import Entropy
-from nomadpy.jobspec.durations import format_duration
-from nomadpy.models.task import Task
-from nomadpy.models.task_blocks import RestartPolicy
+from nomadpy.jobspec.parsing.durations import format_duration
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.jobs.task_blocks import RestartPolicy
+from nomadpy.runtime.entropy import Entropy
 
 JITTER = 0.25
 

@@ -46,11 +46,11 @@ from nomadpy.agent.runner.task_messages import (
     TimerFired,
     Watch,
 )
-from nomadpy.entropy import Entropy
 from nomadpy.models import gotime
-from nomadpy.models.allocation import TaskEvent, TaskState
+from nomadpy.models.allocations.allocation import TaskEvent, TaskState
 from nomadpy.models.base import ZERO_TIME
-from nomadpy.models.task_blocks import RestartPolicy
+from nomadpy.models.jobs.task_blocks import RestartPolicy
+from nomadpy.runtime.entropy import Entropy
 
 
 class TaskSpec(msgspec.Struct, frozen=True, kw_only=True):

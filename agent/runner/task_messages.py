@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.agent.drivers.base import DriverNetwork, ExitResult, TaskHandle
-from nomadpy.models.allocation import TaskEvent
+from nomadpy.models.allocations.allocation import TaskEvent
 
 # -- events in ------------------------------------------------------------------------------------
 

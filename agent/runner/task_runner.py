@@ -12,7 +12,6 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any, Protocol, runtime_checkable
 
-from nomadpy import logs
 from nomadpy.agent import task_env
 from nomadpy.agent.drivers.base import (
     ChecksHealth,
@@ -28,19 +27,20 @@ from nomadpy.agent.drivers.base import (
     TaskNotFoundError,
 )
 from nomadpy.agent.hooks.base import HookedAlloc, SetupError
-from nomadpy.agent.hooks.walk import HookWalk
+from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner import events, restarts
 from nomadpy.agent.runner import task_messages as messages
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.task_machine import LIVE, Phase, TaskMachine, TaskRecord, TaskSpec
 from nomadpy.agent.runner.task_setup import TaskSetup
-from nomadpy.agent.server_list import Backoff
+from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import CredentialsError
-from nomadpy.errors import DefiniteError, NomadError, NotFoundError
-from nomadpy.models.allocation import Allocation, TaskState
-from nomadpy.models.stats import TaskResourceUsage
-from nomadpy.models.task import Task
-from nomadpy.models.task_blocks import RestartPolicy
+from nomadpy.models.allocations.allocation import Allocation, TaskState
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.jobs.task_blocks import RestartPolicy
+from nomadpy.models.nodes.stats import TaskResourceUsage
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import DefiniteError, NomadError, NotFoundError
 
 log = logs.get(__name__)
 

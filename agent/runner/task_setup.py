@@ -26,20 +26,20 @@ from nomadpy.agent.drivers.base import (
     TaskPaths,
 )
 from nomadpy.agent.hooks.base import HookedAlloc, HookNetwork, Prepared, SetupError, combined
-from nomadpy.agent.hooks.walk import HookWalk
-from nomadpy.agent.pulse import Pulse
+from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner import events
 from nomadpy.agent.runner import task_messages as messages
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.agent.variable_access import explain_denial
-from nomadpy.errors import PermissionDeniedError
-from nomadpy.models.allocation import Allocation
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import Read
 from nomadpy.models.envelope import Answer, QueryOptions
-from nomadpy.models.task import Task
+from nomadpy.models.jobs.task import Task
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import variables
+from nomadpy.runtime.errors import PermissionDeniedError
+from nomadpy.runtime.event_loop.notifier import Pulse
 
 
 class _Variable(msgspec.Struct, rename={"items": "Items"}):

@@ -16,9 +16,9 @@ from collections.abc import Sequence
 import msgspec
 
 from nomadpy.agent.drivers.base import DriverNetwork
-from nomadpy.errors import DefiniteError
-from nomadpy.models.allocation import AllocNetworkStatus
-from nomadpy.models.resources import PortMapping
+from nomadpy.models.allocations.allocation import AllocNetworkStatus
+from nomadpy.models.jobs.resources import PortMapping
+from nomadpy.runtime.errors import DefiniteError
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 

@@ -20,9 +20,9 @@ from nomadpy.agent.services.checks import Check, Checks
 from nomadpy.agent.services.probes import RunScript
 from nomadpy.agent.services.registrations import ServiceReports, registration_of, with_status
 from nomadpy.agent.task_env import TaskEnvironment
-from nomadpy.clock import Clock
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.service import AllocCheckStatus, Service, ServiceRegistration
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.service import AllocCheckStatus, Service, ServiceRegistration
+from nomadpy.runtime.clock import Clock
 
 
 class Running(msgspec.Struct, frozen=True):

@@ -18,13 +18,25 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from nomadpy import logs
-from nomadpy.agent.server_list import Backoff
+from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
+from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.tokens import DEFAULT_IDENTITY, Changed, Lives, TaskTokens
-from nomadpy.agent.task_dir import TaskDirectories
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy
-from nomadpy.errors import (
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.calls import (
+    SignedIdentity,
+    SignIdentitiesReply,
+    SignIdentitiesRequest,
+    TaskCertificateReply,
+    TaskCertificateRequest,
+)
+from nomadpy.models.jobs.task import Task
+from nomadpy.pki.certificate_authority import UNREADABLE
+from nomadpy.rpc.caller import Caller
+from nomadpy.rpc.methods import allocs
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import (
     DefiniteError,
     NoLeaderError,
     NomadError,
@@ -34,18 +46,6 @@ from nomadpy.errors import (
     UnreachableError,
     UnsupportedError,
 )
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.calls import (
-    SignedIdentity,
-    SignIdentitiesReply,
-    SignIdentitiesRequest,
-    TaskCertificateReply,
-    TaskCertificateRequest,
-)
-from nomadpy.models.task import Task
-from nomadpy.pki.authority import UNREADABLE
-from nomadpy.rpc.caller import Caller
-from nomadpy.rpc.methods import allocs
 
 log = logs.get(__name__)
 

@@ -12,8 +12,8 @@ import msgspec
 
 from nomadpy.agent.services.addresses import AddressError, Place, check_address
 from nomadpy.agent.task_env import TaskEnvironment
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.service import CheckRestart, Service, ServiceCheck
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.service import CheckRestart, Service, ServiceCheck
 
 Status = Literal["success", "warning", "failure", "pending"]
 

@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
-from nomadpy import logs
 from nomadpy.agent.services.addresses import Network, Place, may_connect
 from nomadpy.agent.services.check_rules import (
     CheckSpec,
@@ -26,9 +25,10 @@ from nomadpy.agent.services.check_rules import (
     must_restart,
 )
 from nomadpy.agent.services.probes import Probes, RunScript, url_of
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy
-from nomadpy.models.service import AllocCheckStatus
+from nomadpy.models.jobs.service import AllocCheckStatus
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
 
 log = logs.get(__name__)
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.agent.services.certificates import Credentials
-from nomadpy.models.allocation import Allocation
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import Read
 from nomadpy.models.envelope import Answer
-from nomadpy.models.task import Task
+from nomadpy.models.jobs.task import Task
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.method import Method
 

@@ -8,12 +8,12 @@ from typing import Any
 
 import jwt
 
-from nomadpy import logs
-from nomadpy.clock import Clock
-from nomadpy.errors import DefiniteError, NomadError
 from nomadpy.models.calls import NodeIdentityRequest
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import nodes
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.errors import DefiniteError, NomadError
 
 log = logs.get(__name__)
 

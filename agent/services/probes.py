@@ -19,11 +19,11 @@ from urllib.parse import unquote
 import aiohttp
 
 from nomadpy.agent.drivers.base import ExecInput, ExecOutput
-from nomadpy.agent.proxy.inside import socket_in
+from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.services.check_rules import CheckSpec, Outcome, Status
 from nomadpy.agent.urls import request_url
-from nomadpy.errors import NomadError
 from nomadpy.pki.pem import verifying_context
+from nomadpy.runtime.errors import NomadError
 
 MOST_OUTPUT = 1024
 """The maximum number of bytes shown from a response or a script's output."""

@@ -1,7 +1,7 @@
 """Build an allocation's service registrations and report them to the servers.
 
 The client reports all of an allocation's registrations together. Each heartbeat response has a digest of the
-servers' copy (nomadpy/state/services.py), and the client resends if it differs. This recovers from server outages,
+servers' copy (nomadpy/state/tables/services.py), and the client resends if it differs. This recovers from server outages,
 a node being marked down, and snapshot restores.
 """
 
@@ -12,19 +12,19 @@ from collections.abc import Callable
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.agent.pulse import Pulse
-from nomadpy.agent.server_list import Backoff
+from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.addresses import Place, address_of
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.agent.task_env import TaskEnvironment
-from nomadpy.entropy import Entropy
-from nomadpy.errors import NomadError
-from nomadpy.models.allocation import Allocation
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import ServiceReport
-from nomadpy.models.service import Service, ServiceRegistration
+from nomadpy.models.jobs.service import Service, ServiceRegistration
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import service_registrations
+from nomadpy.runtime import logs
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.notifier import Pulse
 
 log = logs.get(__name__)
 

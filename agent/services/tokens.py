@@ -11,17 +11,17 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import msgspec
 
-from nomadpy import logs
+from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.hooks.base import HookState, SetupError
-from nomadpy.agent.server_list import Backoff
-from nomadpy.agent.task_dir import TaskDirectories
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy
-from nomadpy.errors import NomadError
-from nomadpy.models.allocation import Allocation
+from nomadpy.agent.servers.server_list import Backoff
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import SignedIdentity
-from nomadpy.models.task import Task
-from nomadpy.models.task_blocks import WorkloadIdentity
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.jobs.task_blocks import WorkloadIdentity
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import NomadError
 
 log = logs.get(__name__)
 

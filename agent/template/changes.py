@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import msgspec
 
 from nomadpy.agent.template.definitions import Definition
-from nomadpy.models.task_blocks import ChangeScript
+from nomadpy.models.jobs.task_blocks import ChangeScript
 
 
 class Reaction(msgspec.Struct, frozen=True, kw_only=True):

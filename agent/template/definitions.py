@@ -9,11 +9,11 @@ import msgspec
 from nomadpy.agent.hooks.base import HookedTask, SetupError
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.agent.template.messages import Source
-from nomadpy.agent.template.places import Place, place
+from nomadpy.agent.template.paths import Place, place
 from nomadpy.agent.template.reads import TaskReads
 from nomadpy.agent.template.settings import TemplateSettings, Wait
-from nomadpy.errors import InvalidRequestError
-from nomadpy.models.task_blocks import ChangeScript, Template
+from nomadpy.models.jobs.task_blocks import ChangeScript, Template
+from nomadpy.runtime.errors import InvalidRequestError
 
 _SECOND = 1_000_000_000
 _READ_WRITE_EXECUTE = 0o777

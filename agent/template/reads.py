@@ -10,21 +10,21 @@ from pathlib import Path
 
 import msgspec
 
-from nomadpy.agent.folders import pinned_file
+from nomadpy.agent.alloc_dir.private_paths import PrivatePaths, is_within
+from nomadpy.agent.alloc_dir.safe_directories import pinned_file
+from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.hooks.base import HookedTask
-from nomadpy.agent.private_paths import PrivatePaths, is_within
-from nomadpy.agent.task_dir import TaskDirectories
-from nomadpy.agent.template.places import place
+from nomadpy.agent.template.paths import place
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.agent.template.watches import Read, Reading
 from nomadpy.agent.variable_access import explain_denial
-from nomadpy.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
 from nomadpy.jobspec.template.inputs import Input, Kind
 from nomadpy.jobspec.template.limits import MAX_FILE
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer, QueryOptions
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import service_registrations, variables
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
 
 _METHODS: dict[Kind, Method[calls.Read, Answer]] = {
     "variable": variables.GET,

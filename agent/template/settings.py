@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.agent.private_paths import PrivatePaths
+from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
 
 
 class Wait(msgspec.Struct, frozen=True, kw_only=True):

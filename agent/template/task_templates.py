@@ -10,10 +10,9 @@ from typing import Any
 
 import msgspec
 
-from nomadpy import logs
+from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
 from nomadpy.agent.drivers.base import ExecInput
 from nomadpy.agent.hooks.base import HookedTask, HookState, SetupError
-from nomadpy.agent.task_dir import DirectoryError, TaskDirectories
 from nomadpy.agent.task_env import group_of
 from nomadpy.agent.template import memory
 from nomadpy.agent.template.changes import Reaction, reaction
@@ -25,13 +24,14 @@ from nomadpy.agent.template.reads import TaskReads
 from nomadpy.agent.template.renderer import Renderer
 from nomadpy.agent.template.settings import TemplateSettings, Wait
 from nomadpy.agent.template.watches import Followed, Watches
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy
-from nomadpy.errors import NomadError
 from nomadpy.jobspec.template import limits
 from nomadpy.jobspec.template.inputs import Input
-from nomadpy.models.task_blocks import ChangeScript
-from nomadpy.models.template_inputs import KIND, MODE, VERSION
+from nomadpy.models.allocations.template_inputs import KIND, MODE, VERSION
+from nomadpy.models.jobs.task_blocks import ChangeScript
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import NomadError
 
 log = logs.get(__name__)
 

@@ -12,13 +12,18 @@ from typing import Any
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.agent.pulse import Pulse
-from nomadpy.agent.server_list import Backoff
+from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.template.settings import TemplateSettings
-from nomadpy.entropy import Entropy
-from nomadpy.errors import InvalidRequestError, NomadError, NotFoundError, PermissionDeniedError
 from nomadpy.jobspec.template.inputs import Input
+from nomadpy.runtime import logs
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import (
+    InvalidRequestError,
+    NomadError,
+    NotFoundError,
+    PermissionDeniedError,
+)
+from nomadpy.runtime.event_loop.notifier import Pulse
 
 log = logs.get(__name__)
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NoReturn
 
-from jepsen_style.equipment_registry import all_missing
+from jepsen_style.fixtures.registry import all_missing
 from jepsen_style.mutations import MUTATIONS
 from jepsen_style.nemesis.combined import COMBINED
 from jepsen_style.nemesis.registry import NEMESES

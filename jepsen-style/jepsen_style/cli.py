@@ -22,14 +22,16 @@ from typing import NamedTuple
 
 import msgspec
 
-from jepsen_style import report, undo
+from jepsen_style import undo
 from jepsen_style.arguments import Parser, available, run_parser
 from jepsen_style.cluster import Cluster, GivenCluster, OwnCluster
-from jepsen_style.equipment_registry import AGENTS, all_missing
-from jepsen_style.judge import analyze
-from jepsen_style.managed import ManagedCa
+from jepsen_style.fixtures.managed_cluster import ManagedCa
+from jepsen_style.fixtures.registry import AGENTS, all_missing
 from jepsen_style.nemesis.combined import COMBINED
 from jepsen_style.nemesis.registry import NEMESES, conflict, expand, may_overlap, of_agents
+from jepsen_style.reports import report
+from jepsen_style.reports.analysis import analyze
+from jepsen_style.reports.serve import Store
 from jepsen_style.runner import (
     Options,
     Run,
@@ -39,7 +41,6 @@ from jepsen_style.runner import (
     own_cluster,
     workload_of,
 )
-from jepsen_style.serve import Store
 from jepsen_style.suites import (
     FAILED,
     INVALID,
@@ -54,10 +55,10 @@ from jepsen_style.suites import (
 )
 from jepsen_style.workload.registry import WORKLOADS
 from nomadpy import __version__
-from nomadpy.chaos.checker.result import Result, worst
-from nomadpy.chaos.client import tls_from_environment
-from nomadpy.chaos.workers import remove_written
-from nomadpy.clock import SystemClock
+from nomadpy.faults.checkers.result import Result, worst
+from nomadpy.faults.workloads.client import tls_from_environment
+from nomadpy.faults.workloads.workers import remove_written
+from nomadpy.runtime.clock import SystemClock
 
 SECONDS = 30.0
 

@@ -13,15 +13,20 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from jepsen_style import launch
-from jepsen_style.docker import PrivateDaemon
-from jepsen_style.equipment import Equipment
+from jepsen_style.fixtures.base import Equipment
+from jepsen_style.fixtures.docker import PrivateDaemon
+from jepsen_style.fixtures.network import Network
 from jepsen_style.mutations import KIT_CA
-from jepsen_style.network import Network
-from nomadpy.chaos.client import NodeClient, NotDoneError, OutcomeUnknownError, tls_context
-from nomadpy.clock import SystemClock
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import HOST, Daemon, LocalCluster
-from nomadpy.pki.ca import write_ca, write_certificate
+from nomadpy.faults.workloads.client import (
+    NodeClient,
+    NotDoneError,
+    OutcomeUnknownError,
+    tls_context,
+)
+from nomadpy.pki.issuing import write_ca, write_certificate
+from nomadpy.runtime.clock import SystemClock
 
 
 class Cluster(Protocol):

@@ -1,7 +1,7 @@
 """The phases of a run and the schedule of overlapping faults. Pure.
 
 The same seed produces the same requests and faults, but it does not determine which server is the leader. Sequential
-schedules are in nomadpy/chaos/schedule.py.
+schedules are in nomadpy/faults/schedule.py.
 """
 
 from __future__ import annotations
@@ -11,15 +11,7 @@ from typing import Literal
 
 import msgspec
 
-from nomadpy.chaos.schedule import (
-    CALM_S,
-    FAULT_S,
-    GRACE_S,
-    Requests,
-    Step,
-    chance,
-    one_of_each,
-)
+from nomadpy.faults.schedule import CALM_S, FAULT_S, GRACE_S, Requests, Step, chance, one_of_each
 
 PhaseName = Literal["safety", "heal", "liveness", "final"]
 

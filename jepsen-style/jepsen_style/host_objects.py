@@ -12,8 +12,8 @@ from pathlib import Path
 
 import msgspec
 
-from jepsen_style.processes import control_groups, mounts_below
 from nomadpy.agent.network.settings import NetworkSettings
+from nomadpy.faults.task_processes import control_groups, mounts_below
 
 _TIMEOUT_S = 20.0
 # CNI plugins name the allocation or its address; rules that all allocations share have neither.

@@ -15,7 +15,7 @@ from jepsen_style import mutations
 from nomadpy.config.model import Config
 from nomadpy.daemon.main import main as run_agent
 from nomadpy.daemon.process import Node
-from nomadpy.errors import NomadError
+from nomadpy.runtime.errors import NomadError
 
 KIT = Path(__file__).resolve().parents[1]
 

@@ -17,21 +17,21 @@ import msgspec
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from nomadpy import logs
-from nomadpy.agent.drivers import cgroups
+from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.drivers.base import Driver, Started, TaskConfig, TaskHandle, TaskNotFoundError
+from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.network.alloc_networks import AllocNetworks, Record
 from nomadpy.agent.network.firewall import Firewall
 from nomadpy.agent.network.plugins import Plugins
 from nomadpy.agent.network.settings import NetworkSettings
-from nomadpy.agent.task_dir import HostDirectories
-from nomadpy.clock import SystemClock
-from nomadpy.errors import ConfigError
 from nomadpy.fsm import commands
 from nomadpy.fsm.commands import Applied, Command
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.plan import Plan
-from nomadpy.models.variable import Written
+from nomadpy.models.access.variable import Written
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.scheduling.plan import Plan
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.errors import ConfigError
 from nomadpy.server.reads.query import Found
 from nomadpy.server.server import Server
 

@@ -13,24 +13,24 @@ import msgspec
 import psutil
 
 from jepsen_style import generator
-from jepsen_style.checker.recovery import UNHEALED
-from jepsen_style.checker.struck import UNVERIFIED, meets
 from jepsen_style.cluster import Cluster, OwnCluster
-from jepsen_style.equipment_registry import AGENTS, equipment_for, missing
-from jepsen_style.managed import ManagedCa, ManagedCluster
+from jepsen_style.fixtures.managed_cluster import ManagedCa, ManagedCluster
+from jepsen_style.fixtures.registry import AGENTS, equipment_for, missing
 from jepsen_style.nemesis.base import Nemesis
 from jepsen_style.nemesis.combined import Strikes
 from jepsen_style.nemesis.registry import NEMESES, family_of
 from jepsen_style.undo import UndoList
 from jepsen_style.workload.on_agents import OnAgents
 from jepsen_style.workload.registry import WORKLOADS
-from nomadpy.chaos.client import NodeClient, NotDoneError, OutcomeUnknownError
-from nomadpy.chaos.history import NEMESIS, OBSERVER, SCALES, Kind, Op, Recorder
-from nomadpy.chaos.schedule import GRACE_S, Step, schedule
-from nomadpy.chaos.workers import Pace, Workers, ready_path, remove_written
-from nomadpy.chaos.workload.base import Reads, Workload
-from nomadpy.clock import SystemClock
 from nomadpy.demo.client import until
+from nomadpy.faults.checkers.cluster.fault_effects import UNVERIFIED, meets
+from nomadpy.faults.checkers.cluster.recovery import UNHEALED
+from nomadpy.faults.history import NEMESIS, OBSERVER, SCALES, Kind, Op, Recorder
+from nomadpy.faults.schedule import GRACE_S, Step, schedule
+from nomadpy.faults.workloads.base import Reads, Workload
+from nomadpy.faults.workloads.client import NodeClient, NotDoneError, OutcomeUnknownError
+from nomadpy.faults.workloads.workers import Pace, Workers, ready_path, remove_written
+from nomadpy.runtime.clock import SystemClock
 
 READY_S = 90.0
 WEIGH_S = 1.0

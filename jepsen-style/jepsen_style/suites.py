@@ -7,10 +7,10 @@ from pathlib import Path
 
 import msgspec
 
-from jepsen_style.checker.recovery import Longest
-from jepsen_style.report import Verdicts
-from nomadpy.chaos.checker.result import Result
-from nomadpy.chaos.workload.base import Reads
+from jepsen_style.reports.report import Verdicts
+from nomadpy.faults.checkers.cluster.recovery import Longest
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.workloads.base import Reads
 
 VALID, INVALID, UNKNOWN, FAILED = 0, 1, 2, 3
 WORDS = {VALID: "valid", INVALID: "INVALID", UNKNOWN: "unknown", FAILED: "FAILED"}

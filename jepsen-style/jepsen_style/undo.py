@@ -20,9 +20,9 @@ from typing import Literal
 
 import msgspec
 
-from nomadpy.clock import SystemClock
 from nomadpy.demo.client import until
 from nomadpy.demo.leftovers import is_alive, processes_of, remove_folder
+from nomadpy.runtime.clock import SystemClock
 
 Kind = Literal["folder", "netns", "link", "mount", "cgroup", "written"]
 

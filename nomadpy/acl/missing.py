@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nomadpy.errors import PermissionDeniedError
+from nomadpy.runtime.errors import PermissionDeniedError
 
 MAX_PLACE = 128
 """The maximum length of a name echoed in a reason. Names come from requests, and no valid name is longer."""

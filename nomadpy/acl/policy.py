@@ -13,12 +13,12 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.faults import MAX_SHOWN, Fault, HclFaultsError, NamedText
+from nomadpy.hcl.diagnostics import MAX_SHOWN, Fault, HclFaultsError, NamedText
 from nomadpy.hcl.lenient import Document, Entry, Part, Place, read_either
 from nomadpy.hcl.suggest import did_you_mean
 from nomadpy.models.base import Wire
+from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_RULES = 256 * 1024
 """Characters of one policy."""

@@ -7,7 +7,7 @@ from typing import Any, Literal
 import msgspec
 
 from nomadpy.acl.rights import EVERYTHING, NOTHING, Rights
-from nomadpy.models.acl import ANONYMOUS, Token
+from nomadpy.models.access.acl import ANONYMOUS, Token
 
 
 class Principal(msgspec.Struct, frozen=True, kw_only=True):

@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterable
 
-from nomadpy import logs
 from nomadpy.acl.compiled import compile_rights
 from nomadpy.acl.policy import Rules, parse_rules
 from nomadpy.acl.rights import NOTHING, Rights
-from nomadpy.errors import InvalidRequestError
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import InvalidRequestError
 
 log = logs.get(__name__)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.acl.rights import Rights
-from nomadpy.models.acl import JobACL
+from nomadpy.models.access.acl import JobACL
 
 OF_JOBS = "nomad/jobs"
 _OPERATIONS = ("list", "read")

@@ -2,7 +2,7 @@
 
 from nomadpy.api.app import create_app
 from nomadpy.api.context import ApiConfig
+from nomadpy.api.listener.server import ApiServer
 from nomadpy.api.local import LocalNode
-from nomadpy.api.server import ApiServer
 
 __all__ = ["ApiConfig", "ApiServer", "LocalNode", "create_app"]

@@ -7,12 +7,12 @@ from collections.abc import Awaitable, Callable, Iterable
 from aiohttp import web
 
 from nomadpy.api import ui
-from nomadpy.api.browsers import CORS_HEADERS, pages_may_use
 from nomadpy.api.context import AnyRoute, Api, ApiConfig, Around
-from nomadpy.api.entry import ENTRY_KEY, Entry
+from nomadpy.api.cross_site import CORS_HEADERS, pages_may_use
+from nomadpy.api.dispatch import ENTRY_KEY, Entry
 from nomadpy.api.local import LocalNode
 from nomadpy.api.messages import Request
-from nomadpy.api.process import process_gauges
+from nomadpy.api.process_metrics import process_gauges
 from nomadpy.api.routes import (
     acl,
     agent,
@@ -48,8 +48,8 @@ from nomadpy.api.routes import (
     volumes,
 )
 from nomadpy.api.routing import ANY_PATH
+from nomadpy.rpc.acl_guard import Guard
 from nomadpy.rpc.caller import Caller
-from nomadpy.rpc.guard import Guard
 
 _MODULES = (
     job_policies,

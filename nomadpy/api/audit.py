@@ -12,16 +12,16 @@ from typing import Any, Literal, Protocol
 import msgspec
 from aiohttp import web
 
-from nomadpy import logs
 from nomadpy.acl.compiled import glob_matches
 from nomadpy.acl.principal import Principal
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import to_aiohttp
 from nomadpy.api.request import token_of
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy
-from nomadpy.errors import NomadError
 from nomadpy.models.gotime import from_ns
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import NomadError
 
 log = logs.get(__name__)
 

@@ -7,10 +7,10 @@ from typing import Any
 import msgspec
 
 from nomadpy.models.base import Duration, Wire
-from nomadpy.models.host_volume import HostVolume
-from nomadpy.models.job import Job, JobSubmission
-from nomadpy.models.node import DrainSpec
-from nomadpy.models.what_if import AddedNodes
+from nomadpy.models.jobs.job import Job, JobSubmission
+from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.node import DrainSpec
+from nomadpy.models.scheduling.what_if import AddedNodes
 
 
 class JobRegisterRequest(Wire, frozen=True, kw_only=True):

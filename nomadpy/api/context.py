@@ -10,11 +10,11 @@ from typing import NamedTuple
 
 from aiohttp import web
 
-from nomadpy.api.client_limit import ClientLimit
 from nomadpy.api.local import LocalNode
 from nomadpy.api.messages import Reply, Request
+from nomadpy.api.rate_limit import ClientLimit
+from nomadpy.rpc.acl_guard import Guard
 from nomadpy.rpc.caller import Caller
-from nomadpy.rpc.guard import Guard
 from nomadpy.rpc.region_caller import RegionCaller
 
 MEBIBYTE = 1024 * 1024

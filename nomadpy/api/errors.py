@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 from nomadpy.acl.missing import HEADER
 from nomadpy.api.messages import Reply
-from nomadpy.errors import NomadError
+from nomadpy.runtime.errors import NomadError
 
 TEXT = "text/plain; charset=utf-8"
 _PLAIN = " !\"#$&'()*+,/:;<=>?@[]^`{|}~"

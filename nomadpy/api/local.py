@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from nomadpy.metrics import Registry
-from nomadpy.models.agent import SchedulerWorkerConfig, SchedulerWorkers
-from nomadpy.models.operator import AgentHealth, AgentHealthResponse, AgentMember
+from nomadpy.models.cluster.agent import SchedulerWorkerConfig, SchedulerWorkers
+from nomadpy.models.cluster.operator import AgentHealth, AgentHealthResponse, AgentMember
+from nomadpy.runtime.metrics import Registry
 
 
 class LocalNode(Protocol):

@@ -17,10 +17,10 @@ from multidict import istr
 
 from nomadpy.api.context import MEBIBYTE, Api
 from nomadpy.api.messages import Request
-from nomadpy.errors import InvalidRequestError, TooLargeError
-from nomadpy.jobspec.decode import decode_body
+from nomadpy.jobspec.parsing.decode import decode_body
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, QueryOptions, WriteOptions
 from nomadpy.rpc.authorization import Capability
+from nomadpy.runtime.errors import InvalidRequestError, TooLargeError
 
 T = TypeVar("T", bound=msgspec.Struct)
 

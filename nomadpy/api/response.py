@@ -12,11 +12,11 @@ from typing import Any
 import msgspec
 from aiohttp import hdrs, web
 
-from nomadpy.api.body_forms import in_form
+from nomadpy.api.body_encoding import in_form
 from nomadpy.api.messages import Reply, Request
-from nomadpy.errors import NomadError
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.caller import Stream
+from nomadpy.runtime.errors import NomadError
 
 JSON = "application/json"
 # Longer than a refusal takes, with waits for a leader and for the connection of a node.

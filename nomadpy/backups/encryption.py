@@ -13,8 +13,8 @@ import stat
 from pathlib import Path
 from typing import IO, Any
 
-from nomadpy.errors import ConfigError, CorruptionError
 from nomadpy.hcl.text_files import read_text
+from nomadpy.runtime.errors import ConfigError, CorruptionError
 
 MAGIC = b"age-encryption.org/"
 MAX_KEY_FILE_BYTES = 64 << 10

@@ -18,7 +18,7 @@ from datetime import UTC, datetime
 from typing import IO, Any, NamedTuple
 
 from nomadpy.config.blocks import AwsStorage
-from nomadpy.errors import NomadError
+from nomadpy.runtime.errors import NomadError
 
 CONNECT_TIMEOUT_S = 10.0
 READ_TIMEOUT_S = 60.0

@@ -5,15 +5,14 @@ To keep startup fast, commands do not import aiohttp or any other part of the da
 
 from __future__ import annotations
 
-import importlib
 import os
 import sys
 from collections.abc import Sequence
 
-from nomadpy.cli.errors import CliError
-from nomadpy.cli.not_offered import reason
-from nomadpy.cli.output import say, warn
-from nomadpy.cli.overview import overview
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.command_list import overview
+from nomadpy.cli.core.output import say, warn
+from nomadpy.cli.core.unsupported import reason
 from nomadpy.cli.registry import ALIASES, COMMANDS, find
 
 
@@ -56,11 +55,11 @@ def _dispatch(line: list[str]) -> int:
     if line and line[0] in ("-v", "-version", "--version"):
         line = ["version"]
     if line[:1] == ["__complete"]:
-        from nomadpy.cli import complete
+        from nomadpy.cli.core import tab_completion
 
-        return complete.main(line[1:])
+        return tab_completion.main(line[1:])
     if line in (["-autocomplete-install"], ["-autocomplete-uninstall"]):
-        from nomadpy.cli import completion
+        from nomadpy.cli.commands import completion
 
         return completion.install() if line[0].endswith("-install") else completion.uninstall()
     if line and line[0] == "help":
@@ -71,7 +70,7 @@ def _dispatch(line: list[str]) -> int:
     name, rest = find(line)
     if name:
         entry = COMMANDS[name]
-        command = getattr(importlib.import_module(f"nomadpy.cli.{entry.module}"), entry.attribute)
+        command = entry.load()
         status: int = command.run(rest)
         return status
     words = [w for w in line if not w.startswith("-")]
@@ -92,7 +91,7 @@ def _dispatch(line: list[str]) -> int:
 
 def _command_first(line: list[str]) -> list[str]:
     """Move leading general flags after the command, so that `-address X job status` works."""
-    from nomadpy.cli.command import GENERAL
+    from nomadpy.cli.core.command import GENERAL
 
     takes_value = {flag.name: flag.kind != "switch" for flag in GENERAL}
     place = 0

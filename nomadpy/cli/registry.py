@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from importlib import import_module
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from nomadpy.cli.core.command import Command
 
 
 class Entry(NamedTuple):
-    """A command's module (relative to nomadpy.cli), attribute name, and one-line summary."""
+    """A command's module (relative to nomadpy.cli.commands), attribute name, and one-line summary."""
 
     module: str
     attribute: str
     summary: str
+
+    def load(self) -> Command:
+        """Import the command."""
+        module = import_module(f"nomadpy.cli.commands.{self.module}")
+        command: Command = getattr(module, self.attribute)
+        return command
 
 
 COMMANDS: dict[str, Entry] = {

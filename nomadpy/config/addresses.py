@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Literal
 
 from nomadpy.config.model import Config
-from nomadpy.errors import ConfigError
+from nomadpy.runtime.errors import ConfigError
 
 Service = Literal["http", "rpc"]
 

@@ -14,9 +14,9 @@ from nomadpy.config.devices import device_faults, plugin_faults
 from nomadpy.config.keyring import keyring_faults
 from nomadpy.config.model import Config
 from nomadpy.config.snapshot_agent import snapshot_agent_errors
-from nomadpy.errors import ConfigError
 from nomadpy.hcl.suggest import did_you_mean
-from nomadpy.models.operator import SCHEDULER_ALGORITHMS
+from nomadpy.models.cluster.operator import SCHEDULER_ALGORITHMS
+from nomadpy.runtime.errors import ConfigError
 
 LOG_LEVELS = ("TRACE", "DEBUG", "INFO", "WARN", "WARNING", "ERROR", "OFF")
 PRIORITY_CAP = 32_766

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from nomadpy.config.read import Said, read_flag
-from nomadpy.errors import ConfigError
 from nomadpy.hcl.suggest import did_you_mean
+from nomadpy.runtime.errors import ConfigError
 
 SETTINGS: dict[str, str] = {
     "acl-enabled": "acl.enabled",

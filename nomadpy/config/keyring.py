@@ -7,8 +7,8 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.config.model import Config
-from nomadpy.errors import ConfigError
 from nomadpy.hcl.suggest import did_you_mean
+from nomadpy.runtime.errors import ConfigError
 
 PROVIDERS = ("aead", "file")
 ELSEWHERE = ("awskms", "azurekeyvault", "gcpckms", "transit")

@@ -24,10 +24,10 @@ from nomadpy.config.interfaces import network_interfaces
 from nomadpy.config.model import Config
 from nomadpy.config.read import Said, read_settings
 from nomadpy.config.unused import unused_settings
-from nomadpy.errors import ConfigError
-from nomadpy.hcl.faults import HclFaultsError
+from nomadpy.hcl.diagnostics import HclFaultsError
 from nomadpy.hcl.lenient import read_either
 from nomadpy.hcl.text_files import read_text
+from nomadpy.runtime.errors import ConfigError
 
 __all__ = ["check_tls", "load", "load_text", "network_interfaces", "read_paths", "unused_settings"]
 

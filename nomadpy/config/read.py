@@ -18,12 +18,12 @@ import msgspec
 
 from nomadpy.config.blocks import Plugin
 from nomadpy.config.model import Settings
-from nomadpy.errors import ConfigError
 from nomadpy.hcl import expressions as ast
+from nomadpy.hcl.diagnostics import HclFaultsError
 from nomadpy.hcl.durations import parse_duration
-from nomadpy.hcl.faults import HclFaultsError
 from nomadpy.hcl.lenient import Document, Entry, Part, integer
 from nomadpy.hcl.suggest import did_you_mean
+from nomadpy.runtime.errors import ConfigError
 
 Layer = dict[str, Any]
 """The explicitly set settings, nested by name."""

@@ -12,7 +12,6 @@ import ipaddress
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from nomadpy import logs
 from nomadpy.config.addresses import Interfaces, is_loopback, split_host_port
 from nomadpy.config.interfaces import (
     SERVICES,
@@ -22,7 +21,8 @@ from nomadpy.config.interfaces import (
     usable_address,
 )
 from nomadpy.config.model import Config
-from nomadpy.errors import ConfigError
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import ConfigError
 
 log = logs.get(__name__)
 

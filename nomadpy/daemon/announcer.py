@@ -12,15 +12,15 @@ from pathlib import Path
 
 import aiohttp
 
-from nomadpy import logs
-from nomadpy.clock import Clock
 from nomadpy.config.model import Config
-from nomadpy.daemon.server_process import ServerProcess
-from nomadpy.errors import ConfigError
-from nomadpy.models.node import Node
+from nomadpy.daemon.setup.server_process import ServerProcess
+from nomadpy.models.nodes.node import Node
 from nomadpy.pki.address_proof import address_proof
 from nomadpy.pki.roles import common_name
 from nomadpy.pki.tls import load_material, rpc_client_context
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.errors import ConfigError
 
 log = logs.get(__name__)
 

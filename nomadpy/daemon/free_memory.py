@@ -14,10 +14,10 @@ import asyncio
 import ctypes
 import sys
 
-from nomadpy.state.changes import ChangeSet
-from nomadpy.state.release import release
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.store import StateStore
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.incremental_free import release
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.store import StateStore
 
 PAUSES_S = (2.0, 8.0, 20.0, 60.0)
 """When to trim after a restore. Requests, state checks and snapshots in progress keep the old state

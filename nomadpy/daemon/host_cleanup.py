@@ -13,7 +13,9 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from nomadpy.agent.drivers import cgroups, shutdown
+from nomadpy.agent.alloc_dir.task_dir import HostDirectories
+from nomadpy.agent.drivers import shutdown
+from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.drivers.registry import build
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.drivers.supervisor.client import SupervisorClient, SupervisorGoneError
@@ -22,18 +24,17 @@ from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.network.firewall import VARIANTS, Firewall
 from nomadpy.agent.network.plugins import Plugins, search_path
 from nomadpy.agent.network.settings import NetworkSettings
-from nomadpy.agent.proxy.client import ProxyClient, ProxyError
+from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
 from nomadpy.agent.proxy.messages import Request
-from nomadpy.agent.strays import end_stray
-from nomadpy.agent.task_dir import HostDirectories
-from nomadpy.clock import SystemClock
+from nomadpy.agent.state.orphaned_tasks import end_stray
 from nomadpy.config.model import Config
 from nomadpy.daemon import systemd
-from nomadpy.daemon.devices import driver_plugins
-from nomadpy.daemon.lock import lock_data_dir
 from nomadpy.daemon.settings import network_settings
-from nomadpy.errors import DefiniteError
-from nomadpy.models.agent_folders import STATE_DIR
+from nomadpy.daemon.setup.devices import driver_plugins
+from nomadpy.models.allocations.reserved_directories import STATE_DIR
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.data_dir_lock import lock_data_dir
+from nomadpy.runtime.errors import DefiniteError
 
 _COMMAND_TIMEOUT_S = 60.0
 _LEASES = "/var/lib/cni/networks"

@@ -10,23 +10,28 @@ from collections.abc import Callable
 from typing import Any
 
 from nomadpy.agent.agent import Agent
-from nomadpy.agent.server_list import ServerList
+from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.config.model import Config
-from nomadpy.daemon.inspection import profile
-from nomadpy.daemon.server_process import ServerProcess
+from nomadpy.daemon.diagnostics.agent_self import shown_config
+from nomadpy.daemon.diagnostics.debug_endpoints import profile
 from nomadpy.daemon.settings import rpc_address, with_port
-from nomadpy.daemon.shown import shown_config
-from nomadpy.errors import InvalidRequestError, NomadError, PermissionDeniedError, UnreachableError
-from nomadpy.metrics import Registry
-from nomadpy.models.agent import SchedulerWorkerConfig, SchedulerWorkers
+from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.models.calls import ServerAddress
-from nomadpy.models.operator import AgentHealth, AgentHealthResponse, AgentMember
+from nomadpy.models.cluster.agent import SchedulerWorkerConfig, SchedulerWorkers
+from nomadpy.models.cluster.operator import AgentHealth, AgentHealthResponse, AgentMember
 from nomadpy.pki.address_proof import address_proof
+from nomadpy.runtime.errors import (
+    InvalidRequestError,
+    NomadError,
+    PermissionDeniedError,
+    UnreachableError,
+)
+from nomadpy.runtime.metrics import Registry
 from nomadpy.server.endpoints.operator import agent_member
 from nomadpy.server.peers.members import Member
+from nomadpy.server.scheduling.worker import CORE_TYPE, shown_types
 from nomadpy.server.server import Server
 from nomadpy.server.settings import SCHEDULER_TYPES
-from nomadpy.server.worker import CORE_TYPE, shown_types
 
 LOG_STORE = "nomadpy-segments"
 _GO_ARCH = {"x86_64": "amd64", "aarch64": "arm64"}

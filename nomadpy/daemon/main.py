@@ -9,8 +9,7 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from nomadpy import __version__, logs
-from nomadpy.clock import SystemClock
+from nomadpy import __version__
 from nomadpy.config.cluster_defaults import unsafe_settings
 from nomadpy.config.interfaces import host_network
 from nomadpy.config.load import load, unused_settings
@@ -18,13 +17,15 @@ from nomadpy.config.model import Config
 from nomadpy.daemon import systemd
 from nomadpy.daemon.address_watch import wait_for_change
 from nomadpy.daemon.announcer import Announcer
-from nomadpy.daemon.gc_tuning import collect_what_is_new
-from nomadpy.daemon.log_file import open_log_file
+from nomadpy.daemon.diagnostics.log_file import open_log_file
 from nomadpy.daemon.process import Node, describe, discard_temporary, serve
-from nomadpy.daemon.tls_buffers import use_growing_buffers
-from nomadpy.errors import DefiniteError
-from nomadpy.rpc.lanes import new_loop
-from nomadpy.timeouts import repair_timeouts
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.errors import DefiniteError
+from nomadpy.runtime.event_loop.fair_selector import new_loop
+from nomadpy.runtime.event_loop.timeouts import repair_timeouts
+from nomadpy.runtime.event_loop.tls_buffers import use_growing_buffers
+from nomadpy.runtime.gc_tuning import collect_what_is_new
 
 log = logs.get(__name__)
 

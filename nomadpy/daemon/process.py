@@ -14,25 +14,22 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from nomadpy import logs
 from nomadpy.agent.drivers.base import Driver
-from nomadpy.agent.link import ClientCaller, LocalLink, caller_of_servers, is_about
-from nomadpy.agent.server_list import ServerList
+from nomadpy.agent.servers.link import ClientCaller, LocalLink, caller_of_servers, is_about
+from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.api.app import create_app
 from nomadpy.api.context import ApiConfig
-from nomadpy.api.server import ApiServer
-from nomadpy.api.task_sockets import TaskSockets, admit_task
+from nomadpy.api.listener.server import ApiServer
+from nomadpy.api.listener.task_sockets import TaskSockets, admit_task
 from nomadpy.config.addresses import Service
 from nomadpy.config.check import check_tls
 from nomadpy.config.interfaces import host_network
 from nomadpy.config.model import Config
-from nomadpy.daemon import server_setup
-from nomadpy.daemon.agent_tls import AgentTls
-from nomadpy.daemon.audit import audit_log
-from nomadpy.daemon.client_setup import ClientParts
-from nomadpy.daemon.expiry_report import report_expiry
-from nomadpy.daemon.faults.handlers import SelfFaults
-from nomadpy.daemon.faults.skewed_clock import SkewedClock
+from nomadpy.daemon.certificates.agent_tls import AgentTls
+from nomadpy.daemon.certificates.expiry_report import report_expiry
+from nomadpy.daemon.diagnostics.debug_endpoints import Inspection
+from nomadpy.daemon.diagnostics.log_export import LogExporter
+from nomadpy.daemon.diagnostics.log_file import log_path
 from nomadpy.daemon.free_memory import FreeMemory
 from nomadpy.daemon.gauges.blocked import BlockedGauges
 from nomadpy.daemon.gauges.collect import (
@@ -44,25 +41,28 @@ from nomadpy.daemon.gauges.collect import (
 from nomadpy.daemon.gauges.jobs import JobSummaryGauges
 from nomadpy.daemon.gauges.proxy import ProxyGauges
 from nomadpy.daemon.gauges.tasks import TaskGauges
-from nomadpy.daemon.gc_tuning import collect_steadily
-from nomadpy.daemon.inspection import Inspection
 from nomadpy.daemon.local_node import LocalNode
-from nomadpy.daemon.lock import lock_data_dir
-from nomadpy.daemon.log_export import LogExporter
-from nomadpy.daemon.log_file import log_path
-from nomadpy.daemon.serf_port import open_serf_port
-from nomadpy.daemon.watchdog import Watchdog
-from nomadpy.entropy import SystemEntropy
-from nomadpy.errors import ConfigError, NomadError
-from nomadpy.faults.sockets import bind_source
-from nomadpy.metrics import Registry
+from nomadpy.daemon.setup import server_setup
+from nomadpy.daemon.setup.audit import audit_log
+from nomadpy.daemon.setup.client_setup import ClientParts
+from nomadpy.daemon.setup.serf_port import open_serf_port
+from nomadpy.faults.control.handlers import SelfFaults
+from nomadpy.faults.control.skewed_clock import SkewedClock
+from nomadpy.faults.injector.socket_marks import bind_source
 from nomadpy.pki.tls import https_server_context, renew_https
 from nomadpy.raft.files import RealFiles
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.dispatch import Dispatcher
-from nomadpy.rpc.gate import GatedNetwork
 from nomadpy.rpc.pool import Pool
+from nomadpy.rpc.revocation_gate import GatedNetwork
 from nomadpy.rpc.tls_network import TLSNetwork, split_address
+from nomadpy.runtime import logs
+from nomadpy.runtime.data_dir_lock import lock_data_dir
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.errors import ConfigError, NomadError
+from nomadpy.runtime.event_loop.watchdog import Watchdog
+from nomadpy.runtime.gc_tuning import collect_steadily
+from nomadpy.runtime.metrics import Registry
 
 log = logs.get(__name__)
 

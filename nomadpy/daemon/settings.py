@@ -8,12 +8,12 @@ from typing import Any
 
 from nomadpy import NOMAD_COMPATIBLE
 from nomadpy.agent.agent import AgentConfig
+from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
 from nomadpy.agent.artifact.settings import ArtifactSettings
 from nomadpy.agent.fingerprint.parts import FingerprintConfig
-from nomadpy.agent.garbage import GarbageLimits
+from nomadpy.agent.garbage_collector import GarbageLimits
 from nomadpy.agent.network.settings import PACKAGED, NetworkSettings
-from nomadpy.agent.pressure import PressureLimits
-from nomadpy.agent.private_paths import PrivatePaths
+from nomadpy.agent.node.pressure import PressureLimits
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.agent.template.settings import Wait as TemplateWait
 from nomadpy.config.addresses import join_host_port, split_host_port
@@ -22,10 +22,10 @@ from nomadpy.config.blocks import ClientTemplate, Ports
 from nomadpy.config.byte_sizes import parse_size
 from nomadpy.config.cluster_defaults import inherited_settings
 from nomadpy.config.model import Config
-from nomadpy.daemon.private_paths import private_paths
-from nomadpy.errors import ConfigError
-from nomadpy.models.joining import INTRO_TOKEN_FILE
-from nomadpy.models.node import (
+from nomadpy.daemon.setup.private_paths import private_paths
+from nomadpy.models.cluster.joining import INTRO_TOKEN_FILE
+from nomadpy.models.cluster.operator import PreemptionConfig
+from nomadpy.models.nodes.node import (
     HostNetworkInfo,
     HostVolumeInfo,
     NodeReservedCpuResources,
@@ -34,10 +34,10 @@ from nomadpy.models.node import (
     NodeReservedNetworkResources,
     NodeReservedResources,
 )
-from nomadpy.models.operator import PreemptionConfig
 from nomadpy.raft.config import RaftConfig
+from nomadpy.runtime.errors import ConfigError
 from nomadpy.scheduler.pools.pool_requests import PoolRules
-from nomadpy.server.leader.eviction_pace import EvictionPace
+from nomadpy.server.leader.nodes.eviction_throttle import EvictionPace
 from nomadpy.server.settings import (
     SCHEDULER_TYPES,
     ApmSettings,

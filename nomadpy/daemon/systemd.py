@@ -14,9 +14,10 @@ import sys
 from collections.abc import MutableMapping
 from pathlib import Path
 
-from nomadpy import logs
-from nomadpy.agent.drivers import cgroups, shutdown
-from nomadpy.errors import DefiniteError
+from nomadpy.agent.drivers import shutdown
+from nomadpy.agent.drivers.isolation import cgroups
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import DefiniteError
 
 log = logs.get(__name__)
 

@@ -14,11 +14,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from nomadpy.clock import SystemClock
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.cluster import Daemon, LocalCluster
 from nomadpy.demo.dockerd import Docker, DockerUnavailableError, find_or_start, make_image
 from nomadpy.demo.temporary import folder_of_demo, until_interrupted
+from nomadpy.runtime.clock import SystemClock
 
 PROCESS_SCRIPT = 'echo "process $$ on $NOMAD_ALLOC_NAME"; i=0; while true; do i=$((i+1)); echo "tick $i"; sleep 1; done'
 CONTAINER_SCRIPT = 'echo "container on $NOMAD_ALLOC_NAME"; i=0; while true; do i=$((i+1)); echo "tick $i"; sleep 1; done'

@@ -14,10 +14,10 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from nomadpy.clock import SystemClock
 from nomadpy.demo.client import ApiClient, ApiError, until
 from nomadpy.demo.forked import ForkedNode
-from nomadpy.pki.ca import write_ca, write_certificate
+from nomadpy.pki.issuing import write_ca, write_certificate
+from nomadpy.runtime.clock import SystemClock
 
 HOST = "127.0.0.1"
 STOP_TIMEOUT_S = 15.0

@@ -10,7 +10,7 @@ import sys
 import time
 from pathlib import Path
 
-from nomadpy.errors import NomadError
+from nomadpy.runtime.errors import NomadError
 
 _PR_SET_PDEATHSIG = 1
 _POLL_S = 0.01

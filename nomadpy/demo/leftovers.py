@@ -12,14 +12,14 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import NamedTuple
 
-from nomadpy.agent.drivers.cgroups import DEFAULT_PARENT
+from nomadpy.agent.drivers.isolation.cgroups import DEFAULT_PARENT
 from nomadpy.agent.drivers.supervisor.process import remove_cgroups
 from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.network.firewall import Firewall
 from nomadpy.agent.network.plugins import Plugins
 from nomadpy.agent.network.settings import PACKAGED, NetworkSettings
-from nomadpy.clock import SystemClock
 from nomadpy.demo.client import until
+from nomadpy.runtime.clock import SystemClock
 
 END_S = 10.0
 _ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")

@@ -8,11 +8,11 @@ import sys
 import urllib.request
 from typing import Any
 
-from nomadpy.clock import SystemClock
 from nomadpy.demo.client import ApiClient, ApiError, until
 from nomadpy.demo.cluster import HOST, LocalCluster, free_ports, is_free
 from nomadpy.demo.forked import import_daemon
 from nomadpy.demo.temporary import folder_of_demo, until_interrupted
+from nomadpy.runtime.clock import SystemClock
 
 USUAL_HTTP = 4646
 USUAL_PROXY = 8080

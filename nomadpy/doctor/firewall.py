@@ -16,7 +16,7 @@ from nomadpy.config.addresses import is_loopback, split_host_port
 from nomadpy.config.interfaces import HostNetwork
 from nomadpy.doctor.findings import Finding
 from nomadpy.doctor.network import listening_services
-from nomadpy.errors import ConfigError
+from nomadpy.runtime.errors import ConfigError
 
 COMMAND_TIMEOUT_S = 20.0
 

@@ -12,7 +12,7 @@ from nomadpy.config.interfaces import HostNetwork
 from nomadpy.config.model import Config
 from nomadpy.doctor import firewall, network, runtimes
 from nomadpy.doctor.findings import Finding
-from nomadpy.python_versions import SUPPORTED
+from nomadpy.runtime.python_versions import SUPPORTED
 
 _GIB = 1 << 30
 MIN_FREE_BYTES = _GIB // 4

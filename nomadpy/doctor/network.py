@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 from nomadpy.config.addresses import Service, is_loopback, join_host_port, split_host_port
 from nomadpy.config.interfaces import HostNetwork, is_host_local
 from nomadpy.config.model import Config
-from nomadpy.daemon.lock import is_locked
 from nomadpy.doctor.findings import Finding
-from nomadpy.errors import ConfigError
+from nomadpy.runtime.data_dir_lock import is_locked
+from nomadpy.runtime.errors import ConfigError
 
 CONNECT_TIMEOUT_S = 5.0
 

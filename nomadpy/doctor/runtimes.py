@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from nomadpy.agent.drivers import cgroups
+from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.network.fingerprint import NEEDED, overlap
 from nomadpy.agent.network.firewall import VARIANTS
 from nomadpy.agent.network.plugins import search_path

@@ -1,4 +1,1 @@
-"""The process that injects one fault into an agent: its effect, timer and status reports.
-
-It imports neither the server nor the client, so that it starts quickly. The agent's side is in daemon/faults/.
-"""
+"""Fault injection, and the checkers that judge its results. `nomadpy chaos` and jepsen-style/ both use it."""

@@ -13,14 +13,6 @@ from typing import Any
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.errors import (
-    LOCAL_FAILURES,
-    CorruptionError,
-    InvalidRequestError,
-    LogFormatError,
-    NomadError,
-)
 from nomadpy.fsm import commands, dedup, formats
 from nomadpy.fsm.codec import EntryCodec, unknown_tag
 from nomadpy.fsm.commands import Applied, Command, Entry
@@ -35,10 +27,21 @@ from nomadpy.fsm.handlers import (
     storage,
 )
 from nomadpy.fsm.restoring import Restoring
-from nomadpy.state import persist, trust
-from nomadpy.state.checksum import Sums, table_sums
-from nomadpy.state.format_9 import held_indexes
-from nomadpy.state.packed_rows import PACKED_SINCE, PackedRows
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import (
+    LOCAL_FAILURES,
+    CorruptionError,
+    InvalidRequestError,
+    LogFormatError,
+    NomadError,
+)
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.engine.table import Table
+from nomadpy.state.persistence import persist
+from nomadpy.state.persistence.checksum import Sums, table_sums
+from nomadpy.state.persistence.format_9 import held_indexes
+from nomadpy.state.persistence.packed_rows import PACKED_SINCE, PackedRows
 from nomadpy.state.schema import (
     CLUSTER,
     JOIN_TOKENS,
@@ -47,9 +50,7 @@ from nomadpy.state.schema import (
     REGION_SERVERS,
     RESTORED,
 )
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.store import StateStore
-from nomadpy.state.table import Table
+from nomadpy.state.tables import trust
 
 log = logs.get(__name__)
 

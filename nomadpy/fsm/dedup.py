@@ -12,8 +12,8 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.errors import NomadError
 from nomadpy.fsm.commands import Applied
+from nomadpy.runtime.errors import NomadError
 
 MAX_REQUESTS = 16_384
 """In logs before format MOST_SINCE. On a busy cluster that was less than a minute of writes."""

@@ -16,8 +16,8 @@ from __future__ import annotations
 
 import functools
 
-from nomadpy.errors import LogFormatError
 from nomadpy.fsm.commands import Command
+from nomadpy.runtime.errors import LogFormatError
 
 LOWEST = 1
 HIGHEST = 10

@@ -11,10 +11,10 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError
-from nomadpy.models.allocation import Allocation, AllocationMetric, NodeScoreMeta
-from nomadpy.models.plan import Plan
-from nomadpy.state import repeats
+from nomadpy.models.allocations.allocation import Allocation, AllocationMetric, NodeScoreMeta
+from nomadpy.models.scheduling.plan import Plan
+from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.state.engine import interning
 
 
 class Scores(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -160,7 +160,7 @@ def _columns(scores: list[NodeScoreMeta]) -> Scores:
 
 
 def _scores(columns: Scores) -> list[NodeScoreMeta]:
-    nodes = list(map(repeats.text, columns.nodes))
+    nodes = list(map(interning.text, columns.nodes))
     return [
         NodeScoreMeta(node_id=nodes[at], scores=parts, norm_score=norm_score)
         for at, norm_score, parts in zip(
@@ -192,7 +192,7 @@ def _parts(columns: Scores) -> Iterator[dict[str, float] | None]:
 def _allocations(placed: Placed) -> Iterator[Allocation]:
     replace = msgspec.structs.replace
     like, metrics = placed.like, placed.metrics
-    nodes = [(repeats.text(node_id), repeats.text(name)) for node_id, name in placed.nodes]
+    nodes = [(interning.text(node_id), interning.text(name)) for node_id, name in placed.nodes]
     scores = _scores(placed.scores)
     scored = [scores[place] for place in placed.scored]
     if sum(told for told in placed.told if told > 0) != len(scored):

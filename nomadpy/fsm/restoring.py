@@ -10,11 +10,11 @@ import hashlib
 
 import msgspec
 
-from nomadpy.errors import CorruptionError, InvalidRequestError, NomadError
 from nomadpy.fsm import commands
-from nomadpy.state import persist
-from nomadpy.state.row_decoder import Present
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.runtime.errors import CorruptionError, InvalidRequestError, NomadError
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.persistence import persist
+from nomadpy.state.persistence.row_decoder import Present
 
 
 class Restoring:

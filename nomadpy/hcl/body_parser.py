@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from nomadpy.hcl import expressions as ast
+from nomadpy.hcl.diagnostics import Fault, FaultError
 from nomadpy.hcl.expression_parser import ExpressionParser
-from nomadpy.hcl.faults import Fault, FaultError
 from nomadpy.hcl.scanner import END, MAX_NESTING, NAME, NEWLINE, QUOTE, TEXT, UNQUOTE, Token
 from nomadpy.hcl.template_parser import unescaped
 

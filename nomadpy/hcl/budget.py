@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.faults import FaultError
+from nomadpy.hcl.diagnostics import FaultError
 
 MAX_STEPS = 200_000
 """Evaluated nodes and made elements of one file."""

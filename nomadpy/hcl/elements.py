@@ -7,7 +7,7 @@ from decimal import Decimal
 from typing import Any
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.faults import FaultError
+from nomadpy.hcl.diagnostics import FaultError
 from nomadpy.hcl.values import NUMBER, ConversionError, MapOf, SetOf, convert, kind_of, to_text
 
 

@@ -9,8 +9,8 @@ from typing import Any
 
 from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.budget import Budget
+from nomadpy.hcl.diagnostics import FaultError
 from nomadpy.hcl.elements import element_at, no_index, pairs
-from nomadpy.hcl.faults import FaultError
 from nomadpy.hcl.functions.signature import ArgumentError, Function, FunctionError
 from nomadpy.hcl.operators import OPERATORS
 from nomadpy.hcl.type_expressions import type_of_expression

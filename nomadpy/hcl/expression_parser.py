@@ -5,7 +5,7 @@ from __future__ import annotations
 from decimal import Decimal
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.faults import FaultError
+from nomadpy.hcl.diagnostics import FaultError
 from nomadpy.hcl.scanner import (
     COMMENT,
     END,

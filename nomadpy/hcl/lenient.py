@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from nomadpy.hcl import expressions as ast
+from nomadpy.hcl.diagnostics import Fault, FaultError, HclFaultsError, NamedText
 from nomadpy.hcl.expression_parser import ExpressionParser
-from nomadpy.hcl.faults import Fault, FaultError, HclFaultsError, NamedText
 from nomadpy.hcl.scanner import END, HEREDOC, MAX_NESTING, NAME, NEWLINE, NUMBER, QUOTE, Token
 from nomadpy.hcl.template_parser import template
 

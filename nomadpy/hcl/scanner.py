@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from nomadpy.hcl.faults import FaultError
+from nomadpy.hcl.diagnostics import FaultError
 
 MAX_NESTING = 100
 """Deepest nesting of templates, brackets and blocks."""

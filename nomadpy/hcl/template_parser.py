@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import NamedTuple, Protocol
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.faults import FaultError
+from nomadpy.hcl.diagnostics import FaultError
 from nomadpy.hcl.scanner import (
     HEREDOC,
     HEREDOC_END,

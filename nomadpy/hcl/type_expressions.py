@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.faults import FaultError
+from nomadpy.hcl.diagnostics import FaultError
 from nomadpy.hcl.values import ANY, BOOL, NUMBER, STRING, Type
 
 _KEYWORDS = {"string": STRING, "number": NUMBER, "bool": BOOL, "any": ANY}

@@ -13,8 +13,8 @@ from nomadpy.importers.docker import SHELL
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import Container, Group, Restart, Schedule, Wait, Workload, slug
 from nomadpy.importers.source import Field
-from nomadpy.jobspec.cron import SECOND_NS, known_zone, next_launch
-from nomadpy.jobspec.repeats import parse_repeats
+from nomadpy.jobspec.schedules.cron import SECOND_NS, known_zone, next_launch
+from nomadpy.jobspec.schedules.repeating_interval import parse_repeats
 
 REASONS = {
     "epsilon": "a missed launch runs once, no matter how late",

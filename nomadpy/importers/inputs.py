@@ -6,11 +6,11 @@ import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.hcl.text_files import read_text
 from nomadpy.importers.source import Field, field_of
-from nomadpy.jobspec.document import read_yaml_documents
-from nomadpy.jobspec.parse import checked_json
+from nomadpy.jobspec.parsing.document import read_yaml_documents
+from nomadpy.jobspec.parsing.parse import checked_json
+from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_FILE_BYTES = 4 * 1024 * 1024
 MAX_FILES = 2000

@@ -6,7 +6,6 @@ import os.path
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.importers import chronos, marathon
 from nomadpy.importers.aurora import jobs as aurora
 from nomadpy.importers.compose import services as compose
@@ -16,6 +15,7 @@ from nomadpy.importers.jobs.stack import Stack, stack_of
 from nomadpy.importers.kubernetes import workloads as kubernetes
 from nomadpy.importers.model import Workload, slug
 from nomadpy.importers.report import Finding, findings
+from nomadpy.runtime.errors import InvalidRequestError
 
 
 class Format(NamedTuple):

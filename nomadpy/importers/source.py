@@ -9,9 +9,9 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import TypeVar
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.hcl.durations import SECOND, parse_duration
-from nomadpy.jobspec.document import Items, Node, Scalar
+from nomadpy.jobspec.parsing.document import Items, Node, Scalar
+from nomadpy.runtime.errors import InvalidRequestError
 
 T = TypeVar("T")
 

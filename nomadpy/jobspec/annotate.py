@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.models.annotations import DesiredUpdates, PlanAnnotations
-from nomadpy.models.diff import FieldDiff, JobDiff, TaskDiff, TaskGroupDiff
+from nomadpy.models.jobs.diff import FieldDiff, JobDiff, TaskDiff, TaskGroupDiff
+from nomadpy.models.scheduling.plan_annotations import DesiredUpdates, PlanAnnotations
 
 CREATE, DESTROY = "forces create", "forces destroy"
 IN_PLACE, REPLACE = "forces in-place update", "forces create/destroy update"

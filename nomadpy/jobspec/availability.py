@@ -5,8 +5,8 @@ scheduler/availability.py decides which allocations can move.
 
 from __future__ import annotations
 
-from nomadpy.jobspec.durations import go_quote
-from nomadpy.models.job import Availability, Job, TaskGroup
+from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.models.jobs.job import Availability, Job, TaskGroup
 
 AVAILABILITY_FORMAT = 7
 """The first log format that supports the availability block."""

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError, ValidationError
-from nomadpy.models.job import Job, ParameterizedJobConfig
+from nomadpy.models.jobs.job import Job, ParameterizedJobConfig
+from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 
 SECOND_NS = 1_000_000_000
 MAX_PAYLOAD = 16 * 1024

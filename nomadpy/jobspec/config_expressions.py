@@ -40,9 +40,9 @@ def evaluated(references: Iterable[str], names: Mapping[str, str]) -> dict[str, 
 def _value(expression: str, names: Mapping[str, str]) -> str | None:
     # Few tasks have expressions, so most agents never load the evaluator.
     from nomadpy.hcl.budget import Budget
+    from nomadpy.hcl.diagnostics import FaultError
     from nomadpy.hcl.evaluate import Evaluator
     from nomadpy.hcl.expression_parser import parse_expression
-    from nomadpy.hcl.faults import FaultError
     from nomadpy.hcl.functions.library import library
     from nomadpy.hcl.values import to_text
 

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
-from nomadpy.jobspec.durations import go_quote
-from nomadpy.models.job import Dependency, Job, TaskGroup, find_group
+from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.models.jobs.job import Dependency, Job, TaskGroup, find_group
 
 COMPLETE, HEALTHY, RUNNING = "complete", "healthy", "running"
 CONDITIONS = (COMPLETE, HEALTHY, RUNNING)

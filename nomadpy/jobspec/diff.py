@@ -13,13 +13,13 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.jobspec.annotate import annotate
-from nomadpy.models.diff import FieldDiff, JobDiff, ObjectDiff, TaskDiff, TaskGroupDiff
-from nomadpy.models.job import Dependency, Job, Multiregion, ParameterizedJobConfig, TaskGroup
-from nomadpy.models.resources import NetworkResource, Resources
-from nomadpy.models.service import Service, ServiceCheck
-from nomadpy.models.task import Task
+from nomadpy.models.jobs.diff import FieldDiff, JobDiff, ObjectDiff, TaskDiff, TaskGroupDiff
+from nomadpy.models.jobs.job import Dependency, Job, Multiregion, ParameterizedJobConfig, TaskGroup
+from nomadpy.models.jobs.resources import NetworkResource, Resources
+from nomadpy.models.jobs.service import Service, ServiceCheck
+from nomadpy.models.jobs.task import Task
+from nomadpy.runtime.errors import InvalidRequestError
 
 __all__ = ["annotate", "diff_jobs"]
 

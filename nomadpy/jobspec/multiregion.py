@@ -7,8 +7,8 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.jobspec.durations import go_quote
-from nomadpy.models.job import Job, Multiregion, RegionRollout, TakenOver, TaskGroup
+from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.models.jobs.job import Job, Multiregion, RegionRollout, TakenOver, TaskGroup
 
 MAX_REGIONS = 32
 MIN_FAILOVER_NS = 10_000_000_000

@@ -1,1 +1,1 @@
-"""MapReduce with the Hadoop streaming contract: input splits, attempt scheduling, the worker job and the worker program."""
+"""MapReduce with the Hadoop streaming contract: the coordinator, its schedule, and the workers."""

@@ -11,8 +11,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from nomadpy.errors import DefiniteError
 from nomadpy.mapreduce.worker.protocol import BUILT_IN
+from nomadpy.runtime.errors import DefiniteError
 
 MAP, REDUCE = "map", "reduce"
 MAX_LOSSES = 10

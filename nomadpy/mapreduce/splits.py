@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.mapreduce.worker.protocol import CHUNK_BYTES, chunks_of
+from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_SPLITS = 10_000
 _UNPACK: dict[str, Callable[[Path], Any]] = {".gz": gzip.open, ".bz2": bz2.open, ".xz": lzma.open}

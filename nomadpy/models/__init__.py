@@ -1,1 +1,1 @@
-"""Wire structs with the names, types and null rules of Nomad's JSON; one module per resource."""
+"""Wire structs with the names, types and null rules of Nomad's JSON, grouped by subject."""

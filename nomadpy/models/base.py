@@ -13,7 +13,7 @@ from typing import Annotated, Any
 import msgspec
 
 Duration = Annotated[int, msgspec.Meta(extra_json_schema={"x-go": "duration"})]
-"""Nanoseconds. Requests may spell it as a Go duration string; see jobspec/decode.py."""
+"""Nanoseconds. Requests may spell it as a Go duration string; see jobspec/parsing/decode.py."""
 
 Time = str
 """RFC 3339 with up to nine decimals, UTC; `ZERO_TIME` is Go's zero time."""

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.models.allocation import AllocationMetric
-from nomadpy.models.annotations import PlanAnnotations
+from nomadpy.models.allocations.allocation import AllocationMetric
 from nomadpy.models.base import Time, Wire, always
-from nomadpy.models.diff import JobDiff
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import Job, JobListStub, TaskGroupScaleStatus
-from nomadpy.models.node import NodeListStub
-from nomadpy.models.wait import Wait
+from nomadpy.models.jobs.dependency_wait import Wait
+from nomadpy.models.jobs.diff import JobDiff
+from nomadpy.models.jobs.job import Job, JobListStub, TaskGroupScaleStatus
+from nomadpy.models.nodes.node import NodeListStub
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.plan_annotations import PlanAnnotations
 
 
 class JobRegisterResponse(Wire, frozen=True, kw_only=True):

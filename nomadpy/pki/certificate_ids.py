@@ -11,10 +11,10 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 
-from nomadpy.errors import InvalidRequestError
-from nomadpy.pki.authority import UNREADABLE
+from nomadpy.pki.certificate_authority import UNREADABLE
 from nomadpy.pki.pem import plain_pem
 from nomadpy.pki.requests import fingerprint
+from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_CERTIFICATE_BYTES = 64 * 1024
 _SERIAL = re.compile(r"[0-9a-f]{1,64}")

@@ -16,12 +16,12 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from nomadpy.errors import ConfigError, PermissionDeniedError
-from nomadpy.models.allocation import Allocation
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import SignedIdentity
-from nomadpy.models.node import Node
-from nomadpy.models.root_key import RootKey
-from nomadpy.models.task_blocks import WorkloadIdentity
+from nomadpy.models.jobs.task_blocks import WorkloadIdentity
+from nomadpy.models.nodes.node import Node
+from nomadpy.runtime.errors import ConfigError, PermissionDeniedError
 
 DEFAULT_IDENTITY = "default"
 DEFAULT_AUDIENCE = "nomadproject.io"

@@ -11,8 +11,8 @@ import hashlib
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError
-from nomadpy.models.joining import JoinRole
+from nomadpy.models.cluster.joining import JoinRole
+from nomadpy.runtime.errors import InvalidRequestError
 
 PREFIX = "nomadpy1_"
 SECRET_BYTES = 16

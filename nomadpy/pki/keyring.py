@@ -22,11 +22,11 @@ import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from nomadpy.entropy import Entropy
-from nomadpy.errors import ConfigError, CorruptionError
 from nomadpy.hcl.text_files import read_text
-from nomadpy.models.root_key import RootKey, WrappedSecrets
-from nomadpy.models.variable import Items, Sealed
+from nomadpy.models.access.root_key import RootKey, WrappedSecrets
+from nomadpy.models.access.variable import Items, Sealed
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import ConfigError, CorruptionError
 
 AEAD = "aead"
 FILE = "file"

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy
-from nomadpy.models.root_key import RootKey
+from nomadpy.models.access.root_key import RootKey
 from nomadpy.pki.identity import SigningKey
 from nomadpy.pki.workload import create_workload_ca, trust_domain
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
 
 
 def create_root_key(region: str, entropy: Entropy, clock: Clock) -> RootKey:

@@ -16,9 +16,15 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
-from nomadpy.errors import ConfigError, InvalidRequestError
-from nomadpy.pki.authority import UNREADABLE, CASigner, PublicKey, private_key_pem, signature_hash
+from nomadpy.pki.certificate_authority import (
+    UNREADABLE,
+    CASigner,
+    PublicKey,
+    private_key_pem,
+    signature_hash,
+)
 from nomadpy.pki.roles import DOMAIN
+from nomadpy.runtime.errors import ConfigError, InvalidRequestError
 
 MAX_REQUEST = 16 * 1024
 MAX_NAMES = 64

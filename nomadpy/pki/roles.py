@@ -11,7 +11,7 @@ from collections.abc import Collection
 
 import msgspec
 
-from nomadpy.errors import ConfigError, PermissionDeniedError
+from nomadpy.runtime.errors import ConfigError, PermissionDeniedError
 
 ROLES = ("server", "client", "cli")
 DOMAIN = "nomad"

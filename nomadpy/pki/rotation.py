@@ -8,7 +8,7 @@ from typing import NamedTuple
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
-from nomadpy.pki.authority import (
+from nomadpy.pki.certificate_authority import (
     CA_NAME,
     UNREADABLE,
     authority_identifier,

@@ -18,13 +18,13 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.x509.oid import NameOID
 
-from nomadpy.errors import ConfigError, PermissionDeniedError
-from nomadpy.pki.authority import UNREADABLE, certificate_pem, moment
-from nomadpy.pki.ca import read_pem
+from nomadpy.pki.certificate_authority import UNREADABLE, certificate_pem, moment
 from nomadpy.pki.certificate_ids import ids_of
+from nomadpy.pki.issuing import read_pem
 from nomadpy.pki.pem import load_certificate
 from nomadpy.pki.roles import Identity, parse_common_name
 from nomadpy.pki.rotation import CaChanges, issued_by
+from nomadpy.runtime.errors import ConfigError, PermissionDeniedError
 
 _VERSIONS = {"tls12": ssl.TLSVersion.TLSv1_2, "tls13": ssl.TLSVersion.TLSv1_3}
 RPC_MINIMUM = "tls13"

@@ -18,8 +18,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from nomadpy.errors import ConfigError
-from nomadpy.pki.authority import (
+from nomadpy.pki.certificate_authority import (
     authority_identifier,
     certificate_builder,
     certificate_pem,
@@ -31,6 +30,7 @@ from nomadpy.pki.authority import (
 )
 from nomadpy.pki.requests import key_of_request
 from nomadpy.pki.roles import DOMAIN
+from nomadpy.runtime.errors import ConfigError
 
 AUTHORITY_DAYS = 3650
 TTL_S = 24 * 3600

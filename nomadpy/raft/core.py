@@ -19,9 +19,6 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from nomadpy import logs
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy
 from nomadpy.raft import configuration as conf
 from nomadpy.raft import messages as wire
 from nomadpy.raft.config import PeerSpec, RaftConfig, StateMachine
@@ -30,6 +27,9 @@ from nomadpy.raft.pysyncobj_seam import LEADER, MEMBERSHIP, NO_OP, REGULAR
 from nomadpy.raft.replica import Completion, Replica
 from nomadpy.raft.replication import Head, Outbox, Progress, ReadQueue, Waiter
 from nomadpy.raft.snapshots import Receiver, SnapshotHeader, SnapshotStore
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
 
 _MAX_APPLIED_A_ROUND = 2000
 _APPLYING_S = 0.01

@@ -32,8 +32,8 @@ import struct
 import google_crc32c
 import msgspec
 
-from nomadpy.errors import CorruptionError
 from nomadpy.raft.files import AppendFile, Files, write_atomically
+from nomadpy.runtime.errors import CorruptionError
 
 LogEntry = tuple[bytes, int, int]
 """(command, index, term): the shape PySyncObj works with."""

@@ -9,7 +9,12 @@ import asyncio
 import heapq
 from collections.abc import Callable
 
-from nomadpy.errors import (
+from nomadpy.raft import configuration as conf
+from nomadpy.raft.config import PeerSpec
+from nomadpy.raft.main_loop import RoundLoop
+from nomadpy.raft.replication import Waiter
+from nomadpy.rpc.network import ByteStream
+from nomadpy.runtime.errors import (
     ConflictError,
     DeadlineError,
     DefiniteError,
@@ -20,11 +25,6 @@ from nomadpy.errors import (
     TooLargeError,
     UnreachableError,
 )
-from nomadpy.raft import configuration as conf
-from nomadpy.raft.config import PeerSpec
-from nomadpy.raft.replication import Waiter
-from nomadpy.raft.rounds import RoundLoop
-from nomadpy.rpc.network import ByteStream
 
 
 class RaftNode(RoundLoop):

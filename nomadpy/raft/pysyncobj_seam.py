@@ -18,10 +18,10 @@ import pysyncobj.journal
 import pysyncobj.node
 import pysyncobj.transport
 
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy
 from nomadpy.raft.config import PeerSpec, RaftConfig
 from nomadpy.raft.journal import Journal, SafetyError
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
 
 PYSYNCOBJ_VERSION = "0.3.17"
 PYSYNCOBJ_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cfe4"

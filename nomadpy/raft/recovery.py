@@ -15,8 +15,6 @@ import os
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.errors import ConfigError, CorruptionError
 from nomadpy.hcl.text_files import read_text
 from nomadpy.raft import configuration as conf
 from nomadpy.raft.config import PeerSpec, RaftConfig
@@ -24,6 +22,8 @@ from nomadpy.raft.files import Files, write_atomically
 from nomadpy.raft.journal import Journal
 from nomadpy.raft.pysyncobj_seam import MEMBERSHIP
 from nomadpy.raft.snapshots import SnapshotStore
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import ConfigError, CorruptionError
 
 PEERS_FILE = "peers.json"
 APPLIED_SUFFIX = ".applied"

@@ -7,16 +7,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from nomadpy import logs
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy
-from nomadpy.errors import LOCAL_FAILURES, IndefiniteError, LogFormatError
 from nomadpy.raft import configuration as conf
 from nomadpy.raft.config import PeerSpec, RaftConfig, StateMachine
 from nomadpy.raft.journal import Journal, LogEntry, SafetyError
 from nomadpy.raft.pysyncobj_seam import MEMBERSHIP, REGULAR, Consensus
 from nomadpy.raft.replication import Outbox, Replicator
 from nomadpy.raft.snapshots import SnapshotHeader, SnapshotStore
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import LOCAL_FAILURES, IndefiniteError, LogFormatError
 
 log = logs.get(__name__)
 

@@ -17,9 +17,9 @@ from collections.abc import Callable, Iterator
 import google_crc32c
 import msgspec
 
-from nomadpy.errors import CorruptionError
 from nomadpy.raft.configuration import Configuration
 from nomadpy.raft.files import AppendFile, Files
+from nomadpy.runtime.errors import CorruptionError
 
 _PREAMBLE = b"NRSN\x01\x00\x00\x00"
 _FRAME = struct.Struct("<BII")

@@ -11,9 +11,6 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from nomadpy import logs
-from nomadpy.entropy import Entropy
-from nomadpy.errors import NomadError
 from nomadpy.raft.config import PeerSpec
 from nomadpy.raft.messages import (
     ANSWERS,
@@ -30,6 +27,9 @@ from nomadpy.raft.messages import (
     encode_frame,
 )
 from nomadpy.rpc.network import ByteStream, Network
+from nomadpy.runtime import logs
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import NomadError
 
 HANDSHAKE_S = 5.0
 KEEPALIVE_S = 2.0

@@ -4,7 +4,7 @@ A call is checked twice:
 - Every agent on its path checks the certificate's role before decoding the request. For calls between agents, that is the only
   check.
 - API methods also require a capability (`needs`). Their rule says where: in the request's namespace, or in that of the object
-  it names. The serving agent applies the rule just before the handler (rpc/guard.py).
+  it names. The serving agent applies the rule just before the handler (rpc/acl_guard.py).
 
 An object that the caller cannot read is treated like a missing one: "not found" if the caller has the capability in the
 request's namespace, and a denial otherwise.
@@ -21,12 +21,12 @@ from nomadpy.acl.missing import refusal, variable_refusal
 from nomadpy.acl.rights import NOTHING, Rights
 from nomadpy.acl.workload import WorkloadRights
 from nomadpy.models import calls
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.deployment import Deployment
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.envelope import ALL_NAMESPACES, DEFAULT_NAMESPACE
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.framework_calls import AcceptCall
-from nomadpy.models.host_volume import TaskGroupHostVolumeClaim
+from nomadpy.models.frameworks.framework_calls import AcceptCall
+from nomadpy.models.nodes.host_volume import TaskGroupHostVolumeClaim
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.models.scheduling.evaluation import Evaluation
 
 Q = TypeVar("Q", bound=msgspec.Struct)
 
@@ -336,7 +336,7 @@ def _on_path(rights: Rights, request: Q, path: str, operation: str) -> Q:
 def of_job(
     needs: Needs, rights: Rights, request: calls.JobWrite, _objects: Objects
 ) -> calls.JobWrite:
-    """The namespace that the job would get (server/admission.py), and those of the jobs that it depends on: it shows how they are."""
+    """The namespace that the job would get (server/job_admission/admission.py), and those of the jobs that it depends on: it shows how they are."""
     own = _namespace_of_job(request)
     require(needs, rights, own)
     for namespace in _namespaces_of_dependencies(request.job):

@@ -14,15 +14,6 @@ from typing import Any
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.errors import (
-    ConnectionLostError,
-    DeadlineError,
-    DefiniteError,
-    NomadError,
-    UnreachableError,
-    UnsupportedError,
-)
 from nomadpy.pki.roles import Identity
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext, Dispatcher, decode_reply
@@ -45,6 +36,15 @@ from nomadpy.rpc.frames import (
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.rpc.network import ByteStream
 from nomadpy.rpc.streams import Inbox, stream_is_over
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import (
+    ConnectionLostError,
+    DeadlineError,
+    DefiniteError,
+    NomadError,
+    UnreachableError,
+    UnsupportedError,
+)
 
 log = logs.get(__name__)
 

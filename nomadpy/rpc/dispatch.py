@@ -13,26 +13,26 @@ from typing import Any
 
 import msgspec
 
-from nomadpy import logs
 from nomadpy.acl.principal import OPEN, Principal
-from nomadpy.errors import (
+from nomadpy.pki.roles import Identity
+from nomadpy.rpc.acl_guard import Entrance, Guard
+from nomadpy.rpc.authorization import Needs, token_reader
+from nomadpy.rpc.caller import Caller, Stream
+from nomadpy.rpc.method import ANYONE, AnyMethod, Method, Q, R, StreamMethod
+from nomadpy.rpc.methods import METHODS
+from nomadpy.rpc.metric_names import FIGURES, REQUESTS
+from nomadpy.rpc.streams import local_pair
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import (
     IndefiniteError,
     InvalidRequestError,
     NomadError,
     PermissionDeniedError,
     UnsupportedError,
 )
-from nomadpy.metrics import Meter, Registry
-from nomadpy.pki.roles import Identity
-from nomadpy.rpc.authorization import Needs, token_reader
-from nomadpy.rpc.caller import Caller, Stream
-from nomadpy.rpc.guard import Entrance, Guard
-from nomadpy.rpc.method import ANYONE, AnyMethod, Method, Q, R, StreamMethod
-from nomadpy.rpc.methods import METHODS
-from nomadpy.rpc.metric_names import FIGURES, REQUESTS
-from nomadpy.rpc.streams import local_pair
-from nomadpy.rpc.tasks import Tasks
-from nomadpy.rpc.turns import Turns
+from nomadpy.runtime.event_loop.task_owner import Tasks
+from nomadpy.runtime.event_loop.task_pacing import Turns
+from nomadpy.runtime.metrics import Meter, Registry
 
 log = logs.get(__name__)
 

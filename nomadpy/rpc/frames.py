@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.errors import DefiniteError, TooLargeError
+from nomadpy.runtime.errors import DefiniteError, TooLargeError
 
 MAX_FRAME = 16 * 1024 * 1024
 MAX_CHUNK = 1024 * 1024

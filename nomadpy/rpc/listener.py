@@ -8,12 +8,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from nomadpy import logs
-from nomadpy.errors import PermissionDeniedError
 from nomadpy.rpc.connection import Connection
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.network import Accept, ByteStream, Listening, Network
-from nomadpy.rpc.refusals import Refusals
+from nomadpy.rpc.rejection_log import Refusals
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import PermissionDeniedError
 
 log = logs.get(__name__)
 

@@ -11,11 +11,11 @@ import collections
 import logging
 from collections.abc import Awaitable, Callable
 
-from nomadpy import logs
-from nomadpy.errors import InvalidRequestError
-from nomadpy.logs import Line
 from nomadpy.models.calls import MonitorRead
 from nomadpy.rpc.caller import Stream
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.logs import Line
 
 HEARTBEAT_S = 1.0
 FRAME_BYTES = 64 << 10

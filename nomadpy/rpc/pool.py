@@ -10,16 +10,16 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from nomadpy import logs
-from nomadpy.entropy import Entropy
-from nomadpy.errors import NomadError, UnreachableError
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.connection import Connection
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.listener import CALLS
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.rpc.network import Network
-from nomadpy.rpc.tasks import Tasks
+from nomadpy.runtime import logs
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import NomadError, UnreachableError
+from nomadpy.runtime.event_loop.task_owner import Tasks
 
 log = logs.get(__name__)
 

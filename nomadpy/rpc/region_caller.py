@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager
 
 import msgspec
 
-from nomadpy.models.regions import Forwarded
+from nomadpy.models.cluster.regions import Forwarded
 from nomadpy.rpc.caller import Caller, Stream
 from nomadpy.rpc.dispatch import decode_reply
 from nomadpy.rpc.method import AnyMethod, Method, Q, R, StreamMethod

@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 
-from nomadpy.errors import DefiniteError, NomadError, TooLargeError
 from nomadpy.rpc.frames import CHUNK_OVERHEAD, MAX_CHUNK, WINDOW
+from nomadpy.runtime.errors import DefiniteError, NomadError, TooLargeError
 
 
 class Inbox:

@@ -17,14 +17,6 @@ import ssl
 from collections.abc import Callable, Collection, Coroutine, Iterator
 from typing import Any
 
-from nomadpy import logs
-from nomadpy.errors import (
-    AddressError,
-    ConfigError,
-    NomadError,
-    PermissionDeniedError,
-    UnreachableError,
-)
 from nomadpy.pki.roles import FEDERATED, Identity, admitted, common_name, parse_common_name
 from nomadpy.pki.tls import (
     RPC_MINIMUM,
@@ -33,15 +25,23 @@ from nomadpy.pki.tls import (
     rpc_client_context,
     rpc_server_context,
 )
-from nomadpy.rpc import lanes
-from nomadpy.rpc.accept import accept_connection
-from nomadpy.rpc.first_success import first_success
-from nomadpy.rpc.lookup import Addresses, Lookups
 from nomadpy.rpc.network import Accept
-from nomadpy.rpc.paced_socket import paced
-from nomadpy.rpc.refusals import Refusals
-from nomadpy.rpc.tasks import Tasks
+from nomadpy.rpc.rejection_log import Refusals
 from nomadpy.rpc.tls_stream import TransportStream
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import (
+    AddressError,
+    ConfigError,
+    NomadError,
+    PermissionDeniedError,
+    UnreachableError,
+)
+from nomadpy.runtime.event_loop import fair_selector
+from nomadpy.runtime.event_loop.accept import accept_connection
+from nomadpy.runtime.event_loop.first_success import first_success
+from nomadpy.runtime.event_loop.paced_socket import paced
+from nomadpy.runtime.event_loop.resolver import Addresses, Lookups
+from nomadpy.runtime.event_loop.task_owner import Tasks
 
 log = logs.get(__name__)
 
@@ -385,7 +385,7 @@ class ListeningSocket:
     async def _admit(self, connection: socket.socket, address: str) -> None:
         stream = await self._prove(connection, address)
         if stream is not None:
-            lanes.assign(connection, None)
+            fair_selector.assign(connection, None)
             self._streams.start(self._run(stream), name=f"serve {address}")
 
     async def _run(self, stream: TransportStream) -> None:

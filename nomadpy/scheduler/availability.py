@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from nomadpy.jobspec.availability import least_up
-from nomadpy.models.allocation import Allocation
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.gotime import to_ns
-from nomadpy.models.job import TaskGroup
+from nomadpy.models.jobs.job import TaskGroup
 
 
 class Budget:

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 
 import msgspec
 
-from nomadpy.entropy import Entropy
 from nomadpy.models import gotime
-from nomadpy.models.allocation import AllocationMetric
-from nomadpy.models.annotations import PlanAnnotations
+from nomadpy.models.allocations.allocation import AllocationMetric
 from nomadpy.models.base import ZERO_TIME
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.plan import Plan
-from nomadpy.models.wait import Wait, sentence
+from nomadpy.models.jobs.dependency_wait import Wait, sentence
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.plan import Plan
+from nomadpy.models.scheduling.plan_annotations import PlanAnnotations
+from nomadpy.runtime.entropy import Entropy
 
 BLOCKED_PLACEMENTS = "created to place remaining allocations"
 BLOCKED_ATTEMPTS = "created due to placement conflicts"

@@ -14,10 +14,10 @@ from collections.abc import Iterable, Iterator
 from typing import Literal, NamedTuple
 
 from nomadpy.jobspec.dependencies import BATCH_TYPES, COMPLETE, HEALTHY, target_of
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.job import Dependency, Job, TaskGroup, TaskGroupSummary
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import server_terminal
+from nomadpy.models.jobs.job import Dependency, Job, TaskGroup, TaskGroupSummary
 from nomadpy.models.statuses import EVAL_TERMINAL
-from nomadpy.models.terminal import server_terminal
 from nomadpy.scheduler.reconcile.alloc_sets import has_finished
 from nomadpy.scheduler.reconcile.reschedule import next_reschedule, policy_of
 from nomadpy.scheduler.reconcile.updates import same_version

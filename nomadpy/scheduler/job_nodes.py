@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 
-from nomadpy.models.job import Job
-from nomadpy.models.node import ALL_POOL, DEFAULT_POOL, Node
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, Node
 
 
 def in_pool(job: Job, node: Node) -> bool:

@@ -5,8 +5,8 @@
 
 from __future__ import annotations
 
-from nomadpy.models.quantities import Quantity, quantity
-from nomadpy.regexp import compile_pattern
+from nomadpy.models.nodes.device_attributes import Quantity, quantity
+from nomadpy.runtime.regexp import compile_pattern
 from nomadpy.scheduler.versions import satisfies
 
 DISTINCT_HOSTS = "distinct_hosts"

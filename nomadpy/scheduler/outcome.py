@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.models.allocation import Allocation, AllocationMetric
-from nomadpy.models.annotations import DesiredUpdates
-from nomadpy.models.deployment import Deployment
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.plan import AllocStop, DeploymentStatusUpdate
-from nomadpy.models.wait import Wait
+from nomadpy.models.allocations.allocation import Allocation, AllocationMetric
+from nomadpy.models.jobs.dependency_wait import Wait
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.plan import AllocStop, DeploymentStatusUpdate
+from nomadpy.models.scheduling.plan_annotations import DesiredUpdates
 from nomadpy.scheduler.capacity.fit import allocs_fit
-from nomadpy.scheduler.holds import Holds
 from nomadpy.scheduler.placement.cluster import Cluster
 from nomadpy.scheduler.placement.feasibility import Feasibility
+from nomadpy.scheduler.waiting_groups import Holds
 
 
 class Outcome(msgspec.Struct):

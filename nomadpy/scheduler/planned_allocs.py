@@ -6,10 +6,10 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.models.allocation import Allocation, RescheduleTracker
-from nomadpy.models.deployment import Deployment
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import Job
+from nomadpy.models.allocations.allocation import Allocation, RescheduleTracker
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.scheduler.placement.ask import GroupAsk
 from nomadpy.scheduler.placement.group_placer import Choice
 from nomadpy.scheduler.placement.quota_room import QuotaRoom

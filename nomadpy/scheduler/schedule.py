@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from nomadpy.entropy import Entropy
-from nomadpy.errors import InvalidRequestError, NomadError
-from nomadpy.models.annotations import PlanAnnotations
-from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.plan_annotations import PlanAnnotations
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import InvalidRequestError, NomadError
 from nomadpy.scheduler.decision import Decision
 from nomadpy.scheduler.offers.job_share import Contention
 from nomadpy.scheduler.placement.lane import Lane

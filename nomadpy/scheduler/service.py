@@ -7,25 +7,24 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.entropy import Entropy
 from nomadpy.models import gotime
-from nomadpy.models.allocation import (
+from nomadpy.models.allocations.allocation import (
     Allocation,
     AllocationMetric,
     AllocDeploymentStatus,
     RescheduleTracker,
 )
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.framework import launched_by
-from nomadpy.models.host_volume import index_of
-from nomadpy.models.job import Job, TaskGroup, find_group
-from nomadpy.models.node import Node
-from nomadpy.models.plan import AllocStop
-from nomadpy.models.terminal import terminal
-from nomadpy.scheduler.conclude import conclude
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.frameworks.framework import launched_by
+from nomadpy.models.jobs.job import Job, TaskGroup, find_group
+from nomadpy.models.nodes.host_volume import index_of
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.plan import AllocStop
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.scheduler.build_decision import conclude
 from nomadpy.scheduler.decision import Decision
-from nomadpy.scheduler.distinct_stays import DistinctStays
-from nomadpy.scheduler.holds import holds, withhold
+from nomadpy.scheduler.distinct_updates import DistinctStays
 from nomadpy.scheduler.job_nodes import in_datacenters, in_pool
 from nomadpy.scheduler.offers.job_share import FAIR_SHARE, Contention, allowance
 from nomadpy.scheduler.outcome import Outcome, spare_needless
@@ -46,6 +45,7 @@ from nomadpy.scheduler.reconcile.reconciled import Placement, Reconciled
 from nomadpy.scheduler.reconcile.reschedule import extended_tracker, penalty_nodes
 from nomadpy.scheduler.settings import effective_config, may_preempt
 from nomadpy.scheduler.snapshot import Snapshot
+from nomadpy.scheduler.waiting_groups import holds, withhold
 
 
 def schedule_groups(

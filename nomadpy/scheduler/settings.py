@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.models.job import Job
-from nomadpy.models.operator import SchedulerConfiguration
+from nomadpy.models.cluster.operator import SchedulerConfiguration
+from nomadpy.models.jobs.job import Job
 from nomadpy.scheduler.snapshot import Snapshot
 
 

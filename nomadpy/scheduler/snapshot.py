@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Protocol
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.deployment import Deployment
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.framework import Framework, FrameworkRole
-from nomadpy.models.host_volume import HostVolume, TaskGroupHostVolumeClaim
-from nomadpy.models.job import Job, JobSummary
-from nomadpy.models.namespace import Namespace
-from nomadpy.models.node import Node, NodePool
-from nomadpy.models.operator import SchedulerConfiguration
-from nomadpy.models.queued_child import QueuedChild
-from nomadpy.models.quota import QuotaSpec
-from nomadpy.models.service import ServiceRegistration
+from nomadpy.models.access.namespace import Namespace
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.cluster.operator import SchedulerConfiguration
+from nomadpy.models.frameworks.framework import Framework, FrameworkRole
+from nomadpy.models.jobs.job import Job, JobSummary
+from nomadpy.models.jobs.queued_child import QueuedChild
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim
+from nomadpy.models.nodes.node import Node, NodePool
+from nomadpy.models.quotas.quota import QuotaSpec
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.models.scheduling.evaluation import Evaluation
 
 
 class Snapshot(Protocol):
@@ -122,7 +122,7 @@ class Snapshot(Protocol):
         ...
 
     def use_of_quota(self, name: str) -> dict[str, int]:
-        """What they take together, by the names of models/quota_use.py."""
+        """What they take together, by the names of models/quotas/usage.py."""
         ...
 
     def framework(self, namespace: str, framework_id: str) -> Framework | None:

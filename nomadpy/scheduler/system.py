@@ -6,25 +6,24 @@ from collections.abc import Callable, Container
 
 import msgspec
 
-from nomadpy.entropy import Entropy
 from nomadpy.models import gotime
-from nomadpy.models.allocation import (
+from nomadpy.models.allocations.allocation import (
     Allocation,
     AllocationMetric,
     AllocDeploymentStatus,
     RescheduleTracker,
 )
-from nomadpy.models.annotations import DesiredUpdates
+from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.base import ZERO_TIME
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import Job, TaskGroup, find_group
-from nomadpy.models.node import Node
-from nomadpy.models.plan import AllocStop
-from nomadpy.models.terminal import terminal
-from nomadpy.scheduler.conclude import conclude
+from nomadpy.models.jobs.job import Job, TaskGroup, find_group
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.plan import AllocStop
+from nomadpy.models.scheduling.plan_annotations import DesiredUpdates
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.scheduler.build_decision import conclude
 from nomadpy.scheduler.decision import DELAYED_RESCHEDULING, Decision, follow_up
-from nomadpy.scheduler.distinct_stays import DistinctStays
-from nomadpy.scheduler.holds import holds, withhold_nodes
+from nomadpy.scheduler.distinct_updates import DistinctStays
 from nomadpy.scheduler.job_nodes import in_datacenters
 from nomadpy.scheduler.outcome import Outcome, spare_needless
 from nomadpy.scheduler.placement.cluster import Cluster, NodeState
@@ -40,6 +39,7 @@ from nomadpy.scheduler.reconcile.system_rollout import Rollout
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.scheduler.settings import effective_config, may_preempt
 from nomadpy.scheduler.snapshot import Snapshot
+from nomadpy.scheduler.waiting_groups import holds, withhold_nodes
 
 _ROLLING = "rolling-update"
 

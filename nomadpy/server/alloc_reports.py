@@ -18,14 +18,14 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.entropy import Entropy
-from nomadpy.errors import NomadError
 from nomadpy.fsm.commands import AllocClientUpdate
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.server import new_evaluations
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import NomadError
 from nomadpy.server.core import Core
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.snapshot import Snapshot
 
 ENTRY_BYTES = 96 << 10
 """A larger report gets its own entry, so that its failure cannot affect others."""

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nomadpy.models import quota_use
-from nomadpy.models.node import Node
-from nomadpy.models.operator import ClusterCapacity
-from nomadpy.models.quota_use import Use
+from nomadpy.models.cluster.operator import ClusterCapacity
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.quotas import usage
+from nomadpy.models.quotas.usage import Use
 from nomadpy.scheduler.capacity.fit import capacity
 
 
@@ -32,15 +32,15 @@ def cluster_capacity(nodes: Iterable[Node], taken: Use) -> ClusterCapacity:
         memory_mb += has.memory_mb
         cores += len(has.cores)
         core_mhz += len(has.cores) * has.mhz_per_core
-    whole_cores = taken.get(quota_use.CORES, 0) * core_mhz // cores if cores else 0
+    whole_cores = taken.get(usage.CORES, 0) * core_mhz // cores if cores else 0
     return ClusterCapacity(
         nodes=total,
         ready=ready,
         eligible=eligible,
         draining=draining,
-        allocations=taken.get(quota_use.ALLOCATIONS, 0),
+        allocations=taken.get(usage.ALLOCATIONS, 0),
         cpu=cpu,
-        cpu_allocated=taken.get(quota_use.CPU, 0) + whole_cores,
+        cpu_allocated=taken.get(usage.CPU, 0) + whole_cores,
         memory_mb=memory_mb,
-        memory_allocated_mb=taken.get(quota_use.MEMORY, 0),
+        memory_allocated_mb=taken.get(usage.MEMORY, 0),
     )

@@ -9,19 +9,19 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
-from nomadpy import logs
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy
-from nomadpy.errors import LogFormatError, NomadError, NotLeaderError
 from nomadpy.fsm import formats
 from nomadpy.fsm.codec import EntryCodec, compress, serialize
 from nomadpy.fsm.commands import Applied, Command, Entry, LogFormatSet, PackedPlans, PlanResults
-from nomadpy.metrics import Registry
-from nomadpy.models.root_key import RootKey
+from nomadpy.models.access.root_key import RootKey
 from nomadpy.raft.config import PeerSpec
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import LogFormatError, NomadError, NotLeaderError
+from nomadpy.runtime.metrics import Registry
 from nomadpy.server.settings import ServerSettings
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.store import StateStore
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.store import StateStore
 
 log = logs.get(__name__)
 

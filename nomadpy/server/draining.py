@@ -12,17 +12,17 @@ from collections.abc import Sequence
 import msgspec
 
 from nomadpy.hcl.durations import format_duration
-from nomadpy.models.allocation import Allocation
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.base import ZERO_TIME
-from nomadpy.models.draining import DrainingAllocation
 from nomadpy.models.gotime import to_ns
-from nomadpy.models.job import Job, TaskGroup, find_group
-from nomadpy.models.node import Node
+from nomadpy.models.jobs.job import Job, TaskGroup, find_group
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.nodes.drain_progress import DrainingAllocation
+from nomadpy.models.nodes.node import Node
 from nomadpy.models.statuses import CLIENT_TERMINAL
-from nomadpy.models.task import Task
 from nomadpy.scheduler.availability import Budget, budget_of, is_moving, is_up, up_since_ns
-from nomadpy.server import new_evaluations
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.snapshot import Snapshot
 
 _FORCED = "migrating now because the drain deadline has passed"
 

@@ -14,8 +14,16 @@ from typing import Any, Protocol
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.errors import (
+from nomadpy.models.calls import IndexRequest
+from nomadpy.models.envelope import WriteOptions
+from nomadpy.rpc.caller import Stream
+from nomadpy.rpc.dispatch import CallContext, Dispatcher, Handler, StreamHandler
+from nomadpy.rpc.method import Method, Q, R, StreamMethod
+from nomadpy.rpc.methods import METHODS, servers
+from nomadpy.rpc.network import Identity
+from nomadpy.rpc.pool import Pool
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import (
     ConnectionLostError,
     DeadlineError,
     DefiniteError,
@@ -27,14 +35,6 @@ from nomadpy.errors import (
     ProposalTimeoutError,
     UnreachableError,
 )
-from nomadpy.models.calls import IndexRequest
-from nomadpy.models.envelope import WriteOptions
-from nomadpy.rpc.caller import Stream
-from nomadpy.rpc.dispatch import CallContext, Dispatcher, Handler, StreamHandler
-from nomadpy.rpc.method import Method, Q, R, StreamMethod
-from nomadpy.rpc.methods import METHODS, servers
-from nomadpy.rpc.network import Identity
-from nomadpy.rpc.pool import Pool
 from nomadpy.server.core import Core
 
 log = logs.get(__name__)

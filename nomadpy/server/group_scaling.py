@@ -6,21 +6,21 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from nomadpy.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.fsm import commands
 from nomadpy.fsm.commands import Applied
-from nomadpy.jobspec.validate import count_errors
+from nomadpy.jobspec.validation.job import count_errors
+from nomadpy.models.autoscaling.scaling import ScalingEvent
 from nomadpy.models.calls import JobScale
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.scaling import ScalingEvent
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.scheduler.scaling.registered_counts import scaled_to
-from nomadpy.server import new_evaluations
-from nomadpy.server.admission import check_registration_enabled
 from nomadpy.server.core import Core
-from nomadpy.server.preserved_fields import SCALED_COUNTS
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.server.job_admission.admission import check_registration_enabled
+from nomadpy.server.job_admission.preserved_fields import SCALED_COUNTS
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.snapshot import Snapshot
 
 ATTEMPTS = 5
 

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nomadpy.errors import InvalidRequestError
-from nomadpy.jobspec.faults import format_errors
-from nomadpy.models.host_volume import (
+from nomadpy.jobspec.validation.error_list import format_errors
+from nomadpy.models.nodes.host_volume import (
     ACCESS_MODES,
     ATTACHMENT_MODES,
     PLUGIN_ATTRIBUTE,
     HostVolume,
 )
-from nomadpy.models.node import ALL_POOL, Node
+from nomadpy.models.nodes.node import ALL_POOL, Node
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.scheduler.capacity.readiness import not_ready
 from nomadpy.scheduler.operators import DISTINCT_HOSTS, DISTINCT_PROPERTY
 from nomadpy.scheduler.placement.feasibility import failed_constraint
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 MAX_NAME = 128
 _MIB = 1 << 20

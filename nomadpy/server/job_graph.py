@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from nomadpy.jobspec.dependencies import FAIL, all_dependencies, target_of, targets
-from nomadpy.models.job import Job
-from nomadpy.models.job_graph import GraphEdge, GraphNode, JobGraph, QueuePlace
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.job_graph import GraphEdge, GraphNode, JobGraph, QueuePlace
 from nomadpy.scheduler.dependencies import Dependencies, condition_of
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JobKey, queue_of
-from nomadpy.state.snapshot import Snapshot
 
 MOST_JOBS = 2_000
 """More are counted and not shown."""

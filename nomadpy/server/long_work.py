@@ -11,8 +11,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from nomadpy.errors import DefiniteError
-from nomadpy.server.worker import RunBlocking
+from nomadpy.runtime.errors import DefiniteError
+from nomadpy.server.scheduling.worker import RunBlocking
 
 AT_ONCE = 2
 """Two, so that a short plan does not wait for a long simulation."""

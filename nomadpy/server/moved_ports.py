@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.exclusive import ports_of
-from nomadpy.models.node import Node
-from nomadpy.models.terminal import terminal
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.exclusive_resources import ports_of
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.nodes.node import Node
 from nomadpy.scheduler.capacity.ports import DEFAULT_HOST_NETWORK, host_addresses
 
 

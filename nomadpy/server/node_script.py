@@ -9,7 +9,7 @@ import signal
 import tempfile
 from collections.abc import Mapping, Sequence
 
-from nomadpy import logs
+from nomadpy.runtime import logs
 
 log = logs.get(__name__)
 

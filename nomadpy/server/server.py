@@ -1,6 +1,6 @@
 """Assemble a server and run it until `run` is canceled.
 
-Raft, the network, the clock and the entropy source are injected by daemon/server_process.py or
+Raft, the network, the clock and the entropy source are injected by daemon/setup/server_process.py or
 the simulator. This module adds the router, endpoints, membership and leader duties.
 """
 
@@ -11,23 +11,23 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
-from nomadpy import logs
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy
 from nomadpy.fsm.codec import EntryCodec
 from nomadpy.jobspec.findings.cluster import BlockCheck
-from nomadpy.metrics import Registry
+from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.calls import ServerAddress, Write
-from nomadpy.models.root_key import RootKey
 from nomadpy.pki.keyring import Keyring
+from nomadpy.rpc.acl_guard import Guard
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.connection import Connection
 from nomadpy.rpc.dispatch import Dispatcher
-from nomadpy.rpc.gate import PeerGate
-from nomadpy.rpc.guard import Guard
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.rpc.methods import servers
 from nomadpy.rpc.pool import Pool
+from nomadpy.rpc.revocation_gate import PeerGate
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.metrics import Registry
 from nomadpy.server.alloc_reports import AllocReports
 from nomadpy.server.core import Core, Replication
 from nomadpy.server.endpoints.absent import Absent
@@ -83,10 +83,10 @@ from nomadpy.server.forward import ConnectedNodes, NodeLink, Router
 from nomadpy.server.identity.authenticate import Authenticator
 from nomadpy.server.job_policies.enforcement import Enforcement
 from nomadpy.server.leader.autopilot import Autopilot
-from nomadpy.server.leader.autoscaler import Autoscaler
+from nomadpy.server.leader.autoscaling.autoscaler import Autoscaler
+from nomadpy.server.leader.autoscaling.node_scaler import NodeScaler
+from nomadpy.server.leader.autoscaling.recommender import Recommender
 from nomadpy.server.leader.duties import LeaderDuties
-from nomadpy.server.leader.node_scaler import NodeScaler
-from nomadpy.server.leader.recommender import Recommender
 from nomadpy.server.leader.snapshot_agent import SnapshotAgent
 from nomadpy.server.login.providers import Web, no_web
 from nomadpy.server.long_work import LongWork
@@ -98,13 +98,13 @@ from nomadpy.server.peers.state_check import StateCheck
 from nomadpy.server.peers.upgrade_timer import UpgradeTimer
 from nomadpy.server.reads.query import Queries
 from nomadpy.server.regions.federation import Federation
+from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.server.settings import AutoscalerSettings, ServerSettings
 from nomadpy.server.trust.distribution import TrustDistribution
 from nomadpy.server.trust.revocation import Revocations
 from nomadpy.server.trust.rotation import CaRotation
-from nomadpy.server.worker import RunBlocking
-from nomadpy.state.changes import ChangeSet
-from nomadpy.state.store import StateStore
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.store import StateStore
 
 log = logs.get(__name__)
 

@@ -7,10 +7,10 @@ import msgspec
 from nomadpy import __version__
 from nomadpy.config.blocks import AwsStorage
 from nomadpy.fsm.formats import OWN, Formats
-from nomadpy.jobspec.limits import MAX_COUNT
-from nomadpy.models.operator import PreemptionConfig
+from nomadpy.jobspec.validation.limits import MAX_COUNT
+from nomadpy.models.cluster.operator import PreemptionConfig
 from nomadpy.scheduler.pools.pool_requests import PoolRules
-from nomadpy.server.leader.eviction_pace import EvictionPace
+from nomadpy.server.leader.nodes.eviction_throttle import EvictionPace
 
 SCHEDULER_TYPES = ("service", "batch", "system", "sysbatch")
 

@@ -20,10 +20,10 @@ from nomadpy.backups.s3 import (
     directory_of,
 )
 from nomadpy.config.blocks import AwsStorage
+from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.server.snapshot_files import SnapshotFolder
-from nomadpy.server.worker import RunBlocking
-from nomadpy.state import archive, persist
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.persistence import archive, persist
 
 T = TypeVar("T")
 

@@ -1,6 +1,6 @@
 """Keep snapshots in a directory: write each to a temporary file, read it back in full, rename it, delete the oldest.
 
-    PREFIX-20261123T094558.123Z-INDEX.snap      the archive of state/archive.py, as from `operator snapshot save`
+    PREFIX-20261123T094558.123Z-INDEX.snap      the archive of state/persistence/archive.py, as from `operator snapshot save`
 
 Everything here but `meta_of` blocks on the disk and must run in a thread.
 """
@@ -14,11 +14,11 @@ from collections.abc import Iterable
 from datetime import UTC, datetime
 from pathlib import Path
 
-from nomadpy.errors import CorruptionError
 from nomadpy.models.gotime import from_ns
+from nomadpy.runtime.errors import CorruptionError
 from nomadpy.server.core import Core
-from nomadpy.state import archive
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.persistence import archive
 
 UNVERIFIED = ".unverified"
 _STAMP = "%Y%m%dT%H%M%S"

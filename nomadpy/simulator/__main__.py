@@ -12,8 +12,8 @@ import statistics
 import sys
 from collections.abc import Sequence
 
-from nomadpy import logs
-from nomadpy.clock import SystemClock
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import SystemClock
 from nomadpy.simulator.loop import START_NS
 from nomadpy.simulator.scenario import Verdict, run_seed
 

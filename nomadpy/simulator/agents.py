@@ -11,12 +11,10 @@ import contextlib
 
 import msgspec
 
-from nomadpy.agent.link import Attachments
-from nomadpy.agent.server_list import ServerList
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy
-from nomadpy.errors import NomadError, NotFoundError, UnreachableError
-from nomadpy.models.allocation import Allocation, AllocDeploymentStatus, TaskState
+from nomadpy.agent.servers.link import Attachments
+from nomadpy.agent.servers.server_list import ServerList
+from nomadpy.models.allocations.allocation import Allocation, AllocDeploymentStatus, TaskState
+from nomadpy.models.allocations.exclusive_resources import clash, followed
 from nomadpy.models.calls import (
     AllocsGetReply,
     AllocsGetRequest,
@@ -28,16 +26,18 @@ from nomadpy.models.calls import (
     UpdateAllocsRequest,
 )
 from nomadpy.models.envelope import QueryOptions
-from nomadpy.models.exclusive import clash, followed
 from nomadpy.models.gotime import from_ns
-from nomadpy.models.job import find_group
-from nomadpy.models.node import Node
+from nomadpy.models.jobs.job import find_group
+from nomadpy.models.nodes.node import Node
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import allocs, nodes
 from nomadpy.rpc.network import Network
 from nomadpy.rpc.pool import Pool
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import NomadError, NotFoundError, UnreachableError
 from nomadpy.simulator.node_volumes import NodeVolumes
 
 START_S = 0.3

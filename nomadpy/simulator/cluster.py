@@ -9,11 +9,11 @@ from typing import Any
 import msgspec
 
 from nomadpy import __version__
-from nomadpy.daemon.server_process import ServerProcess
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import CorruptionError, LogFormatError, UnreachableError
+from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.fsm.formats import OWN, Formats
-from nomadpy.models.node import (
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.jobs.resources import NetworkResource
+from nomadpy.models.nodes.node import (
     FEATURES,
     FEATURES_ATTRIBUTE,
     VERSION_ATTRIBUTE,
@@ -29,12 +29,12 @@ from nomadpy.models.node import (
     NodeReservedResources,
     NodeResources,
 )
-from nomadpy.models.resources import NetworkResource
-from nomadpy.models.root_key import RootKey
 from nomadpy.raft.config import RaftConfig
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.network import Network
-from nomadpy.rpc.tasks import Tasks
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import CorruptionError, LogFormatError, UnreachableError
+from nomadpy.runtime.event_loop.task_owner import Tasks
 from nomadpy.scheduler.schedule import schedule_batch
 from nomadpy.server.settings import ServerSettings
 from nomadpy.simulator.agents import SimAgent

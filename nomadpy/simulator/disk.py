@@ -10,7 +10,7 @@ import errno
 import os
 from collections.abc import Callable
 
-from nomadpy.entropy import Entropy
+from nomadpy.runtime.entropy import Entropy
 
 
 class _Content:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import ConflictError, NomadError
 from nomadpy.fsm.formats import OWN
 from nomadpy.models.calls import NodeDrainWrite, Read, Write
-from nomadpy.models.node import DrainSpec
+from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import nodes, operator
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import ConflictError, NomadError
 from nomadpy.server.server import Server
 from nomadpy.simulator.cluster import SimClient, SimCluster, SimServer
 

@@ -10,23 +10,29 @@ import asyncio
 from collections.abc import Callable
 from itertools import combinations
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.exclusive import clash, followed
-from nomadpy.models.host_volume import SINGLE_WRITER, access_of, host_requests, index_of, source_of
-from nomadpy.models.job import Job, find_group
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.exclusive_resources import clash, followed
+from nomadpy.models.jobs.job import Job, find_group
+from nomadpy.models.nodes.host_volume import (
+    SINGLE_WRITER,
+    access_of,
+    host_requests,
+    index_of,
+    source_of,
+)
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.scheduler.capacity.fit import allocs_fit
 from nomadpy.server.peers.state_check import Verdict
-from nomadpy.simulator.claims import claim_problem
 from nomadpy.simulator.cluster import SimCluster, SimServer
-from nomadpy.simulator.frameworks import FrameworkWorkload
-from nomadpy.simulator.graphs import GraphWatch
-from nomadpy.simulator.quotas import QuotaWatch
-from nomadpy.simulator.update_watch import ROLLED_BACK, update_problem
-from nomadpy.simulator.workload import NOWHERE, SCALED_TO, At, Promise
-from nomadpy.state.changes import ChangeSet
+from nomadpy.simulator.workloads.frameworks import FrameworkWorkload
+from nomadpy.simulator.workloads.job_dependencies import GraphWatch
+from nomadpy.simulator.workloads.jobs import NOWHERE, SCALED_TO, At, Promise
+from nomadpy.simulator.workloads.port_claims import claim_problem
+from nomadpy.simulator.workloads.quotas import QuotaWatch
+from nomadpy.simulator.workloads.update_invariants import ROLLED_BACK, update_problem
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import RESTORED
-from nomadpy.state.snapshot import Snapshot
 
 
 class ViolationError(AssertionError):

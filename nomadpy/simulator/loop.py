@@ -12,7 +12,7 @@ import selectors
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from nomadpy.timeouts import repair_timeouts
+from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 
 T = TypeVar("T")
 

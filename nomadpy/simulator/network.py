@@ -11,12 +11,12 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
 
-from nomadpy.entropy import Entropy
-from nomadpy.errors import PermissionDeniedError, UnreachableError
 from nomadpy.pki.roles import admitted
 from nomadpy.rpc.network import Accept, ByteStream, Identity
 from nomadpy.rpc.tls_network import HANDSHAKE_TIMEOUT_S
 from nomadpy.rpc.tls_stream import UNHEARD_MS
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import PermissionDeniedError, UnreachableError
 
 _LOW_WATER = 64 << 10
 _FIRST_PORT = 20000

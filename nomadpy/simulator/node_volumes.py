@@ -10,18 +10,18 @@ from collections.abc import Callable
 
 import msgspec
 
-from nomadpy.entropy import Entropy, SeededEntropy
-from nomadpy.errors import DefiniteError, InvalidRequestError
 from nomadpy.models.calls import (
     ClientHostVolumeCreateReply,
     ClientHostVolumeCreateRequest,
     ClientHostVolumeDeleteReply,
     ClientHostVolumeDeleteRequest,
 )
-from nomadpy.models.host_volume import PLUGIN_ATTRIBUTE
-from nomadpy.models.node import HostVolumeInfo, Node
+from nomadpy.models.nodes.host_volume import PLUGIN_ATTRIBUTE
+from nomadpy.models.nodes.node import HostVolumeInfo, Node
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods import client
+from nomadpy.runtime.entropy import Entropy, SeededEntropy
+from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
 
 PLUGIN = "sim"
 FAILURES = 0.1

@@ -14,13 +14,11 @@ from pathlib import Path
 
 import msgspec
 
-from nomadpy import __version__, logs
+from nomadpy import __version__
 from nomadpy.agent import alloc_sync
-from nomadpy.clock import Clock
-from nomadpy.entropy import Entropy, SeededEntropy
-from nomadpy.errors import ConfigError, NomadError, NotFoundError, UnreachableError
 from nomadpy.models.calls import NodeHeartbeat, NodeRegister, NodeReply
-from nomadpy.models.node import (
+from nomadpy.models.jobs.resources import NetworkResource
+from nomadpy.models.nodes.node import (
     FEATURES,
     FEATURES_ATTRIBUTE,
     VERSION_ATTRIBUTE,
@@ -34,11 +32,14 @@ from nomadpy.models.node import (
     NodeReservedResources,
     NodeResources,
 )
-from nomadpy.models.resources import NetworkResource
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import nodes as node_methods
 from nomadpy.rpc.network import Network
 from nomadpy.rpc.pool import Pool
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy, SeededEntropy
+from nomadpy.runtime.errors import ConfigError, NomadError, NotFoundError, UnreachableError
 from nomadpy.simulator.agents import SimAgent
 from nomadpy.simulator.trace_files import read_rows
 

@@ -7,22 +7,12 @@ from collections.abc import Callable
 
 import msgspec
 
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import NomadError
 from nomadpy.fsm.formats import OWN
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import NomadError
 from nomadpy.simulator import loop as virtual
-from nomadpy.simulator.claims import ClaimUsers
 from nomadpy.simulator.cluster import SimCluster, SimServer
-from nomadpy.simulator.crowded import (
-    JOBS,
-    CrowdedUser,
-    configure,
-    preempted,
-    waits_for_nothing,
-)
 from nomadpy.simulator.faults import Faults
-from nomadpy.simulator.frameworks import FrameworkWorkload
-from nomadpy.simulator.graphs import GraphUser, GraphWatch
 from nomadpy.simulator.invariants import (
     ViolationError,
     Watch,
@@ -31,14 +21,24 @@ from nomadpy.simulator.invariants import (
     unsettled,
     until,
 )
-from nomadpy.simulator.quotas import QuotaUser
 from nomadpy.simulator.real_agents.faults import AgentFaults
 from nomadpy.simulator.real_agents.host import RealClient
 from nomadpy.simulator.real_agents.jobs import TaskUser
 from nomadpy.simulator.real_agents.watch import AgentWatch
-from nomadpy.simulator.updates import UpdateUser
-from nomadpy.simulator.volumes import VolumeUser, check_volumes
-from nomadpy.simulator.workload import Promise, User
+from nomadpy.simulator.workloads.frameworks import FrameworkWorkload
+from nomadpy.simulator.workloads.job_dependencies import GraphUser, GraphWatch
+from nomadpy.simulator.workloads.jobs import Promise, User
+from nomadpy.simulator.workloads.port_claims import ClaimUsers
+from nomadpy.simulator.workloads.preemption import (
+    JOBS,
+    CrowdedUser,
+    configure,
+    preempted,
+    waits_for_nothing,
+)
+from nomadpy.simulator.workloads.quotas import QuotaUser
+from nomadpy.simulator.workloads.updates import UpdateUser
+from nomadpy.simulator.workloads.volumes import VolumeUser, check_volumes
 
 FORM_S = 60.0
 SETTLE_S = 240.0

@@ -15,17 +15,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import IO, Any
 
-from nomadpy.clock import SystemClock
-from nomadpy.daemon.server_process import ServerProcess
-from nomadpy.entropy import SystemEntropy
-from nomadpy.errors import ConfigError, CorruptionError, NomadError
+from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.fsm import formats
+from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.calls import Read, VariableApply
 from nomadpy.models.envelope import QueryOptions, WriteOptions
 from nomadpy.models.gotime import from_ns
-from nomadpy.models.root_key import RootKey
-from nomadpy.pki.authority import load_ca
-from nomadpy.pki.ca import issue_certificate
+from nomadpy.pki.certificate_authority import load_ca
+from nomadpy.pki.issuing import issue_certificate
 from nomadpy.pki.keyring import Keyring, load_key_file
 from nomadpy.pki.keys import create_root_key
 from nomadpy.raft.config import PeerSpec, RaftConfig
@@ -33,12 +30,15 @@ from nomadpy.raft.configuration import Configuration
 from nomadpy.raft.journal import Journal
 from nomadpy.raft.snapshots import SnapshotHeader, SnapshotStore
 from nomadpy.rpc.methods import variables
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.errors import ConfigError, CorruptionError, NomadError
 from nomadpy.server.settings import ServerSettings
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.disk import MemoryFiles
 from nomadpy.simulator.network import SimNetwork
-from nomadpy.state import archive
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.persistence import archive
 
 _SELF = PeerSpec("00000000-0000-4000-8000-000000000000", "scratch", "scratch:4647")
 _DATA_DIR = "/raft"

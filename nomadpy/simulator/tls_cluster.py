@@ -14,23 +14,23 @@ from pathlib import Path
 import msgspec
 from cryptography import x509
 
-from nomadpy.agent.link import caller_of_servers
-from nomadpy.agent.server_list import ServerList
-from nomadpy.daemon.certificate_renewal import CertificateRenewal
-from nomadpy.daemon.trust_file import load_gate
-from nomadpy.daemon.trust_sync import TlsControl, TrustSync, ca_changes
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import PermissionDeniedError
-from nomadpy.models.joining import AuthorityRequest, AuthorityWrite
-from nomadpy.pki.authority import create_ca
-from nomadpy.pki.ca import issue_certificate
+from nomadpy.agent.servers.link import caller_of_servers
+from nomadpy.agent.servers.server_list import ServerList
+from nomadpy.daemon.certificates.renewal import CertificateRenewal
+from nomadpy.daemon.certificates.trust_file import load_gate
+from nomadpy.daemon.certificates.trust_sync import TlsControl, TrustSync, ca_changes
+from nomadpy.models.cluster.joining import AuthorityRequest, AuthorityWrite
+from nomadpy.pki.certificate_authority import create_ca
+from nomadpy.pki.issuing import issue_certificate
 from nomadpy.pki.rotation import issued_by
 from nomadpy.pki.tls import TLSMaterial, load_material
 from nomadpy.rpc.caller import Caller
-from nomadpy.rpc.gate import GatedNetwork, PeerGate
 from nomadpy.rpc.methods import joining
 from nomadpy.rpc.network import Identity, Network
 from nomadpy.rpc.pool import Pool
+from nomadpy.rpc.revocation_gate import GatedNetwork, PeerGate
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import PermissionDeniedError
 from nomadpy.simulator.cluster import SimClient, SimCluster, SimServer
 from nomadpy.simulator.loop import SimClock
 

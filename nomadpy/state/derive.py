@@ -11,17 +11,18 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.models import gotime
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.deployment import DeploymentState
-from nomadpy.models.deployment_deadline import after_fetch
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.fetching import fetch_of
-from nomadpy.models.job import Job, JobChildrenSummary, JobSummary, TaskGroupSummary
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.download_status import fetch_of
+from nomadpy.models.jobs.job import Job, JobChildrenSummary, JobSummary, TaskGroupSummary
+from nomadpy.models.scheduling.deployment import DeploymentState
+from nomadpy.models.scheduling.deployment_deadline import after_fetch
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import CLIENT_TERMINAL
-from nomadpy.state import child_queue, framework_tasks, schema, services
-from nomadpy.state.changes import Change
+from nomadpy.state import schema
+from nomadpy.state.engine.changes import Change
+from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import JobKey
-from nomadpy.state.transaction import Transaction
+from nomadpy.state.tables import child_queue, framework_tasks, services
 
 _BINS = {
     "pending": "starting",

@@ -10,42 +10,56 @@ from typing import TypeVar
 
 import msgspec
 
-from nomadpy.models import quota_use
-from nomadpy.models.acl import OneTimeToken, Policy, Role, Token
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.auth_method import AuthMethod, BindingRule
-from nomadpy.models.deployment import Deployment
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.framework import Framework, FrameworkKey, FrameworkRole, FrameworkTask
-from nomadpy.models.host_volume import HostVolume, TaskGroupHostVolumeClaim
-from nomadpy.models.job import (
+from nomadpy.models.access.acl import OneTimeToken, Policy, Role, Token
+from nomadpy.models.access.auth_method import AuthMethod, BindingRule
+from nomadpy.models.access.job_policy import SentinelPolicy
+from nomadpy.models.access.namespace import Namespace
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.access.variable import StoredVariable
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.autoscaling.pool_scaling import PoolScaling
+from nomadpy.models.autoscaling.recommendation import Recommendation, Target
+from nomadpy.models.autoscaling.scaling import ScalingEvent, ScalingPolicy
+from nomadpy.models.cluster.joining import JoinToken
+from nomadpy.models.cluster.operator import (
+    AutopilotConfiguration,
+    PreemptionConfig,
+    SchedulerConfiguration,
+)
+from nomadpy.models.frameworks.framework import (
+    Framework,
+    FrameworkKey,
+    FrameworkRole,
+    FrameworkTask,
+)
+from nomadpy.models.jobs.job import (
     Job,
     JobSubmission,
     JobSummary,
     proxied_services_of,
     scaling_policies_of,
 )
-from nomadpy.models.job_policy import SentinelPolicy
-from nomadpy.models.joining import JoinToken
-from nomadpy.models.namespace import Namespace
-from nomadpy.models.node import ALL_POOL, Node, NodePool
-from nomadpy.models.operator import (
-    AutopilotConfiguration,
-    PreemptionConfig,
-    SchedulerConfiguration,
-)
-from nomadpy.models.pool_scaling import PoolScaling
-from nomadpy.models.queued_child import QueuedChild
-from nomadpy.models.quota import QuotaSpec
-from nomadpy.models.recommendation import Recommendation, Target
-from nomadpy.models.root_key import RootKey
-from nomadpy.models.scaling import ScalingEvent, ScalingPolicy
-from nomadpy.models.service import ServiceRegistration
-from nomadpy.models.variable import StoredVariable
+from nomadpy.models.jobs.queued_child import QueuedChild
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim
+from nomadpy.models.nodes.node import ALL_POOL, Node, NodePool
+from nomadpy.models.quotas import usage
+from nomadpy.models.quotas.quota import QuotaSpec
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.state import schema
-from nomadpy.state.ordered import Span
+from nomadpy.state.engine.ordered import Span
+from nomadpy.state.engine.table import (
+    Rows,
+    TableSpec,
+    ordered,
+    prefixed,
+    select,
+    selected,
+    under,
+    values,
+)
 from nomadpy.state.schema import ClusterMetadata
-from nomadpy.state.table import Rows, TableSpec, ordered, prefixed, select, selected, under, values
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -519,8 +533,8 @@ class Reads:
         return values(self.rows(schema.NAMESPACES))
 
     def use_of(self, namespace: str) -> dict[str, int]:
-        """What a namespace takes of its quota, by the names of models/quota_use.py."""
-        return quota_use.merged(
+        """What a namespace takes of its quota, by the names of models/quotas/usage.py."""
+        return usage.merged(
             (
                 self.rows(schema.ALLOCS).total(namespace),
                 self.rows(schema.VARIABLES).total(namespace),
@@ -546,8 +560,8 @@ class Reads:
         return select(self.rows(schema.NAMESPACES), "quota", name)
 
     def use_of_quota(self, name: str) -> dict[str, int]:
-        """What they take together, by the names of models/quota_use.py."""
-        return quota_use.merged(self.use_of(one.name) for one in self.namespaces_of_quota(name))
+        """What they take together, by the names of models/quotas/usage.py."""
+        return usage.merged(self.use_of(one.name) for one in self.namespaces_of_quota(name))
 
     def scheduler_config(self) -> SchedulerConfiguration:
         """The scheduler settings; the defaults with indexes 0 before any were written."""

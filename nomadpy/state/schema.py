@@ -11,45 +11,50 @@ from typing import Any
 import msgspec
 
 from nomadpy.jobspec.dependencies import all_dependencies
-from nomadpy.models import quota_use
-from nomadpy.models.acl import OneTimeToken, Policy, Role, Token
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.auth_method import AuthMethod, BindingRule
-from nomadpy.models.deployment import Deployment
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.framework import Framework, FrameworkKey, FrameworkRole, FrameworkTask
-from nomadpy.models.host_volume import HostVolume, TaskGroupHostVolumeClaim, size_of
-from nomadpy.models.job import (
+from nomadpy.models.access.acl import OneTimeToken, Policy, Role, Token
+from nomadpy.models.access.auth_method import AuthMethod, BindingRule
+from nomadpy.models.access.job_policy import SentinelPolicy
+from nomadpy.models.access.namespace import Namespace
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.access.variable import StoredVariable
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.template_inputs import deploys_inputs
+from nomadpy.models.allocations.terminal_status import server_terminal, terminal
+from nomadpy.models.autoscaling.pool_scaling import PoolScaling
+from nomadpy.models.autoscaling.recommendation import Recommendation, Target, Usage, sizing_policies
+from nomadpy.models.autoscaling.scaling import ScalingEvent
+from nomadpy.models.cluster.joining import JoinToken
+from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
+from nomadpy.models.cluster.regions import RegionServer, RowKey
+from nomadpy.models.cluster.trust import AgentCertificate, Revocation, TrustState
+from nomadpy.models.frameworks.framework import (
+    Framework,
+    FrameworkKey,
+    FrameworkRole,
+    FrameworkTask,
+)
+from nomadpy.models.jobs.job import (
     Job,
     JobSubmission,
     JobSummary,
     proxied_services_of,
     scaling_policies_of,
 )
-from nomadpy.models.job_policy import SentinelPolicy
-from nomadpy.models.joining import JoinToken
-from nomadpy.models.namespace import Namespace
-from nomadpy.models.node import ALL_POOL, DEFAULT_POOL, Node, NodePool
-from nomadpy.models.operator import AutopilotConfiguration, SchedulerConfiguration
-from nomadpy.models.pool_scaling import PoolScaling
-from nomadpy.models.queued_child import QueuedChild
-from nomadpy.models.quota import QuotaSpec
-from nomadpy.models.recommendation import Recommendation, Target, Usage, sizing_policies
-from nomadpy.models.regions import RegionServer, RowKey
-from nomadpy.models.root_key import RootKey
-from nomadpy.models.scaling import ScalingEvent
-from nomadpy.models.service import ServiceRegistration
+from nomadpy.models.jobs.queued_child import QueuedChild
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim, size_of
+from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, Node, NodePool
+from nomadpy.models.quotas import usage
+from nomadpy.models.quotas.quota import QuotaSpec
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import (
     CLIENT_TERMINAL,
     DEPLOYMENT_TERMINAL,
     DESIRED_TERMINAL,
     EVAL_TERMINAL,
 )
-from nomadpy.models.template_inputs import deploys_inputs
-from nomadpy.models.terminal import server_terminal, terminal
-from nomadpy.models.trust import AgentCertificate, Revocation, TrustState
-from nomadpy.models.variable import StoredVariable
-from nomadpy.state.table import Amounts, OrderSpec, SumSpec, Table, TableSpec, table_of
+from nomadpy.state.engine.table import Amounts, OrderSpec, SumSpec, Table, TableSpec, table_of
 
 JobKey = tuple[str, str]
 """Namespace and job id."""
@@ -147,16 +152,16 @@ def queue_of(row: QueuedChild) -> QueueKey:
 
 
 def _use_of_alloc(alloc: Allocation) -> tuple[str, Amounts]:
-    use = {} if server_terminal(alloc) else quota_use.allocated(alloc.allocated_resources)
-    return alloc.namespace, {**use, quota_use.PRESENT: 1}
+    use = {} if server_terminal(alloc) else usage.allocated(alloc.allocated_resources)
+    return alloc.namespace, {**use, usage.PRESENT: 1}
 
 
 def _use_of_variable(variable: StoredVariable) -> tuple[str, Amounts]:
-    return variable.namespace, {quota_use.VARIABLES: len(variable.sealed.data)}
+    return variable.namespace, {usage.VARIABLES: len(variable.sealed.data)}
 
 
 def _use_of_volume(volume: HostVolume) -> tuple[str, Amounts]:
-    return volume.namespace, {quota_use.HOST_VOLUMES: size_of(volume)}
+    return volume.namespace, {usage.HOST_VOLUMES: size_of(volume)}
 
 
 _CREATED = OrderSpec(place=attrgetter("create_index", "id"), key=itemgetter(1))

@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from nomadpy import logs
+from nomadpy.runtime import logs
 
 log = logs.get(__name__)
 

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from nomadpy.acl.compiled import CompiledRights, glob_matches
 from nomadpy.acl.policy import MAX_RULES, NAMESPACE_POLICIES, check_rules, parse_rules
-from nomadpy.errors import InvalidRequestError
-from nomadpy.hcl.faults import MAX_SHOWN, HclFaultsError
+from nomadpy.hcl.diagnostics import MAX_SHOWN, HclFaultsError
+from nomadpy.runtime.errors import InvalidRequestError
 
 HCL = """
 # who deploys the shop

@@ -13,7 +13,7 @@ import pytest
 
 from nomadpy.acl.compiled import CompiledRights, glob_matches
 from nomadpy.acl.policy import Rules, parse_rules
-from nomadpy.errors import InvalidRequestError
+from nomadpy.runtime.errors import InvalidRequestError
 
 ROWS = [
     json.loads(line)

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from nomadpy.agent.access import FRESH_S, TokenCheck
-from nomadpy.agent.local_state import MemoryState
-from nomadpy.errors import DeadlineError, PermissionDeniedError, UnreachableError
+from nomadpy.agent.state.local_state import MemoryState
 from nomadpy.models.calls import AccessReply, AccessRequest
+from nomadpy.runtime.errors import DeadlineError, PermissionDeniedError, UnreachableError
 from nomadpy.simulator.loop import SimClock
 
 READER = AccessReply(found=True, rules=['namespace "default" { policy = "read" }'])

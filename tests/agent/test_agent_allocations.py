@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import msgspec
-from agent_world import SECOND, World, allocation, kinds, task
 
-from nomadpy.agent.garbage import GarbageLimits
-from nomadpy.models.allocation import AllocDeploymentStatus, DesiredTransition
-from nomadpy.models.job import DisconnectStrategy, UpdateStrategy
-from nomadpy.models.resources import AllocatedResources, AllocatedSharedResources, PortMapping
+from nomadpy.agent.garbage_collector import GarbageLimits
+from nomadpy.models.allocations.allocation import AllocDeploymentStatus, DesiredTransition
+from nomadpy.models.jobs.job import DisconnectStrategy, UpdateStrategy
+from nomadpy.models.jobs.resources import AllocatedResources, AllocatedSharedResources, PortMapping
 from nomadpy.simulator.real_agents.scripted_tasks import Script
+from tests.support.agent.agent_world import SECOND, World, allocation, kinds, task
 
 
 def update_block(min_healthy_s: float, deadline_s: float) -> UpdateStrategy:

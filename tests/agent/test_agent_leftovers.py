@@ -7,21 +7,21 @@ import errno
 from typing import Any
 
 import pytest
-from agent_world import World, allocation, task
-from hook_world import RecordingAllocHook
 
 from nomadpy.agent.drivers.base import DriverError
-from nomadpy.agent.garbage import GarbageLimits
+from nomadpy.agent.garbage_collector import GarbageLimits
 from nomadpy.agent.hooks.order import HookOrder
-from nomadpy.agent.local_state import MemoryState
 from nomadpy.agent.runner.task_machine import TaskRecord
-from nomadpy.entropy import SeededEntropy
+from nomadpy.agent.state.local_state import MemoryState
+from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.simulator.real_agents.scripted_tasks import Script
 from nomadpy.simulator.real_agents.storage import (
     DamageableState,
     HostDirectories,
     ProcessStorage,
 )
+from tests.support.agent.agent_world import World, allocation, task
+from tests.support.agent.hook_world import RecordingAllocHook
 
 
 class FullState(MemoryState):

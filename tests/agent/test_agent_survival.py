@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import sqlite3
 import subprocess
@@ -14,27 +13,27 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from plain_tasks import is_alive
+
+from tests.support.agent.plain_tasks import is_alive
 
 pytestmark = [pytest.mark.real_time]
 
 AGENT = """
 import asyncio, json, sys
 from pathlib import Path
-sys.path.insert(0, sys.argv[2])
-from agent_world import SECOND, FakeServers, LoopClock, NoLogs, allocation, task
+from tests.support.agent.agent_world import SECOND, FakeServers, LoopClock, NoLogs, allocation, task
 import msgspec
-from hook_world import Deadly
+from tests.support.agent.hook_world import Deadly
 from nomadpy.agent.agent import Agent, AgentConfig
 from nomadpy.agent.hooks.order import HookOrder
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.agent.services.certificates import NoCredentials
-from nomadpy.clock import SystemClock
-from nomadpy.entropy import SystemEntropy
-from nomadpy.models.node import Node
-from nomadpy.models.stats import HostStats
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.stats import HostStats
 
-BASE, PLAN = Path(sys.argv[1]), json.loads(sys.argv[3])
+BASE, PLAN = Path(sys.argv[1]), json.loads(sys.argv[2])
 
 async def main():
     servers = FakeServers()
@@ -89,7 +88,7 @@ class AgentProcess:
         """dies: the moment of a hook at which the process kills itself."""
         plan = json.dumps({"jobs": jobs, "stop": stop, "dies": dies})
         self._process = subprocess.Popen(
-            [sys.executable, "-c", AGENT, str(base), os.path.dirname(__file__), plan],
+            [sys.executable, "-c", AGENT, str(base), plan],
             stdout=subprocess.PIPE,
             stderr=(base / "agent.log").open("a"),
             text=True,

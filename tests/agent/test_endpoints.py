@@ -7,17 +7,17 @@ from typing import Any
 
 import msgspec
 import pytest
-from agent_world import World, allocation, task
 
 from nomadpy.agent.agent import Agent
-from nomadpy.daemon.held_allocations import HeldAllocations
-from nomadpy.errors import NomadError
+from nomadpy.daemon.setup.held_allocations import HeldAllocations
 from nomadpy.models import calls
 from nomadpy.rpc.dispatch import CallContext, Dispatcher
 from nomadpy.rpc.method import AnyMethod, Method, StreamMethod
 from nomadpy.rpc.methods import METHODS, client
 from nomadpy.rpc.network import Identity
+from nomadpy.runtime.errors import NomadError
 from nomadpy.simulator.real_agents.scripted_tasks import Script
+from tests.support.agent.agent_world import World, allocation, task
 
 ME = CallContext(peer=Identity(role="server", region="global"))
 ALLOC = allocation()
@@ -65,7 +65,7 @@ async def until_running(world: World) -> None:
 async def test_every_method_of_a_node_is_served() -> None:
     world = World()
     async with world.running() as agent:
-        # The process answers what is about itself (nomadpy/daemon/inspection.py, nomadpy/daemon/faults/).
+        # The process answers what is about itself (nomadpy/daemon/diagnostics/debug_endpoints.py, nomadpy/daemon/faults/).
         served = set(Node(agent).dispatcher.methods) | {
             "Client.Fault",
             "Client.FaultCheck",

@@ -6,17 +6,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_world import World, allocation, kinds, task
-from docker_daemon import IMAGE, docker_host, private_docker
 
+from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.drivers.docker.driver import DockerDriver
 from nomadpy.agent.drivers.docker.policy import DockerPolicy
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
-from nomadpy.agent.task_dir import HostDirectories
-from nomadpy.clock import SystemClock
-from nomadpy.entropy import SystemEntropy
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.task import Task
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.task import Task
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import SystemEntropy
+from tests.support.agent.agent_world import World, allocation, kinds, task
+from tests.support.docker_daemon import IMAGE, docker_host, private_docker
 
 __all__ = ["docker_host", "private_docker"]
 

@@ -6,16 +6,14 @@ from typing import Any
 
 import msgspec
 import pytest
-from agent_world import allocation, task
 from hypothesis import given
 from hypothesis import strategies as st
 
 from nomadpy.agent.drivers.base import TaskPaths
 from nomadpy.agent.task_env import TaskEnvironment, alloc_index, build, core_list
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.job import ParameterizedJobConfig
-from nomadpy.models.node import Node
-from nomadpy.models.resources import (
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import ParameterizedJobConfig
+from nomadpy.models.jobs.resources import (
     AllocatedCpuResources,
     AllocatedMemoryResources,
     AllocatedResources,
@@ -25,6 +23,8 @@ from nomadpy.models.resources import (
     Port,
     PortMapping,
 )
+from nomadpy.models.nodes.node import Node
+from tests.support.agent.agent_world import allocation, task
 
 PATHS = TaskPaths(
     alloc="/a/alloc", task="/a/t", local="/a/t/local", secrets="/a/t/secrets", logs="/a/l"

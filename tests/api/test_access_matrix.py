@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 
 import aiohttp
 import pytest
-from access_table import ANY, NOT_ASKED, OPEN, READ_CAPABILITIES, ROWS, WRITE_CAPABILITIES, Row
 from aiohttp import WSCloseCode
 
 from nomadpy.api import ui
@@ -22,7 +21,16 @@ from nomadpy.api.routes import jobs as job_routes
 from nomadpy.api.routing import Router
 from nomadpy.config.load import load_text
 from nomadpy.daemon.process import Node
-from nomadpy.rpc.guard import LOOK_AGAIN_S
+from nomadpy.rpc.acl_guard import LOOK_AGAIN_S
+from tests.support.api.access_table import (
+    ANY,
+    NOT_ASKED,
+    OPEN,
+    READ_CAPABILITIES,
+    ROWS,
+    WRITE_CAPABILITIES,
+    Row,
+)
 
 MISSING_ID = "12345678-1234-4234-8234-123456789012"
 TOGETHER = 16

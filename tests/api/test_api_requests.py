@@ -6,9 +6,9 @@ import json
 from typing import Any
 
 import pytest
-from serving import FakeCaller, FakeLocal, answer, serving
 
-from nomadpy.errors import NoLeaderError, NotFoundError, ValidationError
+from nomadpy.runtime.errors import NoLeaderError, NotFoundError, ValidationError
+from tests.support.api.serving import FakeCaller, FakeLocal, answer, serving
 
 pytestmark = pytest.mark.real_time
 

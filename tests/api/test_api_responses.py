@@ -13,15 +13,15 @@ from typing import Any
 import aiohttp
 import msgspec
 import pytest
-from serving import FakeCaller, FakeLocal, FakeStream, answer, recorded, serving
 
-from nomadpy import logs
 from nomadpy.acl.missing import HEADER, refusal
 from nomadpy.api.response import PATIENCE_S
-from nomadpy.errors import InvalidRequestError, NotFoundError, UnreachableError
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.methods import events, inspection, operator
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, UnreachableError
 from nomadpy.server.forward import ATTACH_WAIT_S
+from tests.support.api.serving import FakeCaller, FakeLocal, FakeStream, answer, recorded, serving
 
 pytestmark = pytest.mark.real_time
 
@@ -209,10 +209,10 @@ async def test_scaling_without_a_group_is_a_bad_request() -> None:
 
 
 async def test_a_monitor_sees_requests_without_their_query(caplog, monkeypatch) -> None:
-    caplog.set_level("DEBUG", logger="nomadpy.api.entry")
+    caplog.set_level("DEBUG", logger="nomadpy.api.dispatch")
     async with serving() as api:
         await api.get("/v1/agent/health")
-        monkeypatch.setattr("nomadpy.logs.ring.listeners", {lambda _: None: 10})
+        monkeypatch.setattr("nomadpy.runtime.logs.ring.listeners", {lambda _: None: 10})
         await api.get("/v1/agent/self?token=secret")
     (record,) = [one for one in caplog.records if one.msg == "request complete"]
     assert record.fields == {"method": "GET", "path": "/v1/agent/self"}

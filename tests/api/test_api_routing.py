@@ -8,11 +8,11 @@ import pytest
 from aiohttp import web
 from hypothesis import given
 from hypothesis import strategies as st
-from serving import FakeCaller, answer, serving
 from yarl import URL
 
 from nomadpy.api.context import Api, Route
 from nomadpy.api.routing import Router
+from tests.support.api.serving import FakeCaller, answer, serving
 
 AWKWARD = [
     "shop/plan",

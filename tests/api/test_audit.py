@@ -9,18 +9,18 @@ from typing import Any
 
 import msgspec
 import pytest
-from serving import FakeCaller, answer, serving
 
 from nomadpy.acl.principal import NOBODY, Principal
 from nomadpy.acl.rights import EVERYTHING
 from nomadpy.api.audit import AuditLog, Filter
-from nomadpy.clock import SystemClock
 from nomadpy.config.load import load
-from nomadpy.daemon.audit import audit_log
-from nomadpy.daemon.rotating_file import RotatingFile
-from nomadpy.entropy import SystemEntropy
-from nomadpy.errors import ConfigError, UnreachableError
-from nomadpy.models.acl import Token
+from nomadpy.daemon.setup.audit import audit_log
+from nomadpy.models.access.acl import Token
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.errors import ConfigError, UnreachableError
+from nomadpy.runtime.rotating_file import RotatingFile
+from tests.support.api.serving import FakeCaller, answer, serving
 
 ALICE = Principal(
     kind="token",

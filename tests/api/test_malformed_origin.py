@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from serving import serving
+
+from tests.support.api.serving import serving
 
 pytestmark = pytest.mark.real_time
 

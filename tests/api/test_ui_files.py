@@ -7,9 +7,9 @@ import os
 from pathlib import Path
 
 import pytest
-from serving import serving
 
 from nomadpy.api import ui
+from tests.support.api.serving import serving
 
 pytestmark = pytest.mark.real_time
 

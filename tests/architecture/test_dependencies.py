@@ -11,7 +11,7 @@ from packaging.requirements import Requirement
 from packaging.tags import compatible_tags, cpython_tags
 from packaging.utils import canonicalize_name, parse_wheel_filename
 
-from nomadpy.python_versions import SUPPORTED
+from nomadpy.runtime.python_versions import SUPPORTED
 
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -20,7 +20,10 @@ GLIBC_MINOR = 35  # Ubuntu 22.04
 
 
 def test_every_imported_package_is_a_declared_dependency(import_graph):
-    declared = {canonicalize_name(Requirement(line).name) for line in PROJECT["dependencies"]}
+    optional = [line for extra in PROJECT["optional-dependencies"].values() for line in extra]
+    declared = {
+        canonicalize_name(Requirement(line).name) for line in PROJECT["dependencies"] + optional
+    }
     distributions = importlib.metadata.packages_distributions()
     imported = {
         name.partition(".")[0]

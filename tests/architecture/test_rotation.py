@@ -10,7 +10,8 @@ import sys
 from pathlib import Path
 
 import pytest
-import rotation
+
+from tests.support import rotation
 
 SETTINGS = """[pytest]
 pythonpath = .

@@ -1,9 +1,9 @@
 import os
 
 import pytest
-from s3_servers import free_port, s3_server
 
 from nomadpy.backups.encryption import generate_key
+from tests.support.s3_servers import free_port, s3_server
 
 
 @pytest.fixture(scope="session", params=["moto", pytest.param("minio", marks=pytest.mark.long)])

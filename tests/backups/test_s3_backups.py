@@ -8,18 +8,18 @@ from typing import ClassVar
 
 import msgspec
 import pytest
-from faking import run
-from s3_servers import ACCESS_KEY, SECRET_KEY, s3_server
 
 from nomadpy.backups import s3 as s3_module
 from nomadpy.backups.encryption import MAGIC
 from nomadpy.backups.s3 import Bucket, StorageError, backup_name
 from nomadpy.config.blocks import AwsStorage
 from nomadpy.config.load import load_text
-from nomadpy.errors import ConfigError
+from nomadpy.runtime.errors import ConfigError
 from nomadpy.server.snapshot_destinations import S3Destination
-from nomadpy.state import archive
-from nomadpy.state.store import StateStore
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.persistence import archive
+from tests.support.cli.faking import run
+from tests.support.s3_servers import ACCESS_KEY, SECRET_KEY, s3_server
 
 pytestmark = pytest.mark.real_time
 

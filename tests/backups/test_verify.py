@@ -6,22 +6,23 @@ import json
 
 import msgspec
 import pytest
-from faking import run
 
 from nomadpy.backups.encryption import BackupKeys, generate_key
-from nomadpy.clock import SystemClock
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import ConfigError, CorruptionError, NomadError
 from nomadpy.fsm.formats import HIGHEST
-from nomadpy.models.root_key import RootKey
-from nomadpy.models.variable import StoredVariable
-from nomadpy.pki.authority import create_ca
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.access.variable import StoredVariable
+from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.keyring import Keyring
 from nomadpy.pki.keys import create_root_key
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import ConfigError, CorruptionError, NomadError
 from nomadpy.simulator.scratch_restore import verify
-from nomadpy.state import archive, persist, schema
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.store import StateStore
+from nomadpy.state import schema
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.persistence import archive, persist
+from tests.support.cli.faking import run
 
 ENTROPY = SeededEntropy("verify")
 KEK = bytes(range(32))

@@ -9,10 +9,10 @@ import signal
 from typing import Any
 
 import pytest
-from faking import answering, run
 
-from nomadpy.cli.command import Command
+from nomadpy.cli.core.command import Command
 from nomadpy.cli.registry import COMMANDS
+from tests.support.cli.faking import answering, run
 
 ROUTES = pathlib.Path(__file__).parent.parent / "wire" / "routes.tsv"
 # They run on until somebody ends them, or would make a cluster of this machine.
@@ -35,7 +35,7 @@ FILES = ("folder", "binary", "empty", "half.json", "list.json", "half.hcl", "-")
 def commands() -> dict[str, Command]:
     found = {}
     for name, entry in COMMANDS.items():
-        module = importlib.import_module(f"nomadpy.cli.{entry.module}")
+        module = importlib.import_module(f"nomadpy.cli.commands.{entry.module}")
         found[name] = getattr(module, entry.attribute)
     return found
 
@@ -127,7 +127,7 @@ def empty_cluster() -> dict[str, Any]:
 def test_words_and_files_that_name_nothing(
     reply: Any, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nomadpy.cli.top.commands._BETWEEN_S", 0)
+    monkeypatch.setattr("nomadpy.cli.commands.top.commands._BETWEEN_S", 0)
     monkeypatch.setattr("builtins.input", lambda _="": "")
     routes = empty_cluster() if reply[0] == 404 else {}
     with answering(routes, monkeypatch) as agent:

@@ -8,13 +8,13 @@ import sys
 from typing import Any
 
 import pytest
-from faking import answering, recorded, run, sequence
-from screen import OnTerminal, Screen
-from test_cli_jobs import follow_routes, job_file  # noqa: F401
 
-from nomadpy.cli.flags import Options
+from nomadpy.cli.core.flags import Options
+from nomadpy.cli.core.terminal import LiveBlock, Span, painted, wants_colour
 from nomadpy.cli.progress.rollout import Rollout, clock_text, fetch_text
-from nomadpy.cli.terminal import LiveBlock, Span, painted, wants_colour
+from tests.cli.commands.job.test_jobs import follow_routes, job_file  # noqa: F401
+from tests.support.cli.faking import answering, recorded, run, sequence
+from tests.support.cli.screen import OnTerminal, Screen
 
 NOMADPY = (sys.executable, "-m", "nomadpy")
 
@@ -125,7 +125,7 @@ def test_a_block_is_painted_over_also_when_the_terminal_became_narrower(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     size = (40, 24)
-    monkeypatch.setattr("nomadpy.cli.terminal.size_of", lambda _stream: size)
+    monkeypatch.setattr("nomadpy.cli.core.terminal.size_of", lambda _stream: size)
     stream = io.StringIO()
     block = LiveBlock(lambda columns: [[Span("x" * 30)], [Span("y")]], colour=False, stream=stream)
     block.above("before")
@@ -210,7 +210,7 @@ def test_following_survives_an_agent_that_is_away_for_a_moment(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("nomadpy.cli.progress.steady._PAUSE_S", 0)
+    monkeypatch.setattr("nomadpy.cli.progress.retrying_reads._PAUSE_S", 0)
     routes = follow_routes()
     path = next(p for p in routes if "/deployment/" in p)
     away = (500, "No cluster leader")
@@ -223,7 +223,7 @@ def test_following_survives_an_agent_that_is_away_for_a_moment(
             1,
             1,
         )
-        monkeypatch.setattr("nomadpy.cli.progress.steady.AWAY_S", 0)
+        monkeypatch.setattr("nomadpy.cli.progress.retrying_reads.AWAY_S", 0)
         routes[path] = away
         status, _, err = run(capsys, "job", "run", job_file)
         assert (status, "nomadpy server members" in err) == (1, True)

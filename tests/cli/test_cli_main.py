@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import json
 import pathlib
 import subprocess
@@ -10,11 +9,11 @@ import sys
 import time
 
 import pytest
-from faking import answering, recorded, run
 
-from nomadpy.cli.command import Command
-from nomadpy.cli.not_offered import reason
+from nomadpy.cli.core.command import Command
+from nomadpy.cli.core.unsupported import reason
 from nomadpy.cli.registry import ALIASES, COMMANDS, find
+from tests.support.cli.faking import answering, recorded, run
 
 HEAVY = (
     "aiohttp",
@@ -34,7 +33,7 @@ def test_every_entry_is_a_command_of_that_name_with_a_help(
     name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     entry = COMMANDS[name]
-    command = getattr(importlib.import_module(f"nomadpy.cli.{entry.module}"), entry.attribute)
+    command = entry.load()
     assert isinstance(command, Command)
     assert command.name == name
     status, out, _ = run(capsys, *name.split(), "-h")

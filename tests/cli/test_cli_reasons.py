@@ -8,9 +8,9 @@ import pathlib
 from typing import Any
 
 import pytest
-from faking import answering, recorded, run
 
-from nomadpy.cli.progress.task_trouble import reason
+from nomadpy.cli.progress.task_failure import reason
+from tests.support.cli.faking import answering, recorded, run
 
 EVAL = "3cd0e4da-fb23-4a8a-530e-3a0629b66d6a"
 WHY = "failed to launch command: executable file '/no/such' not found"

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from faking import answering, run
 
 from nomadpy.acl.compiled import CompiledRights
 from nomadpy.acl.missing import EXPIRED, HEADER, UNKNOWN
 from nomadpy.acl.policy import parse_rules
+from tests.support.cli.faking import answering, run
 
 LACKS = {HEADER: "lacks list-jobs in namespace caf%C3%A9"}
 

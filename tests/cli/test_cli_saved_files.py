@@ -6,7 +6,8 @@ import os
 from pathlib import Path
 
 import pytest
-from faking import answering, run
+
+from tests.support.cli.faking import answering, run
 
 Capture = pytest.CaptureFixture[str]
 

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import importlib
 import pathlib
 
 import pytest
-from faking import run
 
-from nomadpy.cli.command import Command
-from nomadpy.cli.not_offered import FLAGS, REASONS, flag_reason, reason
+from nomadpy.cli.core.command import Command
+from nomadpy.cli.core.unsupported import FLAGS, REASONS, flag_reason, reason
 from nomadpy.cli.registry import ALIASES, COMMANDS
+from tests.support.cli.faking import run
 
 # Command, what it is (an alias, of the Enterprise edition, or neither), and its flags or what it is an alias of.
 TREE = [
@@ -21,7 +20,7 @@ TREE = [
 
 def command_of(name: str) -> Command:
     entry = COMMANDS[ALIASES.get(name, name)]
-    found = getattr(importlib.import_module(f"nomadpy.cli.{entry.module}"), entry.attribute)
+    found = entry.load()
     assert isinstance(found, Command)
     return found
 

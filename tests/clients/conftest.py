@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from real_cluster import RealCluster, real_cluster
 
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.cluster import HOST, free_ports
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
+from tests.support.real_cluster import RealCluster, real_cluster
 
 MANAGEMENT = "6f3a1c52-8d1e-4b7a-9c55-0e2f7b1d4a90"
 

@@ -7,9 +7,9 @@ import subprocess
 import sys
 
 import pytest
-from real_cluster import SECOND, group, job, shell
 
 from nomadpy.demo.client import ApiClient, until
+from tests.support.real_cluster import SECOND, group, job, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

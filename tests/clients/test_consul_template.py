@@ -9,9 +9,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from real_cluster import group, job, shell
 
 from nomadpy.demo.client import ApiClient, until
+from tests.support.real_cluster import group, job, shell
 
 # Building it takes minutes.
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]

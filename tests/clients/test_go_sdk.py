@@ -8,9 +8,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from real_cluster import RealCluster
 
 from nomadpy.demo.client import ApiClient
+from tests.support.real_cluster import RealCluster
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

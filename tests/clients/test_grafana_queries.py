@@ -8,9 +8,9 @@ from __future__ import annotations
 import re
 
 import pytest
-from real_cluster import group, job, shell
 
 from nomadpy.demo.client import ApiClient, until
+from tests.support.real_cluster import group, job, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -17,10 +17,10 @@ from typing import Any
 
 import pytest
 import requests
-from doc_blocks import ROOT, blocks_of
-from real_cluster import SECOND, TERMINAL, Json
 
 from nomadpy.demo.client import ApiClient, until
+from tests.support.docs.doc_blocks import ROOT, blocks_of
+from tests.support.real_cluster import SECOND, TERMINAL, Json
 
 pytestmark = pytest.mark.real_time
 

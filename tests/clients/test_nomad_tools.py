@@ -11,9 +11,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from real_cluster import Json, RealCluster, group, job, shell
 
 from nomadpy.demo.client import ApiClient, until
+from tests.support.real_cluster import Json, RealCluster, group, job, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -9,10 +9,10 @@ from typing import Any
 import nomad
 import pytest
 from nomad.api import exceptions
-from real_cluster import SECOND, Json, RealCluster, group, job, shell
 
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.cluster import HOST
+from tests.support.real_cluster import SECOND, Json, RealCluster, group, job, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

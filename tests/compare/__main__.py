@@ -6,10 +6,10 @@ import argparse
 import sys
 from pathlib import Path
 
-from compare import corpus, differences
-from compare.programs import NOMADPY, VERSION, NomadUnavailableError, find_nomad
-from compare.registry import Probe, select
-from compare.sandbox import CRASHED, observe
+from tests.compare import corpus, differences
+from tests.compare.programs import NOMADPY, VERSION, NomadUnavailableError, find_nomad
+from tests.compare.registry import Probe, select
+from tests.compare.sandbox import CRASHED, observe
 
 
 def main() -> int:

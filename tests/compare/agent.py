@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from compare.programs import NOMADPY
+from tests.compare.programs import NOMADPY
 
 ADDRESS = "http://127.0.0.1:4646"
 NODE_IP = "10.98.0.2"

@@ -13,11 +13,11 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from compare import corpus_probe, differences, sandbox
-from compare.corpus_blockers import blockers
-from compare.programs import NOMADPY, find_nomad
-from compare.registry import flattened
 from nomadpy.cli.main import main as nomadpy_main
+from tests.compare import corpus_probe, differences, sandbox
+from tests.compare.corpus_blockers import blockers
+from tests.compare.programs import NOMADPY, find_nomad
+from tests.compare.registry import flattened
 
 MAX_BYTES = 4 << 20
 BUDGET_S = 3600
@@ -96,7 +96,9 @@ def _stage(results: Path | None, name: str, request: dict, kind: str, inputs: di
     if missing and request.get("budget_s") != 0:
         print(f"Stage {name}: {len(missing)} {kind}", file=sys.stderr)
         timeout_s = request.get("budget_s", BUDGET_S) + sandbox.TIMEOUT_S
-        known |= sandbox.run_module("compare.corpus_agent", request | {kind: missing}, timeout_s)
+        known |= sandbox.run_module(
+            "tests.compare.corpus_agent", request | {kind: missing}, timeout_s
+        )
         if stored:
             stored.parent.mkdir(parents=True, exist_ok=True)
             stored.write_text(json.dumps(known, indent=1))

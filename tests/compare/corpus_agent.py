@@ -10,9 +10,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from compare import corpus_probe, sandbox
-from compare.agent import WAIT_S, Agent, ApiError, until
-from compare.jobs import Allocation
+from tests.compare import corpus_probe, sandbox
+from tests.compare.agent import WAIT_S, Agent, ApiError, until
+from tests.compare.jobs import Allocation
 
 PARALLEL = 10
 BLOCKED_S = 20

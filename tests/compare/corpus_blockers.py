@@ -9,7 +9,7 @@ import json
 import re
 from collections.abc import Iterator
 
-from compare.corpus_probe import CONSUL_OR_VAULT, actions_of, functions_of, tasks_of
+from tests.compare.corpus_probe import CONSUL_OR_VAULT, actions_of, functions_of, tasks_of
 
 DRIVERS = {"docker", "exec", "raw_exec"}
 _IN_TEXT = {

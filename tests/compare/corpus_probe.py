@@ -10,7 +10,7 @@ import hashlib
 import re
 from collections.abc import Iterator
 
-from compare import jobs
+from tests.compare import jobs
 
 ENVIRONMENT_FILE = "local/probe-environment"
 SEED_PORT = 19999

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from compare.registry import Observations
+from tests.compare.registry import Observations
 
 RECORDINGS = Path(__file__).parent / "recordings"
 MANUAL = Path(__file__).parents[2] / "docs/reference/differences.md"

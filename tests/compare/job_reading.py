@@ -11,16 +11,16 @@ import threading
 
 import msgspec
 
-from compare.agent import ApiError
-from compare.programs import NOMADPY
 from nomadpy.api.bodies import JobsParseRequest
 from nomadpy.api.routes.job_parsing import parsed
-from nomadpy.errors import InvalidRequestError, ValidationError
-from nomadpy.jobspec.decode import decode
-from nomadpy.models.job import Job
-from nomadpy.server.admission import admit
+from nomadpy.jobspec.parsing.decode import decode
+from nomadpy.models.jobs.job import Job
+from nomadpy.runtime.errors import InvalidRequestError, ValidationError
+from nomadpy.server.job_admission.admission import admit
 from nomadpy.server.settings import ServerSettings
-from nomadpy.state.store import StateStore
+from nomadpy.state.engine.store import StateStore
+from tests.compare.agent import ApiError
+from tests.compare.programs import NOMADPY
 
 IN_PROCESS = threading.Lock()
 """Held while a probe calls into nomadpy: msgspec can crash when two threads use a type for the first time."""

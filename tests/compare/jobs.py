@@ -6,9 +6,8 @@ import re
 import urllib.parse
 from typing import Any
 
-from docker_daemon import IMAGE
-
-from compare.agent import Agent, until
+from tests.compare.agent import Agent, until
+from tests.support.docker_daemon import IMAGE
 
 SECOND = 1_000_000_000
 SLEEP = "exec sleep 600"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 
-from compare.agent import Agent
+from tests.compare.agent import Agent
 
 _LOCK = threading.Lock()
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from compare import probes
+from tests.compare import probes
 
 Observations = dict[str, Any]
 """What a probe saw: JSON values by key. Nested dictionaries are flattened to `outer/inner`."""

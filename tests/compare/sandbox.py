@@ -18,12 +18,11 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from docker_daemon import PrivateDocker, import_image
-
-from compare.agent import NODE_IP, PAUSE_IMAGE, Agent
-from compare.registry import Observations, Probe, flattened, select
 from nomadpy.agent.drivers.supervisor.process import remove_cgroups
 from nomadpy.demo.leftovers import allocations_below, control_groups
+from tests.compare.agent import NODE_IP, PAUSE_IMAGE, Agent
+from tests.compare.registry import Observations, Probe, flattened, select
+from tests.support.docker_daemon import PrivateDocker, import_image
 
 ROOT = Path(__file__).parents[2]
 CRASHED = "probe crashed"
@@ -38,7 +37,7 @@ _HOST_FILES = {
 def observe(program: Sequence[str], probes: Sequence[Probe]) -> dict[str, Observations]:
     """Return the observations of each probe, by its name. program: the command line of Nomad or nomadpy."""
     request = {"program": list(program), "probes": [one.name for one in probes]}
-    return run_module("compare.sandbox", request)
+    return run_module("tests.compare.sandbox", request)
 
 
 def run_module(module: str, request: dict, timeout_s: float = TIMEOUT_S) -> dict:
@@ -53,7 +52,7 @@ def run_module(module: str, request: dict, timeout_s: float = TIMEOUT_S) -> dict
     try:
         subprocess.run(
             ["unshare", *namespaces, sys.executable, "-m", module, str(folder)],
-            env=os.environ | {"PYTHONPATH": f"{ROOT}:{ROOT / 'tests'}"},
+            env=os.environ | {"PYTHONPATH": str(ROOT)},
             check=True,
             timeout=timeout_s,
         )

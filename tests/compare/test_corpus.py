@@ -2,7 +2,7 @@
 
 import json
 
-from compare import corpus, corpus_probe
+from tests.compare import corpus, corpus_probe
 
 RUNS = {"g": {"task t": {"env": {"A": "1"}}}}
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from compare import differences
-from compare.programs import NOMADPY, VARIABLE, NomadUnavailableError, find_nomad
-from compare.registry import select
-from compare.sandbox import CRASHED, observe
+from tests.compare import differences
+from tests.compare.programs import NOMADPY, VARIABLE, NomadUnavailableError, find_nomad
+from tests.compare.registry import select
+from tests.compare.sandbox import CRASHED, observe
 
 NAMES = [one.name for one in select()]
 TABLE = "| Subject | Why |\n|---|---|\n| one | because |\n"

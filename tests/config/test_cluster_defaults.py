@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from nomadpy.cli.cluster.machine import DEFAULTS as DEFAULTS_FILE
+from nomadpy.cli.commands.cluster.machine import DEFAULTS as DEFAULTS_FILE
 from nomadpy.config.cluster_defaults import (
     DEFAULTS,
     inherited_settings,

@@ -14,7 +14,7 @@ from nomadpy.config.addresses import (
 from nomadpy.config.check import reserved_ports
 from nomadpy.config.load import load_text
 from nomadpy.config.model import Config
-from nomadpy.errors import ConfigError
+from nomadpy.runtime.errors import ConfigError
 
 INTERFACES = {
     "lo": ["127.0.0.1", "::1"],

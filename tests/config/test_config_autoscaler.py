@@ -8,10 +8,10 @@ import msgspec
 import pytest
 
 from nomadpy.config.load import load_text
-from nomadpy.daemon.authorities import with_authorities
+from nomadpy.daemon.diagnostics.agent_self import shown_config
 from nomadpy.daemon.settings import server_settings
-from nomadpy.daemon.shown import shown_config
-from nomadpy.errors import ConfigError
+from nomadpy.daemon.setup.metrics_source_cas import with_authorities
+from nomadpy.runtime.errors import ConfigError
 
 BEGIN = 'data_dir = "/srv/nomadpy"\nbind_addr = "127.0.0.1"\nserver {\n  enabled = true\n  autoscaler {\n'
 

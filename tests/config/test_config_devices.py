@@ -5,16 +5,16 @@ from __future__ import annotations
 import json
 
 import pytest
-from agent_world import LoopClock
 
 from nomadpy.agent.devices.declared import DeclaredPlugin
 from nomadpy.agent.devices.external import ExternalPlugin
 from nomadpy.agent.devices.nvidia import NvidiaPlugin
 from nomadpy.config.load import load_text
 from nomadpy.config.model import Config
-from nomadpy.daemon.devices import build_devices, declared, driver_plugins, numa_nodes
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import ConfigError
+from nomadpy.daemon.setup.devices import build_devices, declared, driver_plugins, numa_nodes
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import ConfigError
+from tests.support.agent.agent_world import LoopClock
 
 BASE = 'data_dir = "/var/lib/nomadpy"\nbind_addr = "127.0.0.1"\n'
 CLIENT = 'client {\n  enabled = true\n  servers = ["127.0.0.1"]\n'

@@ -6,7 +6,7 @@ import pytest
 
 from nomadpy.config.keyring import KeyringSettings, keyring_settings
 from nomadpy.config.load import load_text, unused_settings
-from nomadpy.errors import ConfigError
+from nomadpy.runtime.errors import ConfigError
 
 SERVER = 'data_dir = "/d"\nbind_addr = "127.0.0.1"\nserver { enabled = true }\n'
 FILE = 'keyring "file" {\n  active = true\n  path = "/k"\n}\n'

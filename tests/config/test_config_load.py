@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from nomadpy.config.load import DEV, check_tls, load, load_text, network_interfaces, unused_settings
 from nomadpy.config.model import Config, Settings
-from nomadpy.errors import ConfigError
+from nomadpy.runtime.errors import ConfigError
 
 SAMPLES = pathlib.Path(__file__).parents[2] / "config"
 SERVER = 'data_dir = "/srv/nomadpy"\nbind_addr = "127.0.0.1"\nserver { enabled = true }\n'

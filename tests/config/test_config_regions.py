@@ -7,7 +7,7 @@ import pytest
 from nomadpy.config.load import load_text
 from nomadpy.config.unused import unused_settings
 from nomadpy.daemon.settings import server_settings
-from nomadpy.errors import ConfigError
+from nomadpy.runtime.errors import ConfigError
 
 SERVER = 'data_dir = "/data"\nserver {\nenabled = true\nauthoritative_region = "east"\n%s\n}'
 

@@ -12,10 +12,10 @@ import time
 from pathlib import Path
 
 import pytest
-from agent_process import AgentProcess
 from cryptography import x509
 
-from nomadpy.pki.ca import issue_certificate, write_ca, write_certificate
+from nomadpy.pki.issuing import issue_certificate, write_ca, write_certificate
+from tests.support.agent_process import AgentProcess
 
 
 def test_sigterm_ends_a_development_agent_well_and_leaves_nothing(tmp_path: Path) -> None:

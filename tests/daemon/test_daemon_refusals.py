@@ -8,7 +8,7 @@ import pytest
 
 from nomadpy.config.load import load_text
 from nomadpy.daemon.process import Node
-from nomadpy.errors import ConfigError
+from nomadpy.runtime.errors import ConfigError
 
 SERVER = 'server {\n  enabled = true\n  bootstrap_expect = 1\n}\nbind_addr = "127.0.0.1"\n'
 

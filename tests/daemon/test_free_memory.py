@@ -9,8 +9,8 @@ import pytest
 
 from nomadpy.daemon import free_memory
 from nomadpy.daemon.free_memory import FreeMemory, trim
+from nomadpy.state.engine.store import StateStore
 from nomadpy.state.schema import CLUSTER
-from nomadpy.state.store import StateStore
 
 
 def resident_kib() -> int:

@@ -6,9 +6,9 @@ import urllib.error
 import urllib.request
 
 import pytest
-from agent_process import AgentProcess
 
 from nomadpy.demo.client import ApiClient, until
+from tests.support.agent_process import AgentProcess
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

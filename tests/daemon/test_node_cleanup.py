@@ -9,21 +9,21 @@ import subprocess
 
 import msgspec
 import pytest
-from container_tasks import make_task
-from network_namespaces import own_network
-from plain_tasks import is_alive, make_driver
 
+from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.network import chains
 from nomadpy.agent.network.alloc_networks import AllocNetworks, Record
 from nomadpy.agent.network.firewall import Firewall
 from nomadpy.agent.network.plugins import Plugins
 from nomadpy.agent.network.settings import NetworkSettings
-from nomadpy.agent.task_dir import HostDirectories
 from nomadpy.cli.main import main
-from nomadpy.clock import SystemClock
 from nomadpy.daemon import host_cleanup
-from nomadpy.daemon.lock import lock_data_dir
-from nomadpy.entropy import SystemEntropy
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.data_dir_lock import lock_data_dir
+from nomadpy.runtime.entropy import SystemEntropy
+from tests.support.agent.container_tasks import make_task
+from tests.support.agent.plain_tasks import is_alive, make_driver
+from tests.support.network_namespaces import own_network
 
 CONFIG = """
 data_dir = "{0}"

@@ -7,9 +7,9 @@ import signal
 import socket
 
 import pytest
-from agent_process import AgentProcess
 
 from nomadpy.daemon import systemd
+from tests.support.agent_process import AgentProcess
 
 LONELY_SERVER = """
 data_dir  = "{}"

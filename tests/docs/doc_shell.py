@@ -19,11 +19,10 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-import doc_output
-from doc_blocks import ROOT
-from doc_steps import Step, steps_of
-
 from nomadpy.demo.leftovers import processes_of, remove_folder
+from tests.support.docs import doc_output
+from tests.support.docs.doc_blocks import ROOT
+from tests.support.docs.doc_steps import Step, steps_of
 
 COMMAND_TIMEOUT_S = 300.0
 PATIENCE_S = 120.0

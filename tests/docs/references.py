@@ -5,18 +5,17 @@ from __future__ import annotations
 import re
 import typing
 from collections.abc import Iterator
-from importlib import import_module
 from typing import Any
 
 import msgspec
-from doc_blocks import ROOT
 
-from nomadpy.cli.command import GENERAL, JSON, TEMPLATE, Command
-from nomadpy.cli.flags import Flag
+from nomadpy.cli.core.command import GENERAL, JSON, TEMPLATE, Command
+from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.registry import ALIASES, COMMANDS
 from nomadpy.config.model import Settings
 from nomadpy.config.unused import REASONS
 from nomadpy.models.base import Duration
+from tests.support.docs.doc_blocks import ROOT
 
 _UNITS = (("h", 3600), ("m", 60), ("s", 1))
 
@@ -49,7 +48,7 @@ def command_reference() -> str:
     parts = [COMMANDS_HEAD]
     for name in sorted(COMMANDS):
         entry = COMMANDS[name]
-        command = getattr(import_module(f"nomadpy.cli.{entry.module}"), entry.attribute)
+        command = entry.load()
         parts.append(_command(name, command, short.get(name, [])))
     parts.append(f"## General flags\n\n{_flags(GENERAL)}")
     return "\n".join(parts)

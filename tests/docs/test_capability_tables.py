@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import re
 
-from doc_blocks import ROOT
-
 from nomadpy.acl import policy
+from tests.support.docs.doc_blocks import ROOT
 
 TEXT = (ROOT / "docs/how-to/access-control.md").read_text(encoding="utf-8")
 SECTION = TEXT[TEXT.index("## Write a policy") : TEXT.index("## Create tokens")]

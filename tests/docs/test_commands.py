@@ -7,9 +7,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from doc_blocks import DOCUMENTS, blocks_of, name_of
-from doc_shell import namespaces, run
-from doc_steps import SHELL_LANGUAGES, steps_of, steps_of_block
+
+from tests.docs.doc_shell import namespaces, run
+from tests.support.docs.doc_blocks import DOCUMENTS, blocks_of, name_of
+from tests.support.docs.doc_steps import SHELL_LANGUAGES, steps_of, steps_of_block
 
 WITH_COMMANDS = [
     document

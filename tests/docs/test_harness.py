@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import doc_output
-import doc_shell
 import pytest
-from doc_steps import Step
+
+from tests.docs import doc_shell
+from tests.support.docs import doc_output
+from tests.support.docs.doc_steps import Step
 
 
 def test_output_may_differ_in_spacing_order_times_and_ids():

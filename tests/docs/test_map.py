@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import re
-from importlib import import_module
 from pathlib import Path
 
 import pytest
-from doc_blocks import DOCUMENTS, ROOT, anchors_of, links_of, name_of, prose_of
 
-from nomadpy.cli.flags import parse
+from nomadpy.cli.core.flags import parse
 from nomadpy.cli.registry import ALIASES, COMMANDS, find
+from tests.support.docs.doc_blocks import DOCUMENTS, ROOT, anchors_of, links_of, name_of, prose_of
 
 SOURCES = [
     path.read_text(encoding="utf-8")
@@ -54,7 +53,7 @@ def test_targets_of_run_and_commands_exist(document: Path) -> None:
         name, rest = find(line.split())
         if name:
             entry = COMMANDS[name]
-            command = getattr(import_module(f"nomadpy.cli.{entry.module}"), entry.attribute)
+            command = entry.load()
             parse(command.all_flags, rest, flags_end_after=command.flags_end_after)
         else:
             # A group of commands, such as `nomadpy job`.

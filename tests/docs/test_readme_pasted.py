@@ -12,11 +12,11 @@ import sys
 from pathlib import Path
 
 import pytest
-from doc_blocks import ROOT, blocks_of
-from doc_steps import steps_of
 
 from nomadpy.demo.client import until
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
+from tests.support.docs.doc_blocks import ROOT, blocks_of
+from tests.support.docs.doc_steps import steps_of
 
 LIMIT_S = 600
 END = "everything was pasted"

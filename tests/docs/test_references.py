@@ -5,8 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from doc_blocks import name_of
-from references import PAGES
+
+from tests.docs.references import PAGES
+from tests.support.docs.doc_blocks import name_of
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)

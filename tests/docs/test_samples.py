@@ -5,19 +5,19 @@ from __future__ import annotations
 import re
 
 import pytest
-from doc_blocks import DOCUMENTS, ROOT, Block, blocks_of
-from doc_steps import file_name
 
 from nomadpy.config.load import load_text, unused_settings
-from nomadpy.hcl.faults import NamedText
+from nomadpy.hcl.diagnostics import NamedText
 from nomadpy.hcl.format import format_text
 from nomadpy.hcl.functions.library import library
-from nomadpy.jobspec.canonicalize import canonicalize
-from nomadpy.jobspec.decode import decode
+from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.hcl.job import parse_job
-from nomadpy.jobspec.parse import parse
-from nomadpy.jobspec.validate import validate, warnings
-from nomadpy.models.job import Job
+from nomadpy.jobspec.parsing.decode import decode
+from nomadpy.jobspec.parsing.parse import parse
+from nomadpy.jobspec.validation.job import validate, warnings
+from nomadpy.models.jobs.job import Job
+from tests.support.docs.doc_blocks import DOCUMENTS, ROOT, Block, blocks_of
+from tests.support.docs.doc_steps import file_name
 
 BLOCKS = [block for document in DOCUMENTS for block in blocks_of(document)]
 KNOWN = {"sh", "console", "hcl", "json", "yaml", "text"}

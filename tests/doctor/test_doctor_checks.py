@@ -5,15 +5,15 @@ import socket
 from types import SimpleNamespace
 
 import pytest
-from faking import run
 
-from nomadpy.agent.drivers.cgroups import Hierarchies
+from nomadpy.agent.drivers.isolation.cgroups import Hierarchies
 from nomadpy.config.interfaces import HostNetwork, host_network
 from nomadpy.config.load import load, load_text
-from nomadpy.daemon.lock import lock_data_dir
 from nomadpy.doctor import cluster, host, network, runtimes, settings
-from nomadpy.pki.authority import create_ca
-from nomadpy.pki.ca import issue_certificate
+from nomadpy.pki.certificate_authority import create_ca
+from nomadpy.pki.issuing import issue_certificate
+from nomadpy.runtime.data_dir_lock import lock_data_dir
+from tests.support.cli.faking import run
 
 GIB, DAY_S = 1 << 30, 86_400
 NOW_S = 1_800_000_000

@@ -6,9 +6,10 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from drill_cluster import Cluster
-from drill_hosts import lan
-from drill_releases import PREVIOUS, Release
+
+from tests.support.drill.drill_cluster import Cluster
+from tests.support.drill.drill_hosts import lan
+from tests.support.drill.drill_releases import PREVIOUS, Release
 
 _COLUMNS = (
     "Runbook",

@@ -9,13 +9,13 @@ import shutil
 import time
 
 import pytest
-from doc_steps import Step
-from drill_cluster import LOG_IN
-from drill_hosts import GATEWAY
-from drill_manual import Section, printed_join_command, type_in, wait
-from s3_servers import s3_server
 
 from nomadpy.demo.client import ApiError
+from tests.support.docs.doc_steps import Step
+from tests.support.drill.drill_cluster import LOG_IN
+from tests.support.drill.drill_hosts import GATEWAY
+from tests.support.drill.drill_manual import Section, printed_join_command, type_in, wait
+from tests.support.s3_servers import s3_server
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

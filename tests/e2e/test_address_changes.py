@@ -5,11 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 from cryptography import x509
-from lan_hosts import lan, wait
-from real_cluster import SECOND, group, job, on_node, shell
 
 from nomadpy.demo.client import ApiClient
 from nomadpy.demo.leftovers import is_alive
+from tests.support.lan_hosts import lan, wait
+from tests.support.real_cluster import SECOND, group, job, on_node, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

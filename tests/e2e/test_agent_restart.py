@@ -8,11 +8,11 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from real_cluster import Json, RealCluster, contained, group, job, real_cluster, shell
 
 from nomadpy.demo.client import until
 from nomadpy.demo.dockerd import Docker
 from nomadpy.demo.leftovers import is_alive
+from tests.support.real_cluster import Json, RealCluster, contained, group, job, real_cluster, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

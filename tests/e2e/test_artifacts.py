@@ -6,10 +6,10 @@ import hashlib
 from collections.abc import Iterator
 
 import pytest
-from real_cluster import Json, RealCluster, group, job, real_cluster, shell
-from web_files import WebFiles, serving
 
 from nomadpy.demo.client import until
+from tests.support.real_cluster import Json, RealCluster, group, job, real_cluster, shell
+from tests.support.web_files import WebFiles, serving
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

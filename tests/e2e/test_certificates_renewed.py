@@ -6,12 +6,12 @@ import signal
 from pathlib import Path
 
 import pytest
-from real_cluster import group, job, real_cluster, shell
 
-from nomadpy.clock import SystemClock
 from nomadpy.demo.client import ApiError, until
 from nomadpy.demo.cluster import LocalCluster
-from nomadpy.pki.ca import write_ca, write_certificate
+from nomadpy.pki.issuing import write_ca, write_certificate
+from nomadpy.runtime.clock import SystemClock
+from tests.support.real_cluster import group, job, real_cluster, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

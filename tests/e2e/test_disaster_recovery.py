@@ -5,9 +5,9 @@ import os
 from types import SimpleNamespace
 
 import pytest
-from lan_hosts import lan, wait
 
 from nomadpy.demo.leftovers import is_alive
+from tests.support.lan_hosts import lan, wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

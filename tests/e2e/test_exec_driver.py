@@ -11,7 +11,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from real_cluster import (
+
+from nomadpy.demo.client import until
+from nomadpy.demo.dockerd import Docker
+from nomadpy.demo.leftovers import is_alive
+from tests.support.real_cluster import (
     Json,
     RealCluster,
     contained,
@@ -23,10 +27,6 @@ from real_cluster import (
     real_cluster,
     shell,
 )
-
-from nomadpy.demo.client import until
-from nomadpy.demo.dockerd import Docker
-from nomadpy.demo.leftovers import is_alive
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(2)]
 

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from real_cluster import Json, RealCluster, group, job, on_node, real_cluster, shell
 
 from nomadpy.demo.client import ApiError, until
+from tests.support.real_cluster import Json, RealCluster, group, job, on_node, real_cluster, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

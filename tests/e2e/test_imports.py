@@ -15,14 +15,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from docker_daemon import PrivateDocker
-from import_samples import FOLDER, SAMPLES
-from network_namespaces import ip, own_network
-from real_cluster import Json, RealCluster, group, job, real_cluster, shell
 
 from nomadpy.cli.main import main
 from nomadpy.demo.client import until
 from nomadpy.demo.dockerd import IMAGE, Docker, make_image
+from tests.support.docker_daemon import PrivateDocker
+from tests.support.import_samples import FOLDER, SAMPLES
+from tests.support.network_namespaces import ip, own_network
+from tests.support.real_cluster import Json, RealCluster, group, job, real_cluster, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -18,18 +18,18 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from real_cluster import group, job, shell
 
-from nomadpy.cli.cluster.machine import DEFAULTS
-from nomadpy.cli.cluster.newcomer import find_authority
-from nomadpy.cli.errors import CliError
-from nomadpy.clock import SystemClock
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.cluster.machine import DEFAULTS
+from nomadpy.cli.commands.cluster.newcomer import find_authority
 from nomadpy.demo.client import ApiClient, ApiError, until
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
-from nomadpy.pki.authority import create_ca
-from nomadpy.pki.ca import issue_certificate
+from nomadpy.pki.certificate_authority import create_ca
+from nomadpy.pki.issuing import issue_certificate
 from nomadpy.pki.join_token import decode, encode
 from nomadpy.pki.requests import fingerprint
+from nomadpy.runtime.clock import SystemClock
+from tests.support.real_cluster import group, job, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from real_cluster import Json, RealCluster, group, job, real_cluster, shell
 
 from nomadpy.demo.client import until
+from tests.support.real_cluster import Json, RealCluster, group, job, real_cluster, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -15,7 +15,11 @@ import urllib.request
 from collections.abc import Iterator
 
 import pytest
-from real_cluster import (
+
+from nomadpy.demo.client import until
+from nomadpy.demo.dockerd import Docker
+from nomadpy.demo.leftovers import is_alive
+from tests.support.real_cluster import (
     SECOND,
     Json,
     RealCluster,
@@ -26,10 +30,6 @@ from real_cluster import (
     real_cluster,
     shell,
 )
-
-from nomadpy.demo.client import until
-from nomadpy.demo.dockerd import Docker
-from nomadpy.demo.leftovers import is_alive
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -13,10 +13,19 @@ from collections.abc import Iterator
 
 import aiohttp
 import pytest
-from real_cluster import SECOND, Json, RealCluster, group, job, processes_in, real_cluster, shell
 
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import free_ports
+from tests.support.real_cluster import (
+    SECOND,
+    Json,
+    RealCluster,
+    group,
+    job,
+    processes_in,
+    real_cluster,
+    shell,
+)
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

@@ -13,15 +13,16 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from doc_blocks import ROOT, blocks_of
 from joserfc.jwk import KeySet, RSAKey
-from oidc_provider import CLIENT, SECRET, Provider, browse
 
-from nomadpy.cli.client import Client, settings_from
-from nomadpy.cli.errors import ApiError
-from nomadpy.cli.flags import Options
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import ApiError
+from nomadpy.cli.core.connection import settings_from
+from nomadpy.cli.core.flags import Options
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import Daemon, LocalCluster
+from tests.support.docs.doc_blocks import ROOT, blocks_of
+from tests.support.oidc_provider import CLIENT, SECRET, Provider, browse
 
 pytestmark = [
     pytest.mark.real_time,

@@ -4,7 +4,8 @@ import json
 import signal
 
 import pytest
-from lan_hosts import lan, wait
+
+from tests.support.lan_hosts import lan, wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

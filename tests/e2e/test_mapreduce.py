@@ -11,10 +11,10 @@ from pathlib import Path
 
 import psutil
 import pytest
-from real_cluster import Json, RealCluster, group, job, real_cluster, shell
-from word_counts import LOOPBACK, counts_in, kill_node, write_text
 
 from nomadpy.demo.client import until
+from tests.support.real_cluster import Json, RealCluster, group, job, real_cluster, shell
+from tests.support.word_counts import LOOPBACK, counts_in, kill_node, write_text
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
-from real_cluster import Json, RealCluster, group, job, real_cluster, shell
 
 from nomadpy.cli.main import main
-from nomadpy.cli.migrate import reading
+from nomadpy.migration import reading
+from tests.support.real_cluster import Json, RealCluster, group, job, real_cluster, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

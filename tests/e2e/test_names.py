@@ -16,10 +16,10 @@ import dns.message
 import dns.query
 import dns.rrset
 import pytest
-from network_namespaces import ip, own_network
-from real_cluster import Json, RealCluster, group, isolated, job, real_cluster
 
 from nomadpy.demo.client import until
+from tests.support.network_namespaces import ip, own_network
+from tests.support.real_cluster import Json, RealCluster, group, isolated, job, real_cluster
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

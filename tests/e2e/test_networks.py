@@ -17,8 +17,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from network_namespaces import Neighbour, own_network
-from real_cluster import (
+
+from nomadpy.demo.client import until
+from nomadpy.demo.dockerd import Docker, make_image, start_private
+from nomadpy.demo.leftovers import end_processes_of, remove_folder
+from tests.support.network_namespaces import Neighbour, own_network
+from tests.support.real_cluster import (
     SECOND,
     Json,
     RealCluster,
@@ -30,10 +34,6 @@ from real_cluster import (
     real_cluster,
     shell,
 )
-
-from nomadpy.demo.client import until
-from nomadpy.demo.dockerd import Docker, make_image, start_private
-from nomadpy.demo.leftovers import end_processes_of, remove_folder
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -3,8 +3,9 @@
 import json
 
 import pytest
-from joined_cluster import hosts, wait
-from s3_servers import ACCESS_KEY, SECRET_KEY, s3_server
+
+from tests.support.s3_servers import ACCESS_KEY, SECRET_KEY, s3_server
+from tests.support.upgrade.joined_cluster import hosts, wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -16,12 +16,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from real_cluster import Json, RealCluster, group, job, shell
 
 import nomadpy
 from nomadpy.demo.client import ApiError, until
 from nomadpy.demo.cluster import Daemon
 from nomadpy.fsm.formats import HIGHEST
+from tests.support.real_cluster import Json, RealCluster, group, job, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -13,11 +13,20 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from network_namespaces import ip, own_network
-from real_cluster import SECOND, Json, RealCluster, group, isolated, job, on_node, real_cluster
 
 from nomadpy.demo.client import ApiError, until
 from nomadpy.demo.cluster import free_ports
+from tests.support.network_namespaces import ip, own_network
+from tests.support.real_cluster import (
+    SECOND,
+    Json,
+    RealCluster,
+    group,
+    isolated,
+    job,
+    on_node,
+    real_cluster,
+)
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

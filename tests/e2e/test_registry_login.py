@@ -6,10 +6,10 @@ import json
 from collections.abc import Iterator
 
 import pytest
-from image_registry import Registry, registry
-from real_cluster import RealCluster, contained, group, job, real_cluster
 
 from nomadpy.demo.dockerd import Docker
+from tests.support.agent.image_registry import Registry, registry
+from tests.support.real_cluster import RealCluster, contained, group, job, real_cluster
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

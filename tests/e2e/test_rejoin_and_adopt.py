@@ -7,11 +7,11 @@ from types import SimpleNamespace
 
 import pytest
 from cryptography import x509
-from lan_hosts import lan, wait
-from network_namespaces import ip
 
-from nomadpy.clock import SystemClock
 from nomadpy.demo.leftovers import is_alive
+from nomadpy.runtime.clock import SystemClock
+from tests.support.lan_hosts import lan, wait
+from tests.support.network_namespaces import ip
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

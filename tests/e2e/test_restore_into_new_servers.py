@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from real_cluster import RealCluster, group, job, shell
 
 from nomadpy.demo.client import ApiError, until
+from tests.support.real_cluster import RealCluster, group, job, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -16,12 +16,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from real_cluster import group, job, shell
 
-from nomadpy.clock import SystemClock
 from nomadpy.demo.client import ApiClient, ApiError, until
 from nomadpy.demo.leftovers import end_processes_of, is_alive, remove_folder
-from nomadpy.pki.ca import write_ca, write_certificate
+from nomadpy.pki.issuing import write_ca, write_certificate
+from nomadpy.runtime.clock import SystemClock
+from tests.support.real_cluster import group, job, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

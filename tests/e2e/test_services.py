@@ -10,10 +10,19 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from real_cluster import SECOND, Json, RealCluster, group, job, on_node, real_cluster, shell
 
 from nomadpy.demo.client import until
 from nomadpy.demo.leftovers import is_alive
+from tests.support.real_cluster import (
+    SECOND,
+    Json,
+    RealCluster,
+    group,
+    job,
+    on_node,
+    real_cluster,
+    shell,
+)
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from real_cluster import Json, RealCluster, real_cluster
-from word_counts import LOOPBACK, counts_in, kill_node, write_text
 
 from nomadpy.demo.client import until
+from tests.support.real_cluster import Json, RealCluster, real_cluster
+from tests.support.word_counts import LOOPBACK, counts_in, kill_node, write_text
 
 FILES = Path(__file__).parents[2] / "docs" / "spark"
 SECRET = "a-secret-that-no-log-may-show"

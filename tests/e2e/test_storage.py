@@ -6,7 +6,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from real_cluster import (
+
+from nomadpy.demo.client import ApiError, until
+from nomadpy.demo.dockerd import Docker
+from tests.support.real_cluster import (
     SECOND,
     Json,
     RealCluster,
@@ -17,9 +20,6 @@ from real_cluster import (
     real_cluster,
     shell,
 )
-
-from nomadpy.demo.client import ApiError, until
-from nomadpy.demo.dockerd import Docker
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

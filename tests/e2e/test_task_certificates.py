@@ -27,7 +27,22 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from real_cluster import (
+
+from nomadpy.agent.services.certificates import BUNDLE, CERTIFICATE, KEY
+from nomadpy.agent.state.local_state import NodeIdentity
+from nomadpy.demo.client import until
+from nomadpy.demo.cluster import HOST, Daemon
+from nomadpy.demo.dockerd import Docker
+from nomadpy.models import calls
+from nomadpy.pki.issuing import create_workload_ca, sign_task_certificate
+from nomadpy.pki.tls import load_material
+from nomadpy.rpc.methods import allocs
+from nomadpy.rpc.pool import Pool
+from nomadpy.rpc.tls_network import TLSNetwork
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.errors import NomadError, PermissionDeniedError
+from tests.support.real_cluster import (
     SECOND,
     Json,
     RealCluster,
@@ -38,21 +53,6 @@ from real_cluster import (
     real_cluster,
     shell,
 )
-
-from nomadpy.agent.local_state import NodeIdentity
-from nomadpy.agent.services.certificates import BUNDLE, CERTIFICATE, KEY
-from nomadpy.clock import SystemClock
-from nomadpy.demo.client import until
-from nomadpy.demo.cluster import HOST, Daemon
-from nomadpy.demo.dockerd import Docker
-from nomadpy.entropy import SystemEntropy
-from nomadpy.errors import NomadError, PermissionDeniedError
-from nomadpy.models import calls
-from nomadpy.pki.ca import create_workload_ca, sign_task_certificate
-from nomadpy.pki.tls import load_material
-from nomadpy.rpc.methods import allocs
-from nomadpy.rpc.pool import Pool
-from nomadpy.rpc.tls_network import TLSNetwork
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -3,10 +3,18 @@
 from collections import Counter
 
 import pytest
-import rotation
-from real_cluster import TERMINAL, contained, group, isolated, job, real_cluster, shell
 
 from nomadpy.demo.client import until
+from tests.support import rotation
+from tests.support.real_cluster import (
+    TERMINAL,
+    contained,
+    group,
+    isolated,
+    job,
+    real_cluster,
+    shell,
+)
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

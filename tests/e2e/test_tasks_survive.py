@@ -13,13 +13,23 @@ from pathlib import Path
 
 import pytest
 from docker.errors import DockerException
-from survival import BRIDGE, EMPTY, TASKS, Host, Survival, assert_back_to, host, quiet, running
-from web_files import WebFiles, serving
 
 from nomadpy.agent.network.settings import NetworkSettings
 from nomadpy.demo.client import until
 from nomadpy.demo.dockerd import Docker
 from nomadpy.demo.leftovers import end_processes_of
+from tests.support.survival import (
+    BRIDGE,
+    EMPTY,
+    TASKS,
+    Host,
+    Survival,
+    assert_back_to,
+    host,
+    quiet,
+    running,
+)
+from tests.support.web_files import WebFiles, serving
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

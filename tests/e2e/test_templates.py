@@ -13,7 +13,11 @@ from typing import Any
 
 import jwt
 import pytest
-from real_cluster import (
+
+from nomadpy.demo.client import until
+from nomadpy.demo.dockerd import Docker
+from nomadpy.demo.leftovers import is_alive
+from tests.support.real_cluster import (
     SECOND,
     Json,
     RealCluster,
@@ -24,10 +28,6 @@ from real_cluster import (
     real_cluster,
     shell,
 )
-
-from nomadpy.demo.client import until
-from nomadpy.demo.dockerd import Docker
-from nomadpy.demo.leftovers import is_alive
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -12,12 +12,12 @@ from pathlib import Path
 
 import psutil
 import pytest
-from network_namespaces import ip, own_network
-from real_cluster import group, isolated, job, processes_in, real_cluster
 
-from nomadpy.agent.proxy.client import ProxyClient
+from nomadpy.agent.proxy.controller.client import ProxyClient
 from nomadpy.agent.proxy.messages import Request
 from nomadpy.demo.client import ApiError, until
+from tests.support.network_namespaces import ip, own_network
+from tests.support.real_cluster import group, isolated, job, processes_in, real_cluster
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -4,12 +4,12 @@ import json
 from pathlib import Path
 
 import pytest
-from joined_cluster import CHECKOUT, hosts, release, wait
-from real_cluster import contained, group, job, shell
 
 from nomadpy import __version__
 from nomadpy.demo.client import ApiError
 from nomadpy.fsm.formats import HIGHEST
+from tests.support.real_cluster import contained, group, job, shell
+from tests.support.upgrade.joined_cluster import CHECKOUT, hosts, release, wait
 
 RELEASE, RELEASE_FORMAT = "0b19932c", 9
 SERVER = """

@@ -6,13 +6,13 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from joined_cluster import release
-from real_cluster import Json, RealCluster, contained, group, job, shell
 
 from nomadpy.demo.client import ApiError, until
 from nomadpy.demo.cluster import Daemon
 from nomadpy.demo.dockerd import Docker
 from nomadpy.fsm.formats import HIGHEST
+from tests.support.real_cluster import Json, RealCluster, contained, group, job, shell
+from tests.support.upgrade.joined_cluster import release
 
 RELEASE = "7652b5c"
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from fsm.fsm_samples import SECOND, Machine
 
 from nomadpy.fsm.commands import (
     ACLBootstrap,
@@ -17,7 +16,8 @@ from nomadpy.fsm.commands import (
     OneTimeTokenDelete,
     OneTimeTokenUpsert,
 )
-from nomadpy.models.acl import JobACL, OneTimeToken, Policy, Role, RolePolicy, Token
+from nomadpy.models.access.acl import JobACL, OneTimeToken, Policy, Role, RolePolicy, Token
+from tests.support.fsm.fsm_samples import SECOND, Machine
 
 
 @pytest.fixture

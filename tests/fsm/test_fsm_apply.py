@@ -7,9 +7,7 @@ import zlib
 from typing import Any
 
 import pytest
-from fsm.fsm_samples import SECOND, START_NS, Machine, alloc, evaluation, job, node, plan
 
-from nomadpy.errors import ConflictError, CorruptionError, NomadError
 from nomadpy.fsm import apply, dedup
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
@@ -26,9 +24,20 @@ from nomadpy.fsm.commands import (
     PlanResults,
 )
 from nomadpy.fsm.dedup import Requests
-from nomadpy.state import nodes
-from nomadpy.state.changes import ChangeSet
-from nomadpy.state.store import StateStore
+from nomadpy.runtime.errors import ConflictError, CorruptionError, NomadError
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.tables import nodes
+from tests.support.fsm.fsm_samples import (
+    SECOND,
+    START_NS,
+    Machine,
+    alloc,
+    evaluation,
+    job,
+    node,
+    plan,
+)
 
 
 def test_a_repeated_request_gives_the_first_result_and_changes_nothing() -> None:

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-from fsm.fsm_samples import Machine
-
 from nomadpy.fsm.commands import (
     ACLAuthMethodDelete,
     ACLAuthMethodUpsert,
     ACLBindingRuleDelete,
     ACLBindingRuleUpsert,
 )
-from nomadpy.models.auth_method import (
+from nomadpy.models.access.auth_method import (
     AssertionKey,
     AuthMethod,
     AuthMethodConfig,
     BindingRule,
     ClientAssertion,
 )
+from tests.support.fsm.fsm_samples import Machine
 
 
 def test_a_method_keeps_when_it_was_made_and_says_when_it_was_changed() -> None:

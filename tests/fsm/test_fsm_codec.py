@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from fsm.fsm_samples import START_NS, Machine, alloc, evaluation, job, node, plan
 
 from nomadpy.fsm import commands
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import EntryCodec
 from nomadpy.fsm.commands import Applied, Entry, JobRegister, PackedPlans, PlanResults
 from nomadpy.fsm.packing import unpack
-from nomadpy.models.allocation import AllocationMetric, NodeScoreMeta
-from nomadpy.state.store import StateStore
+from nomadpy.models.allocations.allocation import AllocationMetric, NodeScoreMeta
+from nomadpy.state.engine.store import StateStore
+from tests.support.fsm.fsm_samples import START_NS, Machine, alloc, evaluation, job, node, plan
 
 
 def entry(number: int = 1) -> Entry:

@@ -6,15 +6,15 @@ import typing
 
 import msgspec
 import pytest
-from fsm.command_samples import COMMANDS, case_of, entry_of
-from fsm.fsm_samples import Machine, evaluation
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.errors import LogFormatError, NomadError
 from nomadpy.fsm.apply import _HANDLERS, _WHOLE_STATE
 from nomadpy.fsm.codec import COMPRESS_ABOVE, decode_entry, encode_entry
 from nomadpy.fsm.commands import Command, Entry, EvalUpsert
+from nomadpy.runtime.errors import LogFormatError, NomadError
+from tests.support.fsm.command_samples import COMMANDS, case_of, entry_of
+from tests.support.fsm.fsm_samples import Machine, evaluation
 
 KINDS = typing.get_args(Command)
 

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from fsm.fsm_samples import SECOND, Machine, alloc, deployment, evaluation, job, plan
 
-from nomadpy.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.fsm.commands import (
     AllocClientUpdate,
     ClusterMetadataSet,
@@ -19,9 +17,11 @@ from nomadpy.fsm.commands import (
     PlanResults,
 )
 from nomadpy.models import gotime
-from nomadpy.models.allocation import AllocDeploymentStatus
-from nomadpy.models.deployment import Deployment, DeploymentState
-from nomadpy.models.job import JobSubmission
+from nomadpy.models.allocations.allocation import AllocDeploymentStatus
+from nomadpy.models.jobs.job import JobSubmission
+from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
+from tests.support.fsm.fsm_samples import SECOND, Machine, alloc, deployment, evaluation, job, plan
 
 CANARY = AllocDeploymentStatus(canary=True)
 

@@ -10,8 +10,8 @@ from pathlib import Path
 TESTS = Path(__file__).parent.parent
 
 PROGRAM = """
-from fsm.command_samples import COMMANDS
-from fsm.test_fsm_properties import begun
+from tests.support.fsm.command_samples import COMMANDS
+from tests.fsm.test_fsm_properties import begun
 m = begun()
 for turn in range(3):
     for command in COMMANDS[turn:] + COMMANDS[:turn]:

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from fsm.fsm_samples import Machine, evaluation, job
-
-from nomadpy.errors import InvalidRequestError, NotFoundError
 from nomadpy.fsm.commands import (
     AutopilotConfigSet,
     ClusterMetadataSet,
@@ -15,9 +12,11 @@ from nomadpy.fsm.commands import (
     RootKeyUpsert,
     SchedulerConfigSet,
 )
-from nomadpy.models.allocation import AllocationMetric
-from nomadpy.models.operator import AutopilotConfiguration, SchedulerConfiguration
-from nomadpy.models.root_key import RootKey
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.allocations.allocation import AllocationMetric
+from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
+from tests.support.fsm.fsm_samples import Machine, evaluation, job
 
 
 def statuses(m: Machine) -> dict[str, str]:

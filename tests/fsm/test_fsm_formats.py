@@ -6,9 +6,7 @@ import hashlib
 
 import msgspec
 import pytest
-from fsm.fsm_samples import Machine, job
 
-from nomadpy.errors import ConflictError, LogFormatError
 from nomadpy.fsm import commands, dedup, formats
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
@@ -21,10 +19,12 @@ from nomadpy.fsm.commands import (
     Restore,
     RestorePart,
 )
-from nomadpy.state import persist
-from nomadpy.state.checksum import Sums
+from nomadpy.runtime.errors import ConflictError, LogFormatError
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.persistence import persist
+from nomadpy.state.persistence.checksum import Sums
 from nomadpy.state.schema import RESTORED
-from nomadpy.state.store import StateStore
+from tests.support.fsm.fsm_samples import Machine, job
 
 
 def machine(lowest: int, highest: int) -> StateMachine:

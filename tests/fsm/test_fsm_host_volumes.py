@@ -5,17 +5,17 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from fsm.fsm_samples import Machine, alloc, job, node, plan
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.fsm import commands as c
-from nomadpy.models.host_volume import HostVolume, TaskGroupHostVolumeClaim
-from nomadpy.models.job import TaskGroup, VolumeRequest
-from nomadpy.models.node import HostVolumeInfo, Node
-from nomadpy.models.plan import AllocStop
-from nomadpy.models.task import Task
+from nomadpy.models.jobs.job import TaskGroup, VolumeRequest
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim
+from nomadpy.models.nodes.node import HostVolumeInfo, Node
+from nomadpy.models.scheduling.plan import AllocStop
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
+from tests.support.fsm.fsm_samples import Machine, alloc, job, node, plan
 
 
 def volume(

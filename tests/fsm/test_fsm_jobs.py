@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from fsm.fsm_samples import START_NS, Machine, alloc, deployment, evaluation, job, plan
 
-from nomadpy.errors import ConflictError, InvalidRequestError, NotFoundError, ValidationError
 from nomadpy.fsm.commands import (
     AllocClientUpdate,
     DeploymentUpdate,
@@ -21,7 +19,8 @@ from nomadpy.fsm.commands import (
     PlanResults,
     ReconcileSummaries,
 )
-from nomadpy.models.job import (
+from nomadpy.models.autoscaling.scaling import ScalingEvent
+from nomadpy.models.jobs.job import (
     Job,
     JobChildrenSummary,
     JobSubmission,
@@ -29,7 +28,21 @@ from nomadpy.models.job import (
     PeriodicConfig,
     TaskGroupSummary,
 )
-from nomadpy.models.scaling import ScalingEvent
+from nomadpy.runtime.errors import (
+    ConflictError,
+    InvalidRequestError,
+    NotFoundError,
+    ValidationError,
+)
+from tests.support.fsm.fsm_samples import (
+    START_NS,
+    Machine,
+    alloc,
+    deployment,
+    evaluation,
+    job,
+    plan,
+)
 
 
 def stored(m: Machine, job_id: str = "web") -> Job:

@@ -6,13 +6,14 @@ import hashlib
 
 import msgspec
 import pytest
-from fsm.fsm_samples import SECOND, START_NS, Machine
 
-from nomadpy.errors import ConflictError, NotFoundError, PermissionDeniedError
 from nomadpy.fsm import commands as c
-from nomadpy.models.joining import JoinToken
-from nomadpy.models.root_key import RootKey
-from nomadpy.state import joining, persist
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.cluster.joining import JoinToken
+from nomadpy.runtime.errors import ConflictError, NotFoundError, PermissionDeniedError
+from nomadpy.state.persistence import persist
+from nomadpy.state.tables import joining
+from tests.support.fsm.fsm_samples import SECOND, START_NS, Machine
 
 
 def token(**more: object) -> JoinToken:

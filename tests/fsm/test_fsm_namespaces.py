@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from fsm.fsm_samples import Machine, alloc, evaluation, job, node, plan
 
 from nomadpy.fsm.commands import (
     AllocClientUpdate,
@@ -15,16 +14,17 @@ from nomadpy.fsm.commands import (
     NodeRegister,
     PlanResults,
 )
-from nomadpy.models.host_volume import HostVolume
-from nomadpy.models.namespace import Namespace
-from nomadpy.models.plan import AllocStop, JobRef
-from nomadpy.models.resources import (
+from nomadpy.models.access.namespace import Namespace
+from nomadpy.models.jobs.resources import (
     AllocatedCpuResources,
     AllocatedMemoryResources,
     AllocatedResources,
     AllocatedTaskResources,
 )
-from nomadpy.state import persist
+from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.scheduling.plan import AllocStop, JobRef
+from nomadpy.state.persistence import persist
+from tests.support.fsm.fsm_samples import Machine, alloc, evaluation, job, node, plan
 
 TASK = AllocatedTaskResources(
     cpu=AllocatedCpuResources(cpu_shares=500), memory=AllocatedMemoryResources(memory_mb=200)

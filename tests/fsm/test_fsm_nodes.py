@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from fsm.fsm_samples import SECOND, START_NS, Machine, alloc, evaluation, job, node, plan
 
-from nomadpy.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.fsm.commands import (
     AllocClientUpdate,
     EvalUpsert,
@@ -21,7 +19,7 @@ from nomadpy.fsm.commands import (
     PlanResults,
 )
 from nomadpy.models import gotime
-from nomadpy.models.node import (
+from nomadpy.models.nodes.node import (
     DrainMetadata,
     DrainStrategy,
     Node,
@@ -30,7 +28,18 @@ from nomadpy.models.node import (
     NodePool,
     NodeResources,
 )
-from nomadpy.state.nodes import computed_class
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
+from nomadpy.state.tables.nodes import computed_class
+from tests.support.fsm.fsm_samples import (
+    SECOND,
+    START_NS,
+    Machine,
+    alloc,
+    evaluation,
+    job,
+    node,
+    plan,
+)
 
 EVENT = NodeEvent(message="Node drain strategy set", subsystem="Drain")
 

@@ -6,16 +6,16 @@ from typing import Any
 
 import msgspec
 import pytest
-from fsm.fsm_samples import Machine, alloc, evaluation, job, node, plan
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.fsm.commands import JobRegister, NodeRegister, PackedPlans, PlanResults
 from nomadpy.fsm.packing import PackedPlan, pack, unpack
-from nomadpy.models.allocation import Allocation, AllocationMetric, NodeScoreMeta
-from nomadpy.models.plan import Plan
-from nomadpy.models.resources import Resources
+from nomadpy.models.allocations.allocation import Allocation, AllocationMetric, NodeScoreMeta
+from nomadpy.models.jobs.resources import Resources
+from nomadpy.models.scheduling.plan import Plan
+from nomadpy.runtime.errors import InvalidRequestError
+from tests.support.fsm.fsm_samples import Machine, alloc, evaluation, job, node, plan
 
 _SCORE = st.sampled_from([0.0, -0.0, 0.25, 1 / 3, -1.0, 5e-324, 1e300])
 _SCORES = st.builds(

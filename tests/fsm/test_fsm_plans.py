@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from fsm.fsm_samples import SECOND, Machine, alloc, deployment, evaluation, job, node, plan
 
 from nomadpy.fsm.commands import (
     AllocClientUpdate,
@@ -18,14 +17,24 @@ from nomadpy.fsm.commands import (
     PlanResults,
 )
 from nomadpy.models import gotime
-from nomadpy.models.allocation import (
+from nomadpy.models.allocations.allocation import (
     Allocation,
     AllocDeploymentStatus,
     AllocNetworkStatus,
     DesiredTransition,
     TaskState,
 )
-from nomadpy.models.plan import AllocStop, DeploymentStatusUpdate
+from nomadpy.models.scheduling.plan import AllocStop, DeploymentStatusUpdate
+from tests.support.fsm.fsm_samples import (
+    SECOND,
+    Machine,
+    alloc,
+    deployment,
+    evaluation,
+    job,
+    node,
+    plan,
+)
 
 
 def stored(m: Machine, alloc_id: str = "a1") -> Allocation:

@@ -9,7 +9,33 @@ from collections import Counter
 from typing import Any
 
 import msgspec
-from fsm.fsm_samples import (
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from nomadpy.fsm import commands as c
+from nomadpy.fsm.apply import StateMachine
+from nomadpy.fsm.codec import encode_entry
+from nomadpy.fsm.commands import Command, Entry
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.allocations.allocation import (
+    Allocation,
+    AllocDeploymentStatus,
+    DesiredTransition,
+)
+from nomadpy.models.autoscaling.scaling import ScalingEvent
+from nomadpy.models.cluster.operator import SchedulerConfiguration
+from nomadpy.models.jobs.job import Job, ParameterizedJobConfig, TaskGroupSummary
+from nomadpy.models.nodes.node import DrainStrategy, NodeEvent, NodePool
+from nomadpy.models.scheduling.deployment import DeploymentState
+from nomadpy.models.scheduling.plan import AllocStop, DeploymentStatusUpdate, JobRef, Plan
+from nomadpy.models.statuses import CLIENT_TERMINAL
+from nomadpy.state.derive import job_status
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.engine.table import values
+from nomadpy.state.persistence import persist
+from tests.support.fsm.fsm_samples import (
     SECOND,
     START_NS,
     Machine,
@@ -20,28 +46,6 @@ from fsm.fsm_samples import (
     node,
     plan,
 )
-from hypothesis import given, settings
-from hypothesis import strategies as st
-
-from nomadpy.fsm import commands as c
-from nomadpy.fsm.apply import StateMachine
-from nomadpy.fsm.codec import encode_entry
-from nomadpy.fsm.commands import Command, Entry
-from nomadpy.models.allocation import Allocation, AllocDeploymentStatus, DesiredTransition
-from nomadpy.models.deployment import DeploymentState
-from nomadpy.models.job import Job, ParameterizedJobConfig, TaskGroupSummary
-from nomadpy.models.node import DrainStrategy, NodeEvent, NodePool
-from nomadpy.models.operator import SchedulerConfiguration
-from nomadpy.models.plan import AllocStop, DeploymentStatusUpdate, JobRef, Plan
-from nomadpy.models.root_key import RootKey
-from nomadpy.models.scaling import ScalingEvent
-from nomadpy.models.statuses import CLIENT_TERMINAL
-from nomadpy.state import persist
-from nomadpy.state.changes import ChangeSet
-from nomadpy.state.derive import job_status
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.store import StateStore
-from nomadpy.state.table import values
 
 BINS = {
     "pending": "starting",

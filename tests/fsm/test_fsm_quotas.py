@@ -6,8 +6,6 @@ import random
 
 import msgspec
 import pytest
-from fsm.fsm_samples import Machine, alloc, job, node, plan
-from fsm.test_fsm_namespaces import TASK
 
 from nomadpy.fsm.commands import (
     AllocClientUpdate,
@@ -23,19 +21,21 @@ from nomadpy.fsm.commands import (
     VariableDelete,
     VariableSet,
 )
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.host_volume import HostVolume
-from nomadpy.models.namespace import Namespace
-from nomadpy.models.plan import AllocStop, JobRef, Plan
-from nomadpy.models.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
-from nomadpy.models.quota_limits import limits
-from nomadpy.models.resources import (
+from nomadpy.models.access.namespace import Namespace
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.access.variable import Sealed
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.resources import (
     AllocatedCpuResources,
     AllocatedMemoryResources,
     AllocatedResources,
 )
-from nomadpy.models.root_key import RootKey
-from nomadpy.models.variable import Sealed
+from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.quotas.limits import limits
+from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
+from nomadpy.models.scheduling.plan import AllocStop, JobRef, Plan
+from tests.fsm.test_fsm_namespaces import TASK
+from tests.support.fsm.fsm_samples import Machine, alloc, job, node, plan
 
 MIB = 1 << 20
 PLACES = ("default", "other")

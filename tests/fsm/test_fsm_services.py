@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from fsm.fsm_samples import Machine, alloc, job, node, plan
 
-from nomadpy.errors import NotFoundError
 from nomadpy.fsm.commands import (
     AllocClientUpdate,
     ClusterMetadataSet,
@@ -18,8 +16,10 @@ from nomadpy.fsm.commands import (
     ServiceDelete,
     ServiceReport,
 )
-from nomadpy.models.service import ServiceRegistration
-from nomadpy.state.services import mark_of
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.runtime.errors import NotFoundError
+from nomadpy.state.tables.services import mark_of
+from tests.support.fsm.fsm_samples import Machine, alloc, job, node, plan
 
 
 def service(name: str, **more: object) -> ServiceRegistration:

@@ -6,11 +6,9 @@ from typing import Any
 
 import msgspec
 import pytest
-from fsm.fsm_samples import Machine
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.commands import (
     Resealed,
@@ -22,10 +20,12 @@ from nomadpy.fsm.commands import (
     VariableSet,
     VariableUnlock,
 )
-from nomadpy.models.root_key import RootKey
-from nomadpy.models.variable import HeldLock, Sealed, StoredVariable, Written
-from nomadpy.state.store import StateStore
-from nomadpy.state.variables import RetiredKeyError
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.access.variable import HeldLock, Sealed, StoredVariable, Written
+from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.tables.variables import RetiredKeyError
+from tests.support.fsm.fsm_samples import Machine
 
 
 def sealed(text: str = "one", key_id: str = "k1") -> Sealed:

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.faults import HclFaultsError
+from nomadpy.hcl.diagnostics import HclFaultsError
 from nomadpy.hcl.lenient import Part, read, read_json
 
 CONFIG = pathlib.Path(__file__).parents[2] / "config"

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from nomadpy.hcl.diagnostics import Fault, FaultError
 from nomadpy.hcl.evaluate import Evaluator
 from nomadpy.hcl.expression_parser import parse_expression
-from nomadpy.hcl.faults import Fault, FaultError
 from nomadpy.hcl.functions.library import library
 
 RECORDED = Path(__file__).parents[1] / "jobspec/hcl/expressions.jsonl"

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from nomadpy.hcl.diagnostics import FaultError
 from nomadpy.hcl.expression_parser import parse_expression
-from nomadpy.hcl.faults import FaultError
 from nomadpy.hcl.format import format_text
 
 FOLDER = Path(__file__).parents[1] / "jobspec/hcl"

@@ -10,9 +10,10 @@ import os
 from pathlib import Path
 
 import pytest
-from host import jobs
-from host.guest import Guest
-from host.jobs import DRIVERS
+
+from tests.host import jobs
+from tests.host.guest import Guest
+from tests.host.jobs import DRIVERS
 
 ALLOCS = "/var/lib/nomadpy/alloc"
 CLI = ". /etc/nomadpy/admin.env; nomadpy"

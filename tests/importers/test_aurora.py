@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from import_samples import imported, sample
 
 from nomadpy.agent.runner.lifecycle import may_start
-from nomadpy.errors import InvalidRequestError
-from nomadpy.models.allocation import TaskState
+from nomadpy.models.allocations.allocation import TaskState
+from nomadpy.runtime.errors import InvalidRequestError
+from tests.support.import_samples import imported, sample
 
 JOB = "\njobs = [Job(role='r', task=SimpleTask('t', x))]"
 

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from import_samples import Imported, imported, sample
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.importers.compose.variables import read_env
+from nomadpy.runtime.errors import InvalidRequestError
+from tests.support.import_samples import Imported, imported, sample
 
 
 def service(fields: str, **more: Any) -> Imported:

@@ -15,13 +15,13 @@ import pytest
 import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from import_samples import FOLDER, SAMPLES, imported, sample, text_of
 
 from nomadpy.cli.main import main
-from nomadpy.errors import InvalidRequestError
 from nomadpy.hcl.format import format_text
 from nomadpy.importers.export.registry import export
 from nomadpy.importers.registry import FORMATS
+from nomadpy.runtime.errors import InvalidRequestError
+from tests.support.import_samples import FOLDER, SAMPLES, imported, sample, text_of
 
 DATA = [one for one in SAMPLES if not one.startswith("aurora")]
 ROUNDS = int(os.environ.get("NOMADPY_FUZZ_ROUNDS", "8"))

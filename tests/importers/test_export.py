@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 import yaml
-from import_samples import SAMPLES, Imported, imported, sample
 
 from nomadpy.cli.main import main
-from nomadpy.errors import InvalidRequestError
 from nomadpy.importers.export.registry import export
+from nomadpy.runtime.errors import InvalidRequestError
+from tests.support.import_samples import SAMPLES, Imported, imported, sample
 
 
 def command_of(config: dict[str, Any]) -> tuple[list[str] | None, int]:

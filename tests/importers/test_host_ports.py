@@ -6,7 +6,8 @@ import json
 from collections.abc import Callable
 
 import pytest
-from import_samples import Imported, imported
+
+from tests.support.import_samples import Imported, imported
 
 
 def marathon(*host_ports: int) -> Imported:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 
 import pytest
-from import_samples import Imported, imported, sample, text_of
 
-from nomadpy.errors import InvalidRequestError
-from nomadpy.models.node import FEATURES, FEATURES_ATTRIBUTE, Node
+from nomadpy.models.nodes.node import FEATURES, FEATURES_ATTRIBUTE, Node
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.scheduler.placement.feasibility import failed_constraint
+from tests.support.import_samples import Imported, imported, sample, text_of
 
 
 def changed(name: str, old: str, new: str) -> Imported:

@@ -21,12 +21,9 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.clock import SystemClock
-from nomadpy.entropy import SystemEntropy
-from nomadpy.errors import ConnectionLostError, NomadError, PermissionDeniedError, UnreachableError
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
-from nomadpy.pki.ca import write_ca, write_certificate
+from nomadpy.pki.issuing import write_ca, write_certificate
 from nomadpy.pki.tls import TLSMaterial, load_material
 from nomadpy.rpc import frames
 from nomadpy.rpc.dispatch import CallContext, Dispatcher
@@ -35,6 +32,14 @@ from nomadpy.rpc.methods import jobs, servers
 from nomadpy.rpc.network import ByteStream
 from nomadpy.rpc.pool import Pool
 from nomadpy.rpc.tls_network import TLSNetwork
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.errors import (
+    ConnectionLostError,
+    NomadError,
+    PermissionDeniedError,
+    UnreachableError,
+)
 
 pytestmark = pytest.mark.real_time
 

@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 
 from nomadpy.agent.artifact import checksum
-from nomadpy.agent.drivers.docker.auth import registry_header
+from nomadpy.agent.drivers.docker.image.auth import registry_header
 from nomadpy.agent.drivers.docker.policy import AuthPolicy
 from nomadpy.agent.network import chains
 from nomadpy.agent.template import environment_file
-from nomadpy.chaos.schedule import parse_schedule
-from nomadpy.errors import ConfigError
+from nomadpy.faults.schedule import parse_schedule
 from nomadpy.pki.keyring import load_key_file
 from nomadpy.raft.recovery import _parse
+from nomadpy.runtime.errors import ConfigError
 from nomadpy.server.endpoints.acl_tokens import RESET_FILE, _reset_index
 from nomadpy.simulator.nodes import shapes
 

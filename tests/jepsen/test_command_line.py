@@ -7,13 +7,13 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from histories import history, read, write
 from jepsen_style import cli, mutations
 from jepsen_style.cli import FAILED, main
 from jepsen_style.nemesis.registry import NEMESES
 from jepsen_style.runner import Options, Run
 
-from nomadpy.chaos.history import Recorder
+from nomadpy.faults.history import Recorder
+from tests.support.faults.histories import history, read, write
 
 
 def test_what_cannot_be_asked_for_is_a_failure_of_the_kit_not_a_verdict(

@@ -8,10 +8,10 @@ import pytest
 from jepsen_style.nemesis.corrupt import DAMAGES, SAYS_WHAT_TO_DO, flip, truncate, zero
 from jepsen_style.nemesis.registry import NEMESES, family_of
 
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import CorruptionError
 from nomadpy.raft.files import RealFiles
 from nomadpy.raft.journal import Journal
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import CorruptionError
 
 
 @pytest.mark.parametrize("seed", range(20))

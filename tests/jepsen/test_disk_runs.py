@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 from jepsen_style.cluster import OwnCluster
-from jepsen_style.disk.mount import Disks, Mount
+from jepsen_style.fixtures.faulty_disks import Disks, Mount
 from jepsen_style.nemesis.corrupt import CorruptServer
 from jepsen_style.nemesis.power import cut_power
 from jepsen_style.nemesis.voters import Voters, raft_folder
 from jepsen_style.undo import UndoList
 
 from nomadpy.demo.client import until
-from nomadpy.entropy import SeededEntropy
-from nomadpy.raft.rounds import EXIT_CODE
+from nomadpy.raft.main_loop import EXIT_CODE
+from nomadpy.runtime.entropy import SeededEntropy
 
 MISSING = Disks.missing()
 pytestmark = [

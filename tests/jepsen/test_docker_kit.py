@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from jepsen_style.docker import PrivateDaemon
+from jepsen_style.fixtures.docker import PrivateDaemon
 from jepsen_style.undo import UndoList
 
 from nomadpy.demo.client import until

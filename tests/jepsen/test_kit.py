@@ -8,25 +8,27 @@ from pathlib import Path
 from typing import ClassVar
 
 import pytest
-from histories import event, history, read, write
 from hypothesis import given
 from hypothesis import strategies as st
-from jepsen_style import generator, processes, release
-from jepsen_style.checker.logs import check_logs
-from jepsen_style.checker.struck import UNVERIFIED, check_struck, meets
+from jepsen_style import generator
 from jepsen_style.cluster import OwnCluster
-from jepsen_style.equipment import Equipment
-from jepsen_style.equipment_registry import EQUIPMENT, all_missing, equipment_for
-from jepsen_style.judge import judge
+from jepsen_style.fixtures import release
+from jepsen_style.fixtures.base import Equipment
+from jepsen_style.fixtures.registry import EQUIPMENT, all_missing, equipment_for
 from jepsen_style.nemesis.base import Nemesis, VerificationError
 from jepsen_style.nemesis.combined import Strikes
 from jepsen_style.nemesis.partition import GRUDGES
 from jepsen_style.nemesis.registry import NEMESES, conflict, expand, family_of
+from jepsen_style.reports.analysis import judge
 from jepsen_style.runner import Options, Run, steps_of
 
-from nomadpy.chaos.history import FOREVER, NEMESIS, Op, Recorder, read_history
-from nomadpy.chaos.schedule import GRACE_S, Step, schedule
-from nomadpy.entropy import Entropy, SeededEntropy
+from nomadpy.faults import task_processes
+from nomadpy.faults.checkers.cluster.fault_effects import UNVERIFIED, check_struck, meets
+from nomadpy.faults.checkers.cluster.logs import check_logs
+from nomadpy.faults.history import FOREVER, NEMESIS, Op, Recorder, read_history
+from nomadpy.faults.schedule import GRACE_S, Step, schedule
+from nomadpy.runtime.entropy import Entropy, SeededEntropy
+from tests.support.faults.histories import event, history, read, write
 
 
 @given(seed=st.integers(), limit=st.floats(0, 300), count=st.integers(0, 5))
@@ -237,15 +239,15 @@ def test_only_the_previous_release_may_log_its_known_shutdown_race(
 
 
 def test_a_child_that_exits_with_its_parent_during_a_scan_is_not_a_task(monkeypatch) -> None:
-    live = processes.Live(alloc="a", name="n", job="j", task="t", pid=os.getpid(), started=1)
+    live = task_processes.Live(alloc="a", name="n", job="j", task="t", pid=os.getpid(), started=1)
     for reads, expected in ((1, []), (2, [live])):
-        left = [processes._Process(live, parent=0)] * reads
+        left = [task_processes._Process(live, parent=0)] * reads
 
         def read_process(entry, _, left=left):
             return left.pop() if left and entry.name == str(live.pid) else None
 
-        monkeypatch.setattr(processes, "_process", read_process)
-        assert processes.live_tasks("j") == expected
+        monkeypatch.setattr(task_processes, "_process", read_process)
+        assert task_processes.live_tasks("j") == expected
 
 
 def test_the_previous_release_is_unavailable_without_git_history(monkeypatch, tmp_path) -> None:

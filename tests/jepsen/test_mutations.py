@@ -15,13 +15,13 @@ from pathlib import Path
 import msgspec
 import pytest
 from jepsen_style import launch, mutations
-from jepsen_style.report import Verdicts
+from jepsen_style.reports.report import Verdicts
 
-from nomadpy.chaos.checker.result import Result
-from nomadpy.chaos.workload.base import CANARY
 from nomadpy.config.load import load_text
-from nomadpy.errors import ConfigError
-from nomadpy.pki.ca import create_ca
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.workloads.base import CANARY
+from nomadpy.pki.issuing import create_ca
+from nomadpy.runtime.errors import ConfigError
 
 ROOT = Path(__file__).parents[2]
 RUN = ROOT / "jepsen-style" / "run.py"

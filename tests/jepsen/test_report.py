@@ -12,19 +12,19 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from histories import MS, call, event, history, read, write
-from jepsen_style import pictures
-from jepsen_style.checker.perf import failures
-from jepsen_style.judge import judge
-from jepsen_style.report import write_index, write_report
+from jepsen_style.reports import charts
+from jepsen_style.reports.analysis import judge
+from jepsen_style.reports.report import write_index, write_report
+from jepsen_style.reports.serve import MOST_AT_ONCE, Store
 from jepsen_style.runner import Options, Run
-from jepsen_style.serve import MOST_AT_ONCE, Store
 
-from nomadpy.chaos.checker.register import check_register
-from nomadpy.chaos.checker.result import Result
-from nomadpy.chaos.history import OBSERVER, Op
-from nomadpy.chaos.pictures import Axis, fault_lanes
 from nomadpy.demo.client import until
+from nomadpy.faults.checkers.cluster.performance import failures
+from nomadpy.faults.checkers.register import check_register
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import OBSERVER, Op
+from nomadpy.faults.reports.charts import Axis, fault_lanes
+from tests.support.faults.histories import MS, call, event, history, read, write
 
 
 def test_a_report_is_one_file_that_shows_the_verdict_and_escapes_what_it_shows(
@@ -150,7 +150,7 @@ def test_the_index_names_the_reason_of_unknown(tmp_path: Path) -> None:
 
 def test_a_leader_that_is_none_of_the_nodes_is_shown_by_its_address() -> None:
     happened = history(_led(1, "node-1", "127.0.0.11:4647"), read(1, 5000, 5001, 0, None))
-    lanes = pictures.leader_lanes(happened, ["node-1"], {}, 0, Axis(happened))
+    lanes = charts.leader_lanes(happened, ["node-1"], {}, 0, Axis(happened))
     assert "class='node1'><title>node-1: 127.0.0.11:4647 leads" in lanes
 
 
@@ -165,7 +165,7 @@ def test_a_picture_shows_every_operation_that_the_verdict_depends_on(tmp_path: P
     )
     result = check_register(happened)
     assert result.valid is False
-    picture = pictures.offence(happened, happened.calls(), result)
+    picture = charts.offence(happened, happened.calls(), result)
     for told in result.offending:
         assert escape(told) in picture
 

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import msgspec
 from jepsen_style import cli, mutations, suites
-from jepsen_style.checker.recovery import Longest
-from jepsen_style.checker.struck import meets
 from jepsen_style.nemesis.registry import NEMESES, expand, may_overlap
 from jepsen_style.runner import Options, enough_s, steps_of
 from jepsen_style.workload.registry import WORKLOADS
 
-from nomadpy.chaos.checker.result import Result
+from nomadpy.faults.checkers.cluster.fault_effects import meets
+from nomadpy.faults.checkers.cluster.recovery import Longest
+from nomadpy.faults.checkers.result import Result
 
 
 def test_every_plan_of_every_suite_can_be_run_and_the_long_one_leaves_no_nemesis_out() -> None:

@@ -17,12 +17,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from jepsen_style import undo
-from jepsen_style.net.links import QUEUE_S, Counters, Line, Link, both, laid_over
-from jepsen_style.net.packets import checksum, with_bit_flipped, with_payload_forged
-from jepsen_style.net.wire import KIT, Wire
+from jepsen_style.fixtures.tun_network import KIT, Wire
 from jepsen_style.undo import UndoList
 
-from nomadpy.entropy import SeededEntropy
+from nomadpy.faults.packets.corruption import checksum, with_bit_flipped, with_payload_forged
+from nomadpy.faults.packets.links import QUEUE_S, Counters, Line, Link, both, laid_over
+from nomadpy.runtime.entropy import SeededEntropy
 
 needs_wire = pytest.mark.skipif(Wire.missing() != "", reason=Wire.missing())
 
@@ -294,7 +294,7 @@ def test_heal_removes_the_wire_of_a_kit_that_was_killed(tmp_path: Path) -> None:
 import sys
 from pathlib import Path
 sys.path.insert(0, sys.argv[2])
-from jepsen_style.net.wire import Wire
+from jepsen_style.fixtures.tun_network import Wire
 from jepsen_style.undo import UndoList
 made = Wire(Path(sys.argv[1]), UndoList(Path(sys.argv[1])))
 made.connect(["a", "b"])

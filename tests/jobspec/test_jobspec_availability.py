@@ -5,17 +5,17 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from nomadpy.hcl.faults import NamedText
+from nomadpy.hcl.diagnostics import NamedText
 from nomadpy.hcl.functions.library import library
 from nomadpy.jobspec.availability import (
     availability_faults,
     availability_warnings,
     least_up,
 )
-from nomadpy.jobspec.canonicalize import canonicalize
-from nomadpy.jobspec.decode import decode
+from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.hcl.job import parse_job
-from nomadpy.models.job import Availability, Job, TaskGroup
+from nomadpy.jobspec.parsing.decode import decode
+from nomadpy.models.jobs.job import Availability, Job, TaskGroup
 
 FILE = """
 job "web" {

@@ -8,15 +8,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from nomadpy.hcl.faults import NamedText
+from nomadpy.hcl.diagnostics import NamedText
 from nomadpy.hcl.functions.library import library
-from nomadpy.jobspec.canonicalize import canonicalize
-from nomadpy.jobspec.decode import decode
+from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.dependencies import MAX_DEPENDENCIES, find_cycle, targets
 from nomadpy.jobspec.diff import diff_jobs
 from nomadpy.jobspec.hcl.job import parse_job
-from nomadpy.jobspec.validate import validate
-from nomadpy.models.job import Dependency, Job, TaskGroup
+from nomadpy.jobspec.parsing.decode import decode
+from nomadpy.jobspec.validation.job import validate
+from nomadpy.models.jobs.job import Dependency, Job, TaskGroup
 
 FILE = """
 job "report" {

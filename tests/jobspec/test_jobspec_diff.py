@@ -6,14 +6,14 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from job_recordings import answered, complete, sent, small_job, wire
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.jobspec.annotate import annotate
 from nomadpy.jobspec.diff import diff_jobs
-from nomadpy.models.annotations import DesiredUpdates, PlanAnnotations
-from nomadpy.models.diff import JobDiff, ObjectDiff
-from nomadpy.models.job import Job
+from nomadpy.models.jobs.diff import JobDiff, ObjectDiff
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.scheduling.plan_annotations import DesiredUpdates, PlanAnnotations
+from nomadpy.runtime.errors import InvalidRequestError
+from tests.support.job_recordings import answered, complete, sent, small_job, wire
 
 
 @pytest.mark.parametrize(("name", "old"), [("plan-new", None), ("plan-change", "register")])

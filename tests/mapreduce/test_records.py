@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 
 from nomadpy.cli.main import main
-from nomadpy.errors import InvalidRequestError
 from nomadpy.mapreduce import splits, worker
 from nomadpy.mapreduce.worker.programs import Programs
 from nomadpy.mapreduce.worker.protocol import CHUNK_BYTES, AttemptError, Recipe, framed, unframed
 from nomadpy.mapreduce.worker.records import MAX_LINE_BYTES, Keys, Sorter
+from nomadpy.runtime.errors import InvalidRequestError
 
 TEXT = "één\ntwo\n" * 20
 

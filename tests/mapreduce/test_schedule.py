@@ -6,10 +6,10 @@ import itertools
 import random
 
 import pytest
-from rotation import seeds
 
-from nomadpy.errors import DefiniteError
 from nomadpy.mapreduce.schedule import MAX_LOSSES, REDUCE, Attempt, Schedule, Worker
+from nomadpy.runtime.errors import DefiniteError
+from tests.support.rotation import seeds
 
 
 def schedule_of(maps: int, reducers: int, nodes: str, *, speculative: bool = True) -> Schedule:

@@ -6,10 +6,10 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.models.allocation import TaskEvent, TaskState
-from nomadpy.models.compact_event import compact, whole
+from nomadpy.models.allocations.allocation import TaskEvent, TaskState
+from nomadpy.models.allocations.compact_event import compact, whole
 from nomadpy.server.reads.filter_expression import parse
-from nomadpy.state import repeats
+from nomadpy.state.engine import interning
 
 VALUES = {
     str: st.sampled_from(["", "a", "é\n"]),
@@ -50,7 +50,7 @@ def test_it_is_read_and_compared_as_the_struct(event):
 
 
 def stored(*events):
-    return repeats.task_states({"task": TaskState(events=list(events))})["task"]
+    return interning.task_states({"task": TaskState(events=list(events))})["task"]
 
 
 def test_stored_events_take_a_quarter_of_the_memory_also_when_they_are_stored_again():

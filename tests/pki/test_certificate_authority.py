@@ -17,9 +17,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.errors import ConfigError, ConflictError, InvalidRequestError, PermissionDeniedError
-from nomadpy.pki.authority import moment
-from nomadpy.pki.ca import (
+from nomadpy.pki.certificate_authority import moment
+from nomadpy.pki.issuing import (
     create_ca,
     create_workload_ca,
     issue_certificate,
@@ -36,6 +35,12 @@ from nomadpy.pki.tls import (
     minimum_version,
     rpc_client_context,
     rpc_server_context,
+)
+from nomadpy.runtime.errors import (
+    ConfigError,
+    ConflictError,
+    InvalidRequestError,
+    PermissionDeniedError,
 )
 
 NOW = 1_800_000_000 * 10**9

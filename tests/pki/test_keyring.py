@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import ConfigError, CorruptionError
-from nomadpy.models.root_key import RootKey, WrappedSecrets
-from nomadpy.models.variable import Sealed
+from nomadpy.models.access.root_key import RootKey, WrappedSecrets
+from nomadpy.models.access.variable import Sealed
 from nomadpy.pki.keyring import Keyring, kek_id, load_key_file
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import ConfigError, CorruptionError
 
 ENTROPY = SeededEntropy("keyring")
 KEK = bytes(range(32))

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.clock import SystemClock
-from nomadpy.pki.ca import create_ca, issue_certificate
+from nomadpy.pki.issuing import create_ca, issue_certificate
 from nomadpy.pki.pem import client_context, load_certificate, plain_pem
 from nomadpy.pki.tls import load_material, rpc_server_context
+from nomadpy.runtime.clock import SystemClock
 
 NOW = SystemClock().now_ns()
 SAVED: dict[str, Callable[[str], bytes]] = {

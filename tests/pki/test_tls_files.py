@@ -13,10 +13,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import NameOID
 
-from nomadpy.clock import SystemClock
-from nomadpy.errors import ConfigError
-from nomadpy.pki import authority
-from nomadpy.pki.ca import create_ca, issue_certificate
+from nomadpy.pki import certificate_authority
+from nomadpy.pki.issuing import create_ca, issue_certificate
 from nomadpy.pki.pem import verifying_context
 from nomadpy.pki.tls import (
     TLSMaterial,
@@ -26,6 +24,8 @@ from nomadpy.pki.tls import (
     rpc_client_context,
     rpc_server_context,
 )
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.errors import ConfigError
 
 NOW = SystemClock().now_ns()
 NAME = "server.global.nomad"
@@ -40,17 +40,21 @@ def ca() -> Pair:
 
 @pytest.fixture(scope="module")
 def intermediate(ca: Pair) -> Pair:
-    root, signer = authority.load_ca(*ca)
+    root, signer = certificate_authority.load_ca(*ca)
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "nomad intermediate")])
     certificate = (
-        authority.certificate_builder(name, root.subject, key.public_key(), NOW, timedelta(days=9))
+        certificate_authority.certificate_builder(
+            name, root.subject, key.public_key(), NOW, timedelta(days=9)
+        )
         .add_extension(x509.BasicConstraints(True, None), critical=True)
-        .add_extension(authority.key_usage(authority=True), critical=True)
-        .add_extension(authority.authority_identifier(root), critical=False)
+        .add_extension(certificate_authority.key_usage(authority=True), critical=True)
+        .add_extension(certificate_authority.authority_identifier(root), critical=False)
         .sign(signer, hashes.SHA256())
     )
-    return authority.certificate_pem(certificate), authority.private_key_pem(key)
+    return certificate_authority.certificate_pem(
+        certificate
+    ), certificate_authority.private_key_pem(key)
 
 
 def files(folder: Path, ca_pem: bytes, certificate: bytes, key: bytes) -> TLSMaterial:
@@ -146,11 +150,11 @@ def test_an_intermediate_of_another_root_is_found_out(intermediate: Pair, tmp_pa
 
 
 def with_rsa(ca: Pair) -> Pair:
-    root, signer = authority.load_ca(*ca)
+    root, signer = certificate_authority.load_ca(*ca)
     key = rsa.generate_private_key(65537, 2048)
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, NAME)])
     certificate = (
-        authority.certificate_builder(
+        certificate_authority.certificate_builder(
             subject, root.subject, key.public_key(), NOW, timedelta(days=9)
         )
         .add_extension(x509.SubjectAlternativeName([x509.DNSName(NAME)]), critical=False)
@@ -161,7 +165,7 @@ def with_rsa(ca: Pair) -> Pair:
         serialization.PrivateFormat.PKCS8,
         serialization.NoEncryption(),
     )
-    return authority.certificate_pem(certificate), private
+    return certificate_authority.certificate_pem(certificate), private
 
 
 def test_a_renewed_https_certificate_is_served_whatever_its_key(ca: Pair, tmp_path: Path) -> None:

@@ -13,10 +13,10 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from nomadpy.errors import ConfigError, InvalidRequestError, PermissionDeniedError
 from nomadpy.pki import requests
-from nomadpy.pki.authority import load_ca, private_key_pem
+from nomadpy.pki.certificate_authority import load_ca, private_key_pem
 from nomadpy.pki.tls import identity_of, load_material
+from nomadpy.runtime.errors import ConfigError, InvalidRequestError, PermissionDeniedError
 
 KEY = ec.generate_private_key(ec.SECP256R1())
 NAMES = [x509.DNSName("web")]

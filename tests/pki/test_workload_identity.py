@@ -9,14 +9,14 @@ from pathlib import Path
 import jwt
 import pytest
 
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import ConfigError, PermissionDeniedError
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.root_key import RootKey
-from nomadpy.models.task_blocks import WorkloadIdentity
-from nomadpy.pki.authority import load_ca
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.task_blocks import WorkloadIdentity
+from nomadpy.pki.certificate_authority import load_ca
 from nomadpy.pki.identity import SigningKey, jwks, sign_identity, signing_key, verify_identity
 from nomadpy.pki.keys import create_root_key, with_new_id
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import ConfigError, PermissionDeniedError
 
 NOW = 1_800_000_000 * 10**9
 SECOND = 10**9

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import CorruptionError
 from nomadpy.raft.files import RealFiles
 from nomadpy.raft.journal import SENTINEL, Journal, LogEntry, SafetyError
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import CorruptionError
 from nomadpy.simulator.disk import MemoryFiles
 
 DIRECTORY = "/log"

@@ -6,10 +6,11 @@ import asyncio
 import errno
 
 import pytest
-from raft_members import Values, cluster, inline, until
 
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import (
+from nomadpy.raft import PeerSpec, RaftNode
+from nomadpy.raft.messages import Hello, encode_frame
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import (
     ConflictError,
     CorruptionError,
     DeadlineError,
@@ -21,9 +22,8 @@ from nomadpy.errors import (
     TooLargeError,
     UnreachableError,
 )
-from nomadpy.raft import PeerSpec, RaftNode
-from nomadpy.raft.messages import Hello, encode_frame
 from nomadpy.simulator.loop import SimClock
+from tests.support.raft_members import Values, cluster, inline, until
 
 
 async def test_a_single_server_leads_within_half_a_second_and_again_after_a_restart() -> None:

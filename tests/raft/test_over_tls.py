@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.clock import SystemClock
-from nomadpy.entropy import SystemEntropy
-from nomadpy.pki.ca import write_ca, write_certificate
+from nomadpy.pki.issuing import write_ca, write_certificate
 from nomadpy.pki.tls import TLSMaterial, load_material
 from nomadpy.raft import PeerSpec, RaftConfig, RaftNode, RealFiles
 from nomadpy.rpc.network import ByteStream
 from nomadpy.rpc.tls_network import TLSNetwork
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import SystemEntropy
 
 
 class Values:

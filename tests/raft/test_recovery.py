@@ -6,9 +6,7 @@ import asyncio
 import json
 
 import pytest
-from raft_members import Cluster, Member, cluster, until
 
-from nomadpy.errors import ConfigError, InvalidRequestError, NomadError
 from nomadpy.raft import PeerSpec
 from nomadpy.raft.configuration import (
     Add,
@@ -19,6 +17,8 @@ from nomadpy.raft.configuration import (
     Replace,
 )
 from nomadpy.raft.files import write_atomically
+from nomadpy.runtime.errors import ConfigError, InvalidRequestError, NomadError
+from tests.support.raft_members import Cluster, Member, cluster, until
 
 PATH = "/raft/peers.json"
 

@@ -7,9 +7,9 @@ import errno
 
 import pytest
 
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import PermissionDeniedError, UnreachableError
 from nomadpy.rpc.network import ByteStream
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import PermissionDeniedError, UnreachableError
 from nomadpy.simulator.disk import MemoryFiles
 from nomadpy.simulator.loop import START_NS, DeadlockError, SimClock, run
 from nomadpy.simulator.network import SimNetwork

@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import CorruptionError
 from nomadpy.raft.config import PeerSpec
 from nomadpy.raft.configuration import Configuration
 from nomadpy.raft.snapshots import SnapshotHeader, SnapshotStore
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import CorruptionError
 from nomadpy.simulator.disk import MemoryFiles
 
 DIRECTORY = "/snapshots"

@@ -8,24 +8,24 @@ from typing import Any
 
 import msgspec
 import pytest
-from memory_stream import CLIENT, SERVER
 
 from nomadpy.acl.compiled import compile_rights
 from nomadpy.acl.policy import parse_rules
 from nomadpy.acl.principal import NOBODY, Principal
 from nomadpy.acl.rights import EVERYTHING
-from nomadpy.errors import NotFoundError, PermissionDeniedError
 from nomadpy.models import calls
-from nomadpy.models.allocation import Allocation
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.envelope import Answer, QueryOptions, WriteOptions
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.task import Task
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.task import Task
+from nomadpy.rpc.acl_guard import LOOK_AGAIN_S, Guard, Identified
 from nomadpy.rpc.authorization import NO_SUCH_ID, NoObjects, rule_for
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext, Dispatcher, Handler
-from nomadpy.rpc.guard import LOOK_AGAIN_S, Guard, Identified
 from nomadpy.rpc.method import ANYONE, AnyMethod
 from nomadpy.rpc.methods import METHODS, allocs, client, jobs, nodes, quotas, status, variables
+from nomadpy.runtime.errors import NotFoundError, PermissionDeniedError
+from tests.support.memory_stream import CLIENT, SERVER
 
 ALLOC = "5a3b1e8c-0000-4000-8000-000000000001"
 OTHER = "5a3b1e8c-0000-4000-8000-000000000002"

@@ -10,20 +10,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from memory_stream import CLI, CLIENT, SERVER, MemoryStream, memory_pair
 
-from nomadpy.errors import (
-    ConnectionLostError,
-    DeadlineError,
-    DefiniteError,
-    InvalidRequestError,
-    NomadError,
-    NotFoundError,
-    PermissionDeniedError,
-    TooLargeError,
-    UnreachableError,
-    UnsupportedError,
-)
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc import dispatch
@@ -43,7 +30,20 @@ from nomadpy.rpc.frames import (
 )
 from nomadpy.rpc.method import Method, StreamMethod
 from nomadpy.rpc.methods import METHODS, client, jobs, nodes
-from nomadpy.rpc.turns import AT_ONCE
+from nomadpy.runtime.errors import (
+    ConnectionLostError,
+    DeadlineError,
+    DefiniteError,
+    InvalidRequestError,
+    NomadError,
+    NotFoundError,
+    PermissionDeniedError,
+    TooLargeError,
+    UnreachableError,
+    UnsupportedError,
+)
+from nomadpy.runtime.event_loop.task_pacing import AT_ONCE
+from tests.support.memory_stream import CLI, CLIENT, SERVER, MemoryStream, memory_pair
 
 READ = calls.Read(id="web")
 LOGS = calls.LogsRead(alloc_id="a", task="t", type="stdout")

@@ -8,16 +8,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from memory_stream import CLI, CLIENT, SERVER
 
-from nomadpy.errors import (
-    DefiniteError,
-    InvalidRequestError,
-    NomadError,
-    NotFoundError,
-    PermissionDeniedError,
-    UnsupportedError,
-)
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.caller import Stream
@@ -25,6 +16,15 @@ from nomadpy.rpc.dispatch import CallContext, Dispatcher
 from nomadpy.rpc.frames import MAX_CHUNK, WINDOW
 from nomadpy.rpc.method import AnyMethod, Method, StreamMethod
 from nomadpy.rpc.methods import METHODS, client, jobs, servers
+from nomadpy.runtime.errors import (
+    DefiniteError,
+    InvalidRequestError,
+    NomadError,
+    NotFoundError,
+    PermissionDeniedError,
+    UnsupportedError,
+)
+from tests.support.memory_stream import CLI, CLIENT, SERVER
 
 READ = calls.Read(id="web")
 LOGS = calls.LogsRead(alloc_id="a", task="t", type="stdout")

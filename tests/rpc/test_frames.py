@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nomadpy.errors import TooLargeError
 from nomadpy.rpc import frames
 from nomadpy.rpc.frames import (
     CHUNK_OVERHEAD,
@@ -32,6 +31,7 @@ from nomadpy.rpc.frames import (
     Splitter,
     encode,
 )
+from nomadpy.runtime.errors import TooLargeError
 
 NIL = b"\xc0"
 

@@ -8,10 +8,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
-from memory_stream import CLI, CLIENT, SERVER, MemoryNetwork, MemoryStream, memory_pair
 
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import ConnectionLostError, PermissionDeniedError, UnreachableError
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.connection import Connection
@@ -20,7 +17,17 @@ from nomadpy.rpc.listener import Listener
 from nomadpy.rpc.methods import client, jobs
 from nomadpy.rpc.network import ByteStream
 from nomadpy.rpc.pool import Pool
-from nomadpy.rpc.refusals import BURST, Refusals
+from nomadpy.rpc.rejection_log import BURST, Refusals
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import ConnectionLostError, PermissionDeniedError, UnreachableError
+from tests.support.memory_stream import (
+    CLI,
+    CLIENT,
+    SERVER,
+    MemoryNetwork,
+    MemoryStream,
+    memory_pair,
+)
 
 READ = calls.Read(id="web")
 SERVER_ADDRESS = "server:4647"

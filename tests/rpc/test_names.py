@@ -11,10 +11,10 @@ from collections.abc import AsyncIterator, Callable, Iterator
 
 import pytest
 
-from nomadpy.errors import ConfigError, UnreachableError
-from nomadpy.rpc.first_success import first_success
 from nomadpy.rpc.network import ByteStream
 from nomadpy.rpc.tls_network import TLSNetwork
+from nomadpy.runtime.errors import ConfigError, UnreachableError
+from nomadpy.runtime.event_loop.first_success import first_success
 
 Row = tuple[int, int, int, str, tuple[str, int]]
 

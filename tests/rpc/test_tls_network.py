@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.clock import SystemClock
-from nomadpy.errors import ConfigError, PermissionDeniedError, UnreachableError
-from nomadpy.pki.ca import write_ca, write_certificate
+from nomadpy.pki.issuing import write_ca, write_certificate
 from nomadpy.pki.roles import FEDERATED
 from nomadpy.pki.tls import TLSMaterial, load_material
 from nomadpy.rpc.network import ByteStream, Network
 from nomadpy.rpc.tls_network import TLSNetwork, split_address
 from nomadpy.rpc.tls_stream import READ_HIGH, UNHEARD_MS, TransportStream
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.errors import ConfigError, PermissionDeniedError, UnreachableError
 
 pytestmark = pytest.mark.real_time
 

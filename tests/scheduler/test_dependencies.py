@@ -6,7 +6,12 @@ from typing import Any
 
 import msgspec
 import pytest
-from scheduling_world import (
+
+from nomadpy.models.jobs.job import Dependency, Job, ReschedulePolicy
+from nomadpy.models.jobs.service import Service, ServiceRegistration
+from nomadpy.scheduler.dependencies import Dependencies, Standing
+from nomadpy.state.tables import deployments, services
+from tests.support.scheduler.scheduling_world import (
     NAMESPACE,
     SECOND,
     World,
@@ -16,11 +21,6 @@ from scheduling_world import (
     make_task,
     rolling,
 )
-
-from nomadpy.models.job import Dependency, Job, ReschedulePolicy
-from nomadpy.models.service import Service, ServiceRegistration
-from nomadpy.scheduler.dependencies import Dependencies, Standing
-from nomadpy.state import deployments, services
 
 ONCE = ReschedulePolicy(attempts=0)
 

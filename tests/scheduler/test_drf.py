@@ -5,10 +5,10 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.models.framework import ZERO, Size
-from nomadpy.models.node import Node
+from nomadpy.models.frameworks.framework import ZERO, Size
+from nomadpy.models.nodes.node import Node
 from nomadpy.scheduler.offers.drf import Claimant, Room, Usage, dominant_share, fill
-from nomadpy.state.store import StateStore
+from nomadpy.state.engine.store import StateStore
 
 EMPTY = StateStore().snapshot()
 

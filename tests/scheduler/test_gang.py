@@ -5,10 +5,17 @@ from __future__ import annotations
 import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from preemption_world import a_world, evicted, sized
-from scheduling_world import World, make_group, make_job, make_node, make_task, rolling
 
-from nomadpy.models.job import Job
+from nomadpy.models.jobs.job import Job
+from tests.support.scheduler.preemption_world import a_world, evicted, sized
+from tests.support.scheduler.scheduling_world import (
+    World,
+    make_group,
+    make_job,
+    make_node,
+    make_task,
+    rolling,
+)
 
 
 def gang(*groups, **fields) -> Job:

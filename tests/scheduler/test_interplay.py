@@ -3,7 +3,11 @@
 from typing import Any
 
 import msgspec
-from scheduling_world import (
+
+from nomadpy.models.jobs.job import DisconnectStrategy, Job
+from nomadpy.models.jobs.resources import NetworkResource, Port, Resources
+from nomadpy.state import schema
+from tests.support.scheduler.scheduling_world import (
     SECOND,
     World,
     constraint,
@@ -13,10 +17,6 @@ from scheduling_world import (
     make_task,
     static_port,
 )
-
-from nomadpy.models.job import DisconnectStrategy, Job
-from nomadpy.models.resources import NetworkResource, Port, Resources
-from nomadpy.state import schema
 
 
 def test_a_replacement_may_go_to_another_node_of_the_value_that_it_frees() -> None:

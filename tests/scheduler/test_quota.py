@@ -7,19 +7,26 @@ from typing import Any
 
 import msgspec
 import pytest
-from scheduling_world import World, make_group, make_job, make_node, make_task, rolling
 
-from nomadpy.models.job import Job
-from nomadpy.models.namespace import Namespace
-from nomadpy.models.operator import PreemptionConfig
-from nomadpy.models.quota import QuotaLimit, QuotaResources, QuotaSpec
-from nomadpy.models.quota_limits import limits
-from nomadpy.models.resources import RequestedDevice, Resources
-from nomadpy.models.task import Task
-from nomadpy.models.terminal import terminal
+from nomadpy.models.access.namespace import Namespace
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.cluster.operator import PreemptionConfig
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.resources import RequestedDevice, Resources
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.quotas.limits import limits
+from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec
 from nomadpy.scheduler.decision import Decision
 from nomadpy.scheduler.schedule import schedule_batch
-from nomadpy.state import namespaces, quotas
+from nomadpy.state.tables import namespaces, quotas
+from tests.support.scheduler.scheduling_world import (
+    World,
+    make_group,
+    make_job,
+    make_node,
+    make_task,
+    rolling,
+)
 
 
 def limit(world: World, *shared: str, **allowed: Any) -> None:

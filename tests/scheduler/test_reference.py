@@ -7,8 +7,33 @@ from typing import Any
 import msgspec
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
-from reference import Reference
-from scheduling_world import (
+
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import stopping, terminal
+from nomadpy.models.cluster.operator import SCHEDULER_ALGORITHMS
+from nomadpy.models.jobs.constraint import Affinity, Spread, SpreadTarget
+from nomadpy.models.jobs.job import EphemeralDisk, Job, TaskGroup, VolumeRequest
+from nomadpy.models.jobs.resources import (
+    Attribute,
+    NetworkResource,
+    Port,
+    RequestedDevice,
+    Resources,
+)
+from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeCapability
+from nomadpy.models.nodes.node import (
+    HostVolumeInfo,
+    Node,
+    NodeDevice,
+    NodeDeviceResource,
+    NodeReservedMemoryResources,
+)
+from nomadpy.models.nodes.node import NodeReservedResources as Reserved
+from nomadpy.scheduler.capacity.plan_fit import plan_fits_node
+from nomadpy.scheduler.decision import Decision
+from nomadpy.scheduler.reconcile.descriptions import UPDATING
+from tests.support.scheduler.reference import Reference
+from tests.support.scheduler.scheduling_world import (
     SECOND,
     World,
     constraint,
@@ -18,25 +43,6 @@ from scheduling_world import (
     make_task,
     rolling,
 )
-
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.constraint import Affinity, Spread, SpreadTarget
-from nomadpy.models.host_volume import HostVolume, HostVolumeCapability
-from nomadpy.models.job import EphemeralDisk, Job, TaskGroup, VolumeRequest
-from nomadpy.models.node import (
-    HostVolumeInfo,
-    Node,
-    NodeDevice,
-    NodeDeviceResource,
-    NodeReservedMemoryResources,
-)
-from nomadpy.models.node import NodeReservedResources as Reserved
-from nomadpy.models.operator import SCHEDULER_ALGORITHMS
-from nomadpy.models.resources import Attribute, NetworkResource, Port, RequestedDevice, Resources
-from nomadpy.models.terminal import stopping, terminal
-from nomadpy.scheduler.capacity.plan_fit import plan_fits_node
-from nomadpy.scheduler.decision import Decision
-from nomadpy.scheduler.reconcile.descriptions import UPDATING
 
 CONSTRAINTS = [
     constraint("${meta.rack}", "=", "r1"),

@@ -8,7 +8,16 @@ from typing import Any
 import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from scheduling_world import (
+
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.constraint import Spread
+from nomadpy.models.jobs.job import Job, ReschedulePolicy, TaskGroup
+from nomadpy.models.jobs.resources import NetworkResource, Port, Resources
+from nomadpy.models.nodes.node import Node
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.scheduler.placement.feasibility import failed_constraint, requirements
+from nomadpy.scheduler.schedule import schedule
+from tests.support.scheduler.scheduling_world import (
     SECOND,
     World,
     constraint,
@@ -18,15 +27,6 @@ from scheduling_world import (
     make_task,
     rolling,
 )
-
-from nomadpy.entropy import SeededEntropy
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.constraint import Spread
-from nomadpy.models.job import Job, ReschedulePolicy, TaskGroup
-from nomadpy.models.node import Node
-from nomadpy.models.resources import NetworkResource, Port, Resources
-from nomadpy.scheduler.placement.feasibility import failed_constraint, requirements
-from nomadpy.scheduler.schedule import schedule
 
 CONSTRAINTS = [
     constraint("${meta.rack}", "=", "r1"),

@@ -4,7 +4,20 @@ from typing import Any
 
 import msgspec
 import pytest
-from scheduling_world import (
+
+from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState
+from nomadpy.models.cluster.operator import PreemptionConfig
+from nomadpy.models.jobs.job import DisconnectStrategy, EphemeralDisk, Job, ReschedulePolicy
+from nomadpy.models.jobs.resources import Resources
+from nomadpy.models.jobs.service import Service
+from nomadpy.models.jobs.task_blocks import LogConfig, RestartPolicy
+from nomadpy.models.scheduling.plan_annotations import DesiredUpdates
+from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.scheduler.decision import failed
+from nomadpy.scheduler.schedule import schedule
+from nomadpy.state import schema
+from nomadpy.state.tables import allocs as alloc_writes
+from tests.support.scheduler.scheduling_world import (
     SECOND,
     World,
     cluster,
@@ -16,19 +29,6 @@ from scheduling_world import (
     make_task,
     rolling,
 )
-
-from nomadpy.errors import InvalidRequestError
-from nomadpy.models.allocation import Allocation, TaskEvent, TaskState
-from nomadpy.models.annotations import DesiredUpdates
-from nomadpy.models.job import DisconnectStrategy, EphemeralDisk, Job, ReschedulePolicy
-from nomadpy.models.operator import PreemptionConfig
-from nomadpy.models.resources import Resources
-from nomadpy.models.service import Service
-from nomadpy.models.task_blocks import LogConfig, RestartPolicy
-from nomadpy.scheduler.decision import failed
-from nomadpy.scheduler.schedule import schedule
-from nomadpy.state import allocs as alloc_writes
-from nomadpy.state import schema
 
 
 def updates(world_decision: Any) -> DesiredUpdates:

@@ -3,7 +3,12 @@
 from typing import Any
 
 import pytest
-from scheduling_world import (
+
+from nomadpy.models.gotime import from_ns
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.resources import Resources
+from nomadpy.models.scheduling.plan_annotations import DesiredUpdates
+from tests.support.scheduler.scheduling_world import (
     SECOND,
     World,
     cluster,
@@ -14,11 +19,6 @@ from scheduling_world import (
     make_task,
     rolling,
 )
-
-from nomadpy.models.annotations import DesiredUpdates
-from nomadpy.models.gotime import from_ns
-from nomadpy.models.job import Job
-from nomadpy.models.resources import Resources
 
 
 def everywhere(*groups: Any, **fields: Any) -> Job:

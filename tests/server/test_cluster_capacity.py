@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import msgspec
-from scheduling_world import make_node
 
-from nomadpy.models import quota_use
-from nomadpy.models.node import DrainStrategy
+from nomadpy.models.nodes.node import DrainStrategy
+from nomadpy.models.quotas import usage
 from nomadpy.server.cluster_capacity import cluster_capacity
+from tests.support.scheduler.scheduling_world import make_node
 
 
 def test_only_nodes_that_are_ready_have_room() -> None:
@@ -17,7 +17,7 @@ def test_only_nodes_that_are_ready_have_room() -> None:
         make_node("c", scheduling_eligibility="ineligible", cpu=1000, memory=1000),
         msgspec.structs.replace(make_node("d"), status="down"),
     ]
-    taken = {quota_use.CPU: 1500, quota_use.MEMORY: 900, quota_use.ALLOCATIONS: 3}
+    taken = {usage.CPU: 1500, usage.MEMORY: 900, usage.ALLOCATIONS: 3}
     found = cluster_capacity(nodes, taken)
     assert (found.nodes, found.ready, found.eligible, found.draining) == (4, 3, 2, 1)
     assert (found.cpu, found.memory_mb) == (7000, 13000)
@@ -25,5 +25,5 @@ def test_only_nodes_that_are_ready_have_room() -> None:
 
 
 def test_whole_cores_count_with_their_clock_rate() -> None:
-    found = cluster_capacity([make_node("a", cpu=4000)], {quota_use.CORES: 3})
+    found = cluster_capacity([make_node("a", cpu=4000)], {usage.CORES: 3})
     assert found.cpu_allocated == 3000

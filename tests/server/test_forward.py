@@ -9,18 +9,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from server_world import FakeNode, World, body, job, rolling, running
 
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import (
-    DeadlineError,
-    IndefiniteError,
-    NoLeaderError,
-    NomadError,
-    NotFoundError,
-    NotLeaderError,
-    ValidationError,
-)
 from nomadpy.models.calls import (
     ExecStart,
     FileRead,
@@ -36,7 +25,18 @@ from nomadpy.rpc.dispatch import CallContext, Dispatcher
 from nomadpy.rpc.method import AnyMethod, Method, StreamMethod
 from nomadpy.rpc.methods import allocs, client, deployments, jobs, keyring
 from nomadpy.rpc.pool import Pool
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import (
+    DeadlineError,
+    IndefiniteError,
+    NoLeaderError,
+    NomadError,
+    NotFoundError,
+    NotLeaderError,
+    ValidationError,
+)
 from nomadpy.server.forward import ConnectedNodes
+from tests.support.server.server_world import FakeNode, World, body, job, rolling, running
 
 # -- writes ---------------------------------------------------------------------------------------------
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from server_world import World, job, running
 
-from nomadpy.errors import NotFoundError
-from nomadpy.models.job_graph import JobGraph
+from nomadpy.models.jobs.job_graph import JobGraph
 from nomadpy.rpc.methods import jobs
+from nomadpy.runtime.errors import NotFoundError
 from nomadpy.server import job_graph
 from nomadpy.server.job_graph import graph_of_job, graph_of_jobs
+from tests.support.server.server_world import World, job, running
 
 
 def batch(name: str, *needs: str, **fields: Any) -> dict[str, Any]:

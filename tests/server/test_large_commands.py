@@ -2,10 +2,9 @@
 
 import threading
 
-from server_world import job, running
-
 from nomadpy.fsm import codec
 from nomadpy.server import core
+from tests.support.server.server_world import job, running
 
 
 async def test_a_large_job_is_compressed_in_a_thread_and_stored_whole(monkeypatch):

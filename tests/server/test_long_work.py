@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from nomadpy.errors import DefiniteError, NotFoundError
+from nomadpy.runtime.errors import DefiniteError, NotFoundError
 from nomadpy.server.long_work import AT_ONCE, MOST_WAITING, LongWork
 
 

@@ -2,12 +2,12 @@
 
 import msgspec
 import pytest
-from server_world import job, running
 
+from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.calls import NodeRegister
-from nomadpy.models.exclusive import ports_of
-from nomadpy.models.node import NodeNetworkAddress, NodeNetworkResource
+from nomadpy.models.nodes.node import NodeNetworkAddress, NodeNetworkResource
 from nomadpy.rpc.methods import nodes
+from tests.support.server.server_world import job, running
 
 PORT = {"Networks": [{"DynamicPorts": [{"Label": "http"}]}]}
 

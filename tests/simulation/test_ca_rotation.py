@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from trust_world import join, trust_world
-from waiting import until
 
-from nomadpy.errors import ConflictError, NotFoundError
-from nomadpy.models.joining import JoinTokenRequest, JoinTokenWrite
+from nomadpy.models.cluster.joining import JoinTokenRequest, JoinTokenWrite
 from nomadpy.pki.certificate_ids import ca_id
 from nomadpy.pki.rotation import succeeds
 from nomadpy.rpc.methods import joining
-from nomadpy.state.archive import without_secrets
-from nomadpy.state.trust import trust_state
+from nomadpy.runtime.errors import ConflictError, NotFoundError
+from nomadpy.state.persistence.archive import without_secrets
+from nomadpy.state.tables.trust import trust_state
+from tests.support.simulation.trust_world import join, trust_world
+from tests.support.simulation.waiting import until
 
 
 def assert_only_new_ca(world, names):

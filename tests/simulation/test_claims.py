@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-import rotation
 
 from nomadpy.simulator.scenario import run_seed
-from nomadpy.state import port_claims, proxies
+from nomadpy.state.tables import port_claims, proxies
+from tests.support import rotation
 
 
 @pytest.mark.slow

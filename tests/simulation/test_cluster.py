@@ -1,6 +1,6 @@
 """The whole server core under faults, on virtual time: every promise made to a user holds once the world is healed.
 
-The commit chooses the seeds (tests/rotation.py). A failure names its seed; replay it with `./run sim --seeds SEED --log debug`,
+The commit chooses the seeds (tests/support/rotation.py). A failure names its seed; replay it with `./run sim --seeds SEED --log debug`,
 and add it to FAILED when it is fixed.
 """
 
@@ -10,10 +10,10 @@ import concurrent.futures
 import os
 
 import pytest
-import rotation
 
 from nomadpy.simulator.faults import DOWNGRADE, KINDS, UPGRADE
 from nomadpy.simulator.scenario import run_seed
+from tests.support import rotation
 
 FAILED: tuple[int, ...] = ()
 # Together these have every kind of fault, whichever seeds the commit chooses.

@@ -10,17 +10,17 @@ import json
 import random
 
 import pytest
-from fsm.fsm_samples import evaluation
-from server.server_world import World, running
 
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import NomadError
 from nomadpy.fsm.commands import EvalUpsert
 from nomadpy.models.calls import EventsRead
 from nomadpy.rpc.methods import events
 from nomadpy.rpc.pool import Pool
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import NomadError
 from nomadpy.simulator.cluster import SimServer
-from nomadpy.state.changes import ChangeSet
+from nomadpy.state.engine.changes import ChangeSet
+from tests.support.fsm.fsm_samples import evaluation
+from tests.support.server.server_world import World, running
 
 RUN_S = 40.0
 READERS = 5

@@ -7,11 +7,11 @@ when it is mended.
 from __future__ import annotations
 
 import pytest
-import rotation
 
 from nomadpy.scheduler import service
 from nomadpy.server.frameworks.sessions import Sessions
 from nomadpy.simulator.scenario import run_seed
+from tests.support import rotation
 
 FAILED: tuple[int, ...] = ()
 CHOSEN = rotation.seeds(20 if rotation.LONG else 1, failed=FAILED)

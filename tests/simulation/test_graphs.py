@@ -10,10 +10,10 @@ import os
 from typing import Any
 
 import pytest
-import rotation
 
-from nomadpy.scheduler import holds, service
+from nomadpy.scheduler import service, waiting_groups
 from nomadpy.simulator.scenario import Verdict, run_seed
+from tests.support import rotation
 
 # A token whose job was gone with a restored snapshot was answered with that job.
 FAILED: tuple[int, ...] = (4,)
@@ -32,18 +32,18 @@ def test_nothing_runs_early_or_beyond_its_queue_and_everything_runs_that_can() -
     assert not bad, "\n".join(bad)
 
 
-@pytest.mark.parametrize("condition", ["complete", holds.PLACE])
+@pytest.mark.parametrize("condition", ["complete", waiting_groups.PLACE])
 def test_control_a_scheduler_that_does_not_wait_is_caught(
     condition: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """condition: the kind of wait that it ignores."""
 
-    def hasty(*arguments: Any) -> holds.Holds:
-        found = holds.holds(*arguments)
+    def hasty(*arguments: Any) -> waiting_groups.Holds:
+        found = waiting_groups.holds(*arguments)
         ignored = any(one.condition == condition for one in found.waits)
-        return holds.NOTHING if ignored else found
+        return waiting_groups.NOTHING if ignored else found
 
     monkeypatch.setattr(service, "holds", hasty)
     violation = run_seed(1, graphs=True, trouble_s=12.0).violation
-    expected = "run at once" if condition == holds.PLACE else "was placed before"
+    expected = "run at once" if condition == waiting_groups.PLACE else "was placed before"
     assert expected in violation

@@ -8,13 +8,13 @@ from typing import Any
 
 import msgspec
 import pytest
-from region_world import Region, federation, until
 
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import DefiniteError, IndefiniteError, NomadError
-from nomadpy.models.deployment import Deployment
-from nomadpy.models.job import Job
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.rpc.methods import deployments, jobs
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import DefiniteError, IndefiniteError, NomadError
+from tests.support.simulation.region_world import Region, federation, until
 
 S = 1_000_000_000
 FAILOVER = {"After": 15 * S}

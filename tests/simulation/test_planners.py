@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from metric_totals import total
 
-from nomadpy.metrics import Registry
+from nomadpy.runtime.metrics import Registry
 from nomadpy.simulator.cluster import SimServer
 from nomadpy.simulator.scenario import run_seed
+from tests.support.metric_totals import total
 
 
 def held(seed: int, trouble_s: float) -> list[Registry]:

@@ -1,6 +1,6 @@
 """Raft's promises under crashes, power cuts, partitions and bad disks; and that each rule broken on purpose is caught.
 
-The commit chooses the seeds (tests/rotation.py). A failure names its seed; replay it with
+The commit chooses the seeds (tests/support/rotation.py). A failure names its seed; replay it with
 `NOMADPY_FIRST_SEED=<seed> NOMADPY_SEEDS=1 pytest tests/simulation/test_raft_safety.py`, and add it to FAILED when it is mended.
 """
 
@@ -14,13 +14,19 @@ import sys
 from collections import Counter
 
 import pytest
-import rotation
-from raft_world import BrokenPromiseError, WatchedCore, WatchedNode, World, play
 
 from nomadpy.raft.messages import VoteReply, VoteRequest
 from nomadpy.raft.replication import Waiter
 from nomadpy.raft.snapshots import SnapshotHeader
 from nomadpy.simulator.loop import run
+from tests.support import rotation
+from tests.support.simulation.raft_world import (
+    BrokenPromiseError,
+    WatchedCore,
+    WatchedNode,
+    World,
+    play,
+)
 
 FAILED: tuple[int, ...] = ()
 CHOSEN = rotation.seeds(40 if rotation.LONG else 16, failed=FAILED)

@@ -10,9 +10,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from raft_world import BrokenPromiseError, Server, WatchedCore, WatchedNode, World
-
 from nomadpy.simulator.loop import run
+from tests.support.simulation.raft_world import (
+    BrokenPromiseError,
+    Server,
+    WatchedCore,
+    WatchedNode,
+    World,
+)
 
 
 async def until(condition: Callable[[], bool], *, timeout_s: float = 30) -> None:

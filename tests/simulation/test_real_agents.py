@@ -1,6 +1,6 @@
 """Real agents under faults, on virtual time: what runs is what servers want and say, once, and nothing is left of the rest.
 
-The commit chooses the seeds (tests/rotation.py). A failure names its seed; replay it with
+The commit chooses the seeds (tests/support/rotation.py). A failure names its seed; replay it with
 `./run sim --agents real --seeds SEED --log debug`, and add it to FAILED when it is mended.
 """
 
@@ -13,15 +13,15 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-import rotation
 
-from nomadpy.agent.hooks.walk import HookWalk
+from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner import events
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.runner.task_machine import Phase, TaskMachine
 from nomadpy.agent.runner.task_runner import TaskRunner
 from nomadpy.simulator.cluster import SimServer
 from nomadpy.simulator.scenario import run_seed
+from tests.support import rotation
 
 FAILED: tuple[int, ...] = (4, 5, 8, 17, 48, 72)
 CHOSEN = rotation.seeds(200 if rotation.LONG else 2, failed=FAILED)

@@ -7,23 +7,19 @@ import contextlib
 from typing import Any
 
 import pytest
-from identities import Signer
-from region_world import ROOT, Region, federation, until
 
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import DefiniteError, NomadError, PermissionDeniedError, UnsupportedError
 from nomadpy.fsm import commands
-from nomadpy.models.acl import Policy, Role, RolePolicy
-from nomadpy.models.acl_wire import ACLToken, BootstrapRequest
-from nomadpy.models.auth_method import AuthMethod, AuthMethodConfig, BindingRule
+from nomadpy.models.access.acl import Policy, Role, RolePolicy
+from nomadpy.models.access.acl_requests import ACLToken, BootstrapRequest
+from nomadpy.models.access.auth_method import AuthMethod, AuthMethodConfig, BindingRule
+from nomadpy.models.access.job_policy import SentinelPolicy
+from nomadpy.models.access.login import LoginRequest
+from nomadpy.models.access.namespace import Namespace
+from nomadpy.models.cluster.regions import Forwarded
 from nomadpy.models.envelope import QueryOptions, WriteOptions
-from nomadpy.models.job_policy import SentinelPolicy
-from nomadpy.models.login import LoginRequest
-from nomadpy.models.namespace import Namespace
-from nomadpy.models.node import NodePool
-from nomadpy.models.quota import QuotaLimit, QuotaResources, QuotaSpec
-from nomadpy.models.quota_limits import resources
-from nomadpy.models.regions import Forwarded
+from nomadpy.models.nodes.node import NodePool
+from nomadpy.models.quotas.limits import resources
+from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec
 from nomadpy.pki.roles import FEDERATED
 from nomadpy.rpc.listener import RAFT
 from nomadpy.rpc.method import ANYONE, Method
@@ -39,6 +35,15 @@ from nomadpy.rpc.methods import (
     status,
 )
 from nomadpy.rpc.pool import Pool
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import (
+    DefiniteError,
+    NomadError,
+    PermissionDeniedError,
+    UnsupportedError,
+)
+from tests.support.server.identities import Signer
+from tests.support.simulation.region_world import ROOT, Region, federation, until
 
 READER = Policy(name="reader", rules='namespace "default" { policy = "read" }')
 

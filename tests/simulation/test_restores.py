@@ -6,18 +6,18 @@ import asyncio
 from collections.abc import Callable
 
 import pytest
-from waiting import until
 
-from nomadpy.entropy import SeededEntropy
 from nomadpy.models.calls import JobWrite
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.rpc.methods import jobs
+from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.simulator import agents
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster
 from nomadpy.simulator.faults import Faults
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import RESTORED
-from nomadpy.state.snapshot import Snapshot
+from tests.support.simulation.waiting import until
 
 
 def state(cluster: SimCluster) -> Snapshot:

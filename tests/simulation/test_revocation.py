@@ -7,11 +7,16 @@ import shutil
 
 import msgspec
 import pytest
-from trust_world import TrustWorld, join, trust_world
-from waiting import until
 
-from nomadpy.cli.restore_warnings import new_cluster_warning
-from nomadpy.errors import (
+from nomadpy.cli.commands.restore_warnings import new_cluster_warning
+from nomadpy.models.calls import NodeRegister, Read, Write
+from nomadpy.models.cluster.joining import AuthorityRequest, AuthorityWrite, Renewal
+from nomadpy.models.cluster.trust import RevocationRequest, RevocationWrite, TrustSyncRequest
+from nomadpy.pki.issuing import issue_certificate
+from nomadpy.pki.keyring import Keyring
+from nomadpy.pki.requests import Names, new_key, signing_request
+from nomadpy.rpc.methods import joining, nodes, operator, trust
+from nomadpy.runtime.errors import (
     ConflictError,
     ConnectionLostError,
     InvalidRequestError,
@@ -19,18 +24,9 @@ from nomadpy.errors import (
     NotFoundError,
     PermissionDeniedError,
 )
-from nomadpy.models.calls import NodeRegister, Read, Write
-from nomadpy.models.joining import (
-    AuthorityRequest,
-    AuthorityWrite,
-    Renewal,
-)
-from nomadpy.models.trust import RevocationRequest, RevocationWrite, TrustSyncRequest
-from nomadpy.pki.ca import issue_certificate
-from nomadpy.pki.keyring import Keyring
-from nomadpy.pki.requests import Names, new_key, signing_request
-from nomadpy.rpc.methods import joining, nodes, operator, trust
-from nomadpy.state.trust import agent_certificates, revocations
+from nomadpy.state.tables.trust import agent_certificates, revocations
+from tests.support.simulation.trust_world import TrustWorld, join, trust_world
+from tests.support.simulation.waiting import until
 
 
 async def save(world):

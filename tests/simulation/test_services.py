@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from server_world import job as made
-
 from nomadpy.models.calls import JobWrite
 from nomadpy.rpc.methods import jobs
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster
 from nomadpy.simulator.invariants import until
 from nomadpy.simulator.real_agents.host import RealClient
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
+from tests.support.server.server_world import job as made
 
 SECOND = 1_000_000_000
 

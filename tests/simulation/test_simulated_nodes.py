@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.cli.errors import CliError
-from nomadpy.cli.simulate import nodes as simulate_nodes
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.simulate import nodes as simulate_nodes
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import LocalCluster
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import ConfigError
 from nomadpy.models.calls import NodeReply
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import ConfigError
 from nomadpy.simulator.loop import SimClock
 from nomadpy.simulator.nodes import HETEROGENEOUS, Shape, SimulatedNodes, shapes, simulated
 

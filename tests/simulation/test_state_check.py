@@ -6,15 +6,15 @@ import logging
 
 import msgspec
 import pytest
-from waiting import until
 
 from nomadpy.models.calls import Read
 from nomadpy.rpc.methods import operator
 from nomadpy.server.peers.state_check import Verdict
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster, SimServer
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import NODES
-from nomadpy.state.snapshot import Snapshot
+from tests.support.simulation.waiting import until
 
 
 def verdict(server: SimServer) -> Verdict:

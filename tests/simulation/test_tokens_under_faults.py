@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from server_world import World, running
 
-from nomadpy.daemon.server_process import ServerProcess
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import NomadError, PermissionDeniedError
+from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.fsm import commands
-from nomadpy.models.acl import Policy, Token
+from nomadpy.models.access.acl import Policy, Token
 from nomadpy.models.calls import Read
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.rpc.methods import jobs
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import NomadError, PermissionDeniedError
+from tests.support.server.server_world import World, running
 
 USERS = 4
 FAULTS = 8

@@ -6,7 +6,6 @@ import asyncio
 from typing import Any
 
 import pytest
-from server_world import job as made
 
 from nomadpy.models.calls import JobWrite
 from nomadpy.rpc.methods import jobs
@@ -14,6 +13,7 @@ from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster
 from nomadpy.simulator.invariants import until
 from nomadpy.simulator.real_agents.host import RealClient
+from tests.support.server.server_world import job as made
 
 SECOND = 1_000_000_000
 HOUR_S = 3600.0

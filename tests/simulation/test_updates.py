@@ -1,6 +1,6 @@
 """Deployments under faults: canaries, versions that fail, rollbacks, health set by hand; each one ends, and nothing loops.
 
-The commit chooses the seeds (tests/rotation.py). Replay one with `./run sim --seeds SEED --updates --log debug`, and add it to
+The commit chooses the seeds (tests/support/rotation.py). Replay one with `./run sim --seeds SEED --updates --log debug`, and add it to
 FAILED when it is mended.
 """
 
@@ -11,10 +11,10 @@ import functools
 import os
 
 import pytest
-import rotation
 
 from nomadpy.server.deployments import rollback
 from nomadpy.simulator.scenario import run_seed
+from tests.support import rotation
 
 FAILED: tuple[int, ...] = (12, 32, 162685, 674652)
 CHOSEN = rotation.seeds(60 if rotation.LONG else 1, failed=FAILED)

@@ -8,20 +8,20 @@ import logging
 from collections.abc import Awaitable, Callable
 
 import pytest
-from waiting import until
 
-from nomadpy.errors import ConflictError, LogFormatError
 from nomadpy.fsm.commands import Checkpoint
 from nomadpy.fsm.formats import HIGHEST, OWN, Formats
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.calls import Read, Write
 from nomadpy.models.gotime import to_ns
 from nomadpy.rpc.methods import operator
+from nomadpy.runtime.errors import ConflictError, LogFormatError
 from nomadpy.server.peers.log_format import LogFormats
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.simulator.faults import DOWNGRADE
 from nomadpy.simulator.scenario import OLD, run_seed
+from tests.support.simulation.waiting import until
 
 
 def log_format(server: SimServer) -> int:

@@ -12,12 +12,12 @@ from typing import Any
 
 import msgspec
 import pytest
-from server.server_world import World, running
 
-from nomadpy.daemon.server_process import ServerProcess
-from nomadpy.errors import NomadError
+from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.models.calls import VariableApply, VariableReply
 from nomadpy.rpc.methods import variables
+from nomadpy.runtime.errors import NomadError
+from tests.support.server.server_world import World, running
 
 SECOND = 1_000_000_000
 TTL_S = 10.0

@@ -12,12 +12,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from dev_agent import is_well, running
 from playwright.sync_api import Browser, Page, ViewportSize, expect, sync_playwright
-from ui_stage import Stage, fill
 
 from nomadpy.demo.client import ApiClient
 from nomadpy.demo.cluster import free_ports
+from tests.support.ui.ui_stage import Stage, fill
+from tests.support.wire.dev_agent import is_well, running
 
 PATIENCE_MS = 10_000
 WIDE: ViewportSize = {"width": 1200, "height": 800}

@@ -7,8 +7,9 @@ import re
 
 import pytest
 from playwright.sync_api import Page, expect
-from real_cluster import group, job, shell
-from ui_stage import SECRET, Stage
+
+from tests.support.real_cluster import group, job, shell
+from tests.support.ui.ui_stage import SECRET, Stage
 
 pytestmark = pytest.mark.real_time
 

@@ -6,11 +6,12 @@ import re
 from pathlib import Path
 
 import pytest
-from oidc_provider import CLIENT, SECRET, Provider
 from playwright.sync_api import Page, expect
-from real_cluster import group, job, shell
-from ui_pages import PAGES
-from ui_stage import HARMLESS, Stage
+
+from tests.support.oidc_provider import CLIENT, SECRET, Provider
+from tests.support.real_cluster import group, job, shell
+from tests.support.ui.ui_pages import PAGES
+from tests.support.ui.ui_stage import HARMLESS, Stage
 
 pytestmark = pytest.mark.real_time
 

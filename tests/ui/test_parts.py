@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from test_samples import check_job
+from tests.docs.test_samples import check_job
 
 INTERFACE = Path(__file__).parents[2] / "nomadpy/ui"
 FIRST_LOAD_BYTES = 200_000

@@ -9,7 +9,6 @@ import inspect
 import re
 import typing
 from collections.abc import Iterator
-from importlib import import_module
 from pathlib import Path
 
 import msgspec
@@ -32,7 +31,7 @@ Rows = Iterator[tuple[str, set[str]]]
 
 def _commands() -> Rows:
     for name, entry in COMMANDS.items():
-        command = getattr(import_module(f"nomadpy.cli.{entry.module}"), entry.attribute)
+        command = entry.load()
         yield (
             f"command {name}",
             {f"-{flag.name}" + "=" * (flag.kind != "switch") for flag in command.all_flags},

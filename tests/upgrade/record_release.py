@@ -16,12 +16,12 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-from one_node import TOKEN, running, told
 
-from nomadpy.clock import SystemClock
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.leftovers import remove_folder
-from nomadpy.pki.authority import create_ca
+from nomadpy.pki.certificate_authority import create_ca
+from nomadpy.runtime.clock import SystemClock
+from tests.support.upgrade.one_node import TOKEN, running, told
 
 RECORDED = Path(__file__).parent / "recorded"
 SECOND = 1_000_000_000

@@ -3,12 +3,10 @@
 import json
 
 import msgspec
-from faking import answering, run
-from server_world import running
 
 from nomadpy.fsm.formats import HIGHEST
 from nomadpy.models.calls import Read
-from nomadpy.models.cluster_status import (
+from nomadpy.models.cluster.cluster_status import (
     BackupStatus,
     CertificateExpiry,
     ClientStatus,
@@ -20,6 +18,8 @@ from nomadpy.rpc.methods import operator
 from nomadpy.server.endpoints.cluster_status import merge_backups
 from nomadpy.server.peers.members import Members
 from nomadpy.server.settings import SnapshotSettings
+from tests.support.cli.faking import answering, run
+from tests.support.server.server_world import running
 
 MONDAY, TUESDAY, FAR = "2020-01-06T00:00:00Z", "2020-01-07T00:00:00Z", "2200-01-01T00:00:00Z"
 

@@ -1,13 +1,13 @@
 """Until an upgrade is finalized, snapshots name only the tables that the previous release has."""
 
 import msgspec
-from server_world import running
 
 from nomadpy.models.calls import Read, Write
 from nomadpy.rpc.methods import operator
-from nomadpy.state import persist
-from nomadpy.state.checksum import checksum
-from nomadpy.state.format_9 import TABLES_OF_FORMAT_9
+from nomadpy.state.persistence import persist
+from nomadpy.state.persistence.checksum import checksum
+from nomadpy.state.persistence.format_9 import TABLES_OF_FORMAT_9
+from tests.support.server.server_world import running
 
 
 async def test_a_format_9_snapshot_names_no_newer_table_even_after_a_restore():

@@ -5,10 +5,9 @@ from __future__ import annotations
 import re
 import subprocess
 
-from doc_blocks import DOCUMENTS, ROOT
-from public_names import present, promised
-
 from nomadpy.fsm.formats import HIGHEST
+from tests.support.docs.doc_blocks import DOCUMENTS, ROOT
+from tests.upgrade.public_names import present, promised
 
 FIRST_RELEASED_FORMAT = 3
 

@@ -11,13 +11,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from one_node import TOKEN, running, told
 
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.leftovers import remove_folder
 from nomadpy.fsm.formats import HIGHEST
 from nomadpy.pki.keyring import Keyring
 from nomadpy.simulator.scratch_restore import verify
+from tests.support.upgrade.one_node import TOKEN, running, told
 
 RECORDED = sorted((Path(__file__).parent / "recorded").glob("*.tar.xz"))
 # What a node says of itself anew at each start, and what follows from it.

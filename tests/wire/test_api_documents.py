@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import jsonschema_rs
-from openapi import openapi, operation_for, strict
-from write_api_documents import OPENAPI, PAGE, openapi_text, page_text
+
+from tests.support.wire.openapi import openapi, operation_for, strict
+from tests.wire.write_api_documents import OPENAPI, PAGE, openapi_text, page_text
 
 REFERENCE = Path(__file__).parent / "reference"
 

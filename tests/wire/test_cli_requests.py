@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 import requests
-from dev_agent import running
 
 from nomadpy.demo.cluster import free_ports
+from tests.support.wire.dev_agent import running
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

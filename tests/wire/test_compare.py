@@ -7,7 +7,7 @@ import json
 import pathlib
 from typing import Any
 
-from comparison import compare_scenarios, differences, judge
+from tests.support.wire.comparison import compare_scenarios, differences, judge
 
 REFERENCE = pathlib.Path(__file__).parent / "reference"
 SCENARIO = [

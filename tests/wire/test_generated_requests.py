@@ -12,13 +12,9 @@ from typing import Any, NamedTuple
 
 import pytest
 import requests
-import rotation
 import schemathesis
-from dev_agent import is_well, running
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
-from openapi import documented, openapi, strict
-from route_table import RouteFacts
 from schemathesis.specs.openapi.checks import (
     content_type_conformance,
     response_schema_conformance,
@@ -26,6 +22,10 @@ from schemathesis.specs.openapi.checks import (
 )
 
 from nomadpy.demo.cluster import free_ports
+from tests.support import rotation
+from tests.support.wire.dev_agent import is_well, running
+from tests.support.wire.openapi import documented, openapi, strict
+from tests.support.wire.route_table import RouteFacts
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

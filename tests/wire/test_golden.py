@@ -11,12 +11,12 @@ import pathlib
 from collections.abc import Iterator
 
 import pytest
-from comparison import compare_scenarios
-from dev_agent import is_well, running
-from record import SCENARIOS, Recorder
 
 from nomadpy.demo.cluster import free_ports
 from nomadpy.demo.dockerd import find_or_start
+from tests.support.wire.comparison import compare_scenarios
+from tests.support.wire.dev_agent import is_well, running
+from tests.wire.record import SCENARIOS, Recorder
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -4,10 +4,16 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from access_table import NOT_ASKED, ROWS
-from route_table import MISSING, ROUTES, RouteFacts, read_routes, same_shape, served_by
-
 from nomadpy.api.routes import jobs
+from tests.support.api.access_table import NOT_ASKED, ROWS
+from tests.support.wire.route_table import (
+    MISSING,
+    ROUTES,
+    RouteFacts,
+    read_routes,
+    same_shape,
+    served_by,
+)
 
 FACTS = read_routes()
 BELOW_A_JOB = {*jobs._READS, *(name.strip("/") for name in jobs._WRITES)}

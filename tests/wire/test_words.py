@@ -99,8 +99,9 @@ LEAST = 120
 
 def _models() -> dict[str, type[msgspec.Struct]]:
     modules = (
-        importlib.import_module(f"nomadpy.models.{module.name}")
-        for module in pkgutil.iter_modules(nomadpy.models.__path__)
+        importlib.import_module(module.name)
+        for module in pkgutil.walk_packages(nomadpy.models.__path__, "nomadpy.models.")
+        if ".calls." not in module.name
     )
     return {
         name: value

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from openapi import needs_of, openapi
-from route_table import MISSING, read_routes
+from tests.support.wire.openapi import needs_of, openapi
+from tests.support.wire.route_table import MISSING, read_routes
 
 ROOT = Path(__file__).parent.parent.parent
 OPENAPI = ROOT / "docs" / "openapi.json"

@@ -1,7 +1,7 @@
 """Remove containers whose allocation directory no longer exists, for example after the data directory was wiped.
 
 Servers mark those allocations as lost and reschedule them, but the old containers still hold ports and memory. If
-the directory still exists, agent/strays.py stops the containers instead.
+the directory still exists, agent/state/orphaned_tasks.py stops the containers instead.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from nomadpy import logs
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.config_schema import seconds
-from nomadpy.agent.drivers.docker.config import SEEN
+from nomadpy.agent.drivers.docker.container_config.request import SEEN
 from nomadpy.agent.drivers.docker.engine import DockerEngine
 from nomadpy.agent.drivers.docker.join import PROGRAM, SUFFIX
 from nomadpy.agent.drivers.docker.policy import LABEL_PREFIX, DanglingPolicy
-from nomadpy.clock import Clock
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
 
 log = logs.get(__name__)
 

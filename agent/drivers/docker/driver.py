@@ -9,8 +9,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.agent.drivers import cgroups
+from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
 from nomadpy.agent.drivers.base import (
     PROBE_TIMED_OUT,
     DriverError,
@@ -26,36 +25,37 @@ from nomadpy.agent.drivers.base import (
     TaskPaths,
 )
 from nomadpy.agent.drivers.config_schema import decode
-from nomadpy.agent.drivers.cpu_control import CpuControl
-from nomadpy.agent.drivers.docker import config as docker_config
 from nomadpy.agent.drivers.docker import host as docker_host
 from nomadpy.agent.drivers.docker import join as docker_join
 from nomadpy.agent.drivers.docker import stats as docker_stats
+from nomadpy.agent.drivers.docker.container_config import request as docker_config
+from nomadpy.agent.drivers.docker.container_config.bind_sources import BindSources, release_sources
+from nomadpy.agent.drivers.docker.container_config.group_dns import with_group_names
+from nomadpy.agent.drivers.docker.container_config.seccomp import with_profiles
 from nomadpy.agent.drivers.docker.dangling import DanglingContainers
-from nomadpy.agent.drivers.docker.end import end_of, is_stop_signal
 from nomadpy.agent.drivers.docker.engine import (
     DockerEngine,
     EngineError,
     EngineUnreachableError,
 )
 from nomadpy.agent.drivers.docker.exec import run_command
-from nomadpy.agent.drivers.docker.group_names import with_group_names
+from nomadpy.agent.drivers.docker.exit_status import end_of, is_stop_signal
 from nomadpy.agent.drivers.docker.health import Health, health_of
-from nomadpy.agent.drivers.docker.images import Images
+from nomadpy.agent.drivers.docker.image.images import Images
 from nomadpy.agent.drivers.docker.logs import LogFollower
 from nomadpy.agent.drivers.docker.network import driver_network, port_map
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
-from nomadpy.agent.drivers.docker.seccomp import with_profiles
-from nomadpy.agent.drivers.docker.sources import BindSources, release_sources
 from nomadpy.agent.drivers.docker.user import give_secrets
+from nomadpy.agent.drivers.isolation import cgroups
+from nomadpy.agent.drivers.isolation.cpu_control import CpuControl
 from nomadpy.agent.drivers.session import Put, merge
 from nomadpy.agent.drivers.supervised import note_process, notes_of
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.fingerprint.parts import parse_ids
-from nomadpy.agent.private_paths import PrivatePaths
-from nomadpy.clock import Clock
-from nomadpy.models.agent_folders import STATE_DIR
-from nomadpy.models.stats import ResourceUsage
+from nomadpy.models.allocations.reserved_directories import STATE_DIR
+from nomadpy.models.nodes.stats import ResourceUsage
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
 
 log = logs.get(__name__)
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 
-from nomadpy import logs
 from nomadpy.agent.drivers.base import DriverError, ExecInput, ExecOutput
 from nomadpy.agent.drivers.docker.engine import (
     DockerEngine,
@@ -14,6 +13,7 @@ from nomadpy.agent.drivers.docker.engine import (
     read_frame,
 )
 from nomadpy.agent.drivers.session import Put, pump_inputs
+from nomadpy.runtime import logs
 
 log = logs.get(__name__)
 

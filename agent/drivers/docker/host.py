@@ -9,8 +9,8 @@ import shutil
 from collections.abc import Iterable
 from typing import Any
 
-from nomadpy import logs
-from nomadpy.agent.drivers import cgroups
+from nomadpy.agent.drivers.isolation import cgroups
+from nomadpy.runtime import logs
 
 log = logs.get(__name__)
 

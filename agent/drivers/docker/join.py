@@ -20,7 +20,7 @@ import struct
 from typing import Any
 
 from nomadpy.agent.drivers.base import DriverError, TaskConfig
-from nomadpy.agent.drivers.docker.config import (
+from nomadpy.agent.drivers.docker.container_config.request import (
     container_labels,
     container_name,
     is_of,
@@ -28,7 +28,7 @@ from nomadpy.agent.drivers.docker.config import (
 )
 from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
 from nomadpy.agent.drivers.docker.policy import DockerTaskConfig
-from nomadpy.models.agent_folders import STATE_DIR
+from nomadpy.models.allocations.reserved_directories import STATE_DIR
 
 ENTER_TIMEOUT_S = 10.0
 SUFFIX = "-network"

@@ -15,7 +15,6 @@ from typing import Any
 
 import msgspec
 
-from nomadpy import logs
 from nomadpy.agent.drivers.docker.engine import (
     DAEMON_ERROR,
     DockerEngine,
@@ -24,7 +23,8 @@ from nomadpy.agent.drivers.docker.engine import (
     LogFrame,
 )
 from nomadpy.agent.drivers.supervisor.rotation import RotatingLog, indexes
-from nomadpy.clock import Clock
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
 
 log = logs.get(__name__)
 

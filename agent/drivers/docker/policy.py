@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.agent.drivers.capabilities import DEFAULT_CAPS
+from nomadpy.agent.drivers.isolation.capabilities import DEFAULT_CAPS
 
 LABEL_PREFIX = "com.hashicorp.nomad."
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.clock import Clock
-from nomadpy.models.stats import CpuStats, MemoryStats, ResourceUsage
+from nomadpy.models.nodes.stats import CpuStats, MemoryStats, ResourceUsage
+from nomadpy.runtime.clock import Clock
 
 MEASURED_CPU = ["Throttled Periods", "Throttled Time", "Percent"]
 MEASURED_MEMORY = ["RSS", "Cache", "Swap", "Usage", "Max Usage"]

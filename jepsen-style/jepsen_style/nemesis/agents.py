@@ -6,8 +6,8 @@ from abc import abstractmethod
 
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.nemesis.base import Nemesis, Note, killable
-from nomadpy.chaos.checker.monotonic import RESTARTS
-from nomadpy.entropy import Entropy
+from nomadpy.faults.checkers.monotonic import RESTARTS
+from nomadpy.runtime.entropy import Entropy
 
 
 class _OneAgent(Nemesis):

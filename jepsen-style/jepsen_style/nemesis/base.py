@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Literal
 
 from jepsen_style.cluster import OwnCluster
-from nomadpy.entropy import Entropy
+from nomadpy.runtime.entropy import Entropy
 
 Target = Literal["leader", "one", "majority", "all"]
 TARGETS: tuple[Target, ...] = ("leader", "one", "majority", "all")

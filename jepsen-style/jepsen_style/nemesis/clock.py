@@ -6,11 +6,11 @@ import math
 import threading
 from abc import abstractmethod
 
-from jepsen_style.clock.clocks import Clocks
-from jepsen_style.clock.skew import FaultyClock
 from jepsen_style.cluster import OwnCluster
+from jepsen_style.fixtures.clocks import Clocks
 from jepsen_style.nemesis.base import Nemesis, Note, Target, targets
-from nomadpy.entropy import Entropy
+from nomadpy.faults.clock.skew import FaultyClock
+from nomadpy.runtime.entropy import Entropy
 
 BUMP_S = (4.0, 7200.0)
 STROBE_S = (0.5, 60.0)

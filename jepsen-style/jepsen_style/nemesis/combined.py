@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 
-from jepsen_style.checker.struck import UNVERIFIED
 from jepsen_style.nemesis.base import Nemesis, NothingToStrikeError, VerificationError
-from nomadpy.chaos.schedule import Step, chance
+from nomadpy.faults.checkers.cluster.fault_effects import UNVERIFIED
+from nomadpy.faults.schedule import Step, chance
 
 COMBINED = "combined"
 

@@ -12,9 +12,9 @@ from pathlib import Path
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.nemesis.base import Nemesis, Note, NothingToStrikeError, Target, targets
 from jepsen_style.nemesis.voters import JOIN_S, Voters, raft_folder
-from nomadpy.chaos.checker.monotonic import RESTARTS
 from nomadpy.demo.client import until
-from nomadpy.entropy import Entropy
+from nomadpy.faults.checkers.monotonic import RESTARTS
+from nomadpy.runtime.entropy import Entropy
 
 SAYS_WHAT_TO_DO = "let it join again", "let this server join again"
 PAGE = 4096

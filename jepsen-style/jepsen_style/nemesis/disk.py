@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from jepsen_style.cluster import OwnCluster
-from jepsen_style.disk.mount import Disks, Mount
+from jepsen_style.fixtures.faulty_disks import Disks, Mount
 from jepsen_style.nemesis.base import Nemesis, Note, Target, targets
-from nomadpy.chaos.checker.monotonic import RESTARTS
-from nomadpy.entropy import Entropy
+from nomadpy.faults.checkers.monotonic import RESTARTS
+from nomadpy.runtime.entropy import Entropy
 
 SYNCS = ["fsync", "fsyncdir"]
 CHANGES = ["write", "truncate", "create", "rename", "unlink", "mkdir"]

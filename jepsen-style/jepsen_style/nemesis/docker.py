@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from jepsen_style.docker import PrivateDaemon
+from jepsen_style.fixtures.docker import PrivateDaemon
 from jepsen_style.nemesis.base import Nemesis, NothingToStrikeError
-from nomadpy.entropy import Entropy
+from nomadpy.runtime.entropy import Entropy
 
 
 class _DockerFault(Nemesis):

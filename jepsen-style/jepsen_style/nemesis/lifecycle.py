@@ -10,16 +10,16 @@ from abc import abstractmethod
 from collections.abc import Callable, Iterator
 from typing import Any, Literal
 
-from jepsen_style import release
 from jepsen_style.cluster import HostDaemon, OwnCluster
-from jepsen_style.managed import TIMEOUT_S, ManagedCluster
+from jepsen_style.fixtures import release
+from jepsen_style.fixtures.managed_cluster import TIMEOUT_S, ManagedCluster
+from jepsen_style.fixtures.network import MovableHosts
 from jepsen_style.nemesis.base import Nemesis, Note, VerificationError, killable, targets
 from jepsen_style.nemesis.voters import Voters
-from jepsen_style.network import MovableHosts
-from nomadpy.chaos.checker.monotonic import RESTARTS
-from nomadpy.chaos.client import NotDoneError, OutcomeUnknownError
 from nomadpy.demo.client import until
-from nomadpy.entropy import Entropy
+from nomadpy.faults.checkers.monotonic import RESTARTS
+from nomadpy.faults.workloads.client import NotDoneError, OutcomeUnknownError
+from nomadpy.runtime.entropy import Entropy
 
 
 class Operation(Nemesis):

@@ -9,10 +9,10 @@ from abc import abstractmethod
 from jepsen_style.cluster import HostDaemon, OwnCluster
 from jepsen_style.nemesis.base import Nemesis, Note, targets
 from jepsen_style.nemesis.voters import JOIN_S, Voters, raft_folder
-from nomadpy.chaos.checker.monotonic import RESTARTS
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import free_ports
-from nomadpy.entropy import Entropy
+from nomadpy.faults.checkers.monotonic import RESTARTS
+from nomadpy.runtime.entropy import Entropy
 
 SPARES = 2
 PAUSE_S = 0.7

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from typing import Literal
 
 from jepsen_style.cluster import OwnCluster
+from jepsen_style.fixtures.tun_network import Wire
 from jepsen_style.nemesis.base import Nemesis, Note
-from jepsen_style.net.links import Link
-from jepsen_style.net.wire import Wire
-from nomadpy.entropy import Entropy
+from nomadpy.faults.packets.links import Link
+from nomadpy.runtime.entropy import Entropy
 
 Where = Literal["all", "leader"]
 WHERE: tuple[Where, ...] = ("all", "leader")

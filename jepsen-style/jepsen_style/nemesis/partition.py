@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.nemesis.base import Nemesis, Note
-from nomadpy.entropy import Entropy
+from nomadpy.runtime.entropy import Entropy
 
 Grudge = Callable[[Sequence[int], int, Entropy], list[tuple[int, int]]]
 """From the hosts, the leader among them, and chance, to the pairs (sender, receiver) that are cut."""

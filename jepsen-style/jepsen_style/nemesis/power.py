@@ -6,8 +6,8 @@ from jepsen_style.cluster import OwnCluster
 from jepsen_style.nemesis.base import Nemesis, Note, killable, targets
 from jepsen_style.nemesis.disk import SYNCS, disks
 from jepsen_style.nemesis.process import Kill
-from nomadpy.chaos.checker.monotonic import RESTARTS
-from nomadpy.entropy import Entropy
+from nomadpy.faults.checkers.monotonic import RESTARTS
+from nomadpy.runtime.entropy import Entropy
 
 TORN = (0.0, 0.3, 0.7)
 """How likely an unsynced sector is on the disk all the same: nothing of it, some, most."""

@@ -6,9 +6,9 @@ import threading
 
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.nemesis.base import Nemesis, Note, Target, killable, targets
-from nomadpy.chaos.checker.monotonic import RESTARTS
-from nomadpy.clock import SystemClock
-from nomadpy.entropy import Entropy
+from nomadpy.faults.checkers.monotonic import RESTARTS
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import Entropy
 
 ANSWER_S = 15.0
 HURRY_S = 5.0

@@ -8,12 +8,12 @@ from abc import abstractmethod
 from pathlib import Path
 
 from jepsen_style.cluster import OwnCluster
+from jepsen_style.fixtures.cgroups import Groups
 from jepsen_style.nemesis.base import Nemesis, Note, Target, targets
-from jepsen_style.res.cgroup import Group
-from jepsen_style.res.groups import Groups
-from nomadpy.chaos.checker.monotonic import RESTARTS
 from nomadpy.demo.client import until
-from nomadpy.entropy import Entropy
+from nomadpy.faults.cgroup_limits import Group
+from nomadpy.faults.checkers.monotonic import RESTARTS
+from nomadpy.runtime.entropy import Entropy
 
 CPU_SHARE = 0.1
 WANTED_MB = 64

@@ -11,13 +11,13 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 
 from jepsen_style.cluster import HostDaemon, OwnCluster
-from jepsen_style.managed import ca_file_of
+from jepsen_style.fixtures.managed_cluster import ca_file_of
 from jepsen_style.nemesis.base import Note, NothingToStrikeError, killable, targets
 from jepsen_style.nemesis.lifecycle import Operation
-from nomadpy.chaos.checker.monotonic import RESTARTS
-from nomadpy.entropy import Entropy
+from nomadpy.faults.checkers.monotonic import RESTARTS
 from nomadpy.pki.requests import fingerprint
-from nomadpy.rpc.gate import REVOKED
+from nomadpy.rpc.revocation_gate import REVOKED
+from nomadpy.runtime.entropy import Entropy
 
 
 class RotateCa(Operation):

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from jepsen_style.cluster import OwnCluster
-from nomadpy.chaos.client import NotDoneError, OutcomeUnknownError
 from nomadpy.demo.client import until
+from nomadpy.faults.workloads.client import NotDoneError, OutcomeUnknownError
 
 JOIN_S = 60.0
 CALL_S = 15.0

@@ -7,13 +7,13 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from jepsen_style.checker.capacity import Has, State, Takes, check_capacity
 from jepsen_style.workload.on_agents import QUICK_NODES, OnAgents, is_over
-from nomadpy.chaos.checker.result import Result
-from nomadpy.chaos.client import NodeClient, NotDoneError
-from nomadpy.chaos.history import History
-from nomadpy.chaos.workload.base import Outcome, Reads, Request
-from nomadpy.entropy import Entropy
+from nomadpy.faults.checkers.cluster.capacity import Has, State, Takes, check_capacity
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import History
+from nomadpy.faults.workloads.base import Outcome, Reads, Request
+from nomadpy.faults.workloads.client import NodeClient, NotDoneError
+from nomadpy.runtime.entropy import Entropy
 
 WAIT_S = 2.0
 REST_S = 0.8

@@ -8,15 +8,15 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from jepsen_style.checker import deployments
 from jepsen_style.workload.on_agents import PROXY_PORTS, QUICK_NODES, SLEEP, OnAgents
 from jepsen_style.workload.survive import NEVER_AGAIN
-from nomadpy.chaos.checker.result import Result
-from nomadpy.chaos.client import NodeClient, NotDoneError
-from nomadpy.chaos.history import History
-from nomadpy.chaos.workload.base import Outcome, Reads, Request
-from nomadpy.clock import SystemClock
-from nomadpy.entropy import Entropy
+from nomadpy.faults.checkers.cluster import deployments
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import History
+from nomadpy.faults.workloads.base import Outcome, Reads, Request
+from nomadpy.faults.workloads.client import NodeClient, NotDoneError
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import Entropy
 
 LOOK_S = 0.5
 REST_S = 2.5

@@ -9,19 +9,19 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from jepsen_style.checker.leaks import Remains, check_leaks
+from jepsen_style.fixtures.network import Hosts
 from jepsen_style.host_objects import objects_of
-from jepsen_style.network import Hosts
-from jepsen_style.processes import open_files
 from jepsen_style.workload.on_agents import QUICK_NODES, OnAgents
 from nomadpy.agent.network.settings import PACKAGED
-from nomadpy.chaos.checker.result import Result
-from nomadpy.chaos.client import NodeClient, NotDoneError, OutcomeUnknownError
-from nomadpy.chaos.history import History
-from nomadpy.chaos.workload.base import Outcome, Reads, Request
-from nomadpy.clock import SystemClock
 from nomadpy.demo.leftovers import processes_of
-from nomadpy.entropy import Entropy
+from nomadpy.faults.checkers.cluster.leaks import Remains, check_leaks
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import History
+from nomadpy.faults.task_processes import open_files
+from nomadpy.faults.workloads.base import Outcome, Reads, Request
+from nomadpy.faults.workloads.client import NodeClient, NotDoneError, OutcomeUnknownError
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import Entropy
 
 REST_S = 1.5
 NETWORK_EVERY = 4

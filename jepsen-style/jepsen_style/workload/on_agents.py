@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
-from jepsen_style.checker.placement import Look, Row
 from jepsen_style.cluster import OwnCluster
-from jepsen_style.docker import PrivateDaemon
-from jepsen_style.processes import live_tasks
-from nomadpy.chaos.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
-from nomadpy.chaos.workload.base import CANARY, Outcome, Reads, Workload
-from nomadpy.chaos.workload.jobs_set import remove_jobs
+from jepsen_style.fixtures.docker import PrivateDaemon
+from nomadpy.faults.checkers.cluster.placement import Look, Row
+from nomadpy.faults.task_processes import live_tasks
+from nomadpy.faults.workloads.base import CANARY, Outcome, Reads, Workload
+from nomadpy.faults.workloads.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
+from nomadpy.faults.workloads.jobs_set import remove_jobs
 
 QUICK_NODES = 'server {\n  min_heartbeat_ttl      = "1s"\n  heartbeat_grace        = "2s"\n  failover_heartbeat_ttl = "4s"\n}\n'
 """Servers give up an agent within the time of a fault."""

@@ -8,14 +8,14 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from jepsen_style.checker.placement import Look, check_placement
 from jepsen_style.workload.on_agents import PROXY_PORTS, QUICK_NODES, OnAgents
-from nomadpy.chaos.checker.result import Result
-from nomadpy.chaos.client import NodeClient, NotDoneError
-from nomadpy.chaos.history import History
-from nomadpy.chaos.workload.base import Outcome, Reads, Request
-from nomadpy.clock import SystemClock
-from nomadpy.entropy import Entropy
+from nomadpy.faults.checkers.cluster.placement import Look, check_placement
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import History
+from nomadpy.faults.workloads.base import Outcome, Reads, Request
+from nomadpy.faults.workloads.client import NodeClient, NotDoneError
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import Entropy
 
 LOOK_S = 0.4
 REST_S = 1.5

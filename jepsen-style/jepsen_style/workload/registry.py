@@ -8,8 +8,8 @@ from jepsen_style.workload.leaks import Leaks
 from jepsen_style.workload.placement import Placement
 from jepsen_style.workload.soak import Soak
 from jepsen_style.workload.survive import Survive
-from nomadpy.chaos.workload.base import Workload
-from nomadpy.chaos.workload.registry import API_WORKLOADS
+from nomadpy.faults.workloads.base import Workload
+from nomadpy.faults.workloads.registry import API_WORKLOADS
 
 WORKLOADS: dict[str, type[Workload]] = {
     **API_WORKLOADS,

@@ -11,22 +11,27 @@ from typing import Any, ClassVar, TypeVar
 import msgspec
 import psutil
 
-from jepsen_style.checker.convergence import ClusterState, JobState, check_convergence, differences
-from jepsen_style.checker.growth import check_rows, check_trend, rows_left
-from jepsen_style.checker.job_writes import KEPT_S, check_job_writes
 from jepsen_style.footprint import footprint
-from jepsen_style.processes import live_tasks
 from jepsen_style.workload.leaks import BRIDGE, SHORT, Leaks
 from jepsen_style.workload.on_agents import PROXY_PORTS, QUICK_NODES
-from nomadpy.chaos.checker.result import Result
-from nomadpy.chaos.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
-from nomadpy.chaos.history import History
-from nomadpy.chaos.workload.base import Outcome, Reads, Request
-from nomadpy.clock import SystemClock
-from nomadpy.entropy import Entropy
+from nomadpy.faults.checkers.cluster.convergence import (
+    ClusterState,
+    JobState,
+    check_convergence,
+    differences,
+)
+from nomadpy.faults.checkers.cluster.growth import check_rows, check_trend, rows_left
+from nomadpy.faults.checkers.cluster.job_writes import KEPT_S, check_job_writes
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import History
+from nomadpy.faults.task_processes import live_tasks
+from nomadpy.faults.workloads.base import Outcome, Reads, Request
+from nomadpy.faults.workloads.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
 from nomadpy.hcl.durations import SECOND
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
-from nomadpy.state import archive
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.state.persistence import archive
 
 T = TypeVar("T")
 

@@ -8,16 +8,16 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from jepsen_style.checker.survive import LAST, End, check_survive
-from jepsen_style.docker import PrivateDaemon
-from jepsen_style.network import MovableHosts
+from jepsen_style.fixtures.docker import PrivateDaemon
+from jepsen_style.fixtures.network import MovableHosts
 from jepsen_style.workload.on_agents import PROXY_PORTS, TERMINAL, OnAgents
-from nomadpy.chaos.checker.result import Result
-from nomadpy.chaos.client import NodeClient, NotDoneError, OutcomeUnknownError
-from nomadpy.chaos.history import History
-from nomadpy.chaos.workload.base import Outcome, Reads, Request
-from nomadpy.clock import SystemClock
-from nomadpy.entropy import Entropy
+from nomadpy.faults.checkers.cluster.task_survival import LAST, End, check_survive
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import History
+from nomadpy.faults.workloads.base import Outcome, Reads, Request
+from nomadpy.faults.workloads.client import NodeClient, NotDoneError, OutcomeUnknownError
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import Entropy
 
 LOOK_S = 0.5
 REST_S = 3.5

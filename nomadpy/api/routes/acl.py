@@ -7,10 +7,10 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of, write_options
 from nomadpy.api.response import write_response
-from nomadpy.errors import InvalidRequestError
-from nomadpy.models import acl_wire
-from nomadpy.models.acl import Policy, Role
+from nomadpy.models.access import acl_requests
+from nomadpy.models.access.acl import Policy, Role
 from nomadpy.rpc.methods import acl
+from nomadpy.runtime.errors import InvalidRequestError
 
 # -- policies -------------------------------------------------------------------------------------------
 
@@ -31,7 +31,7 @@ async def write_policy(api: Api, request: Request) -> Reply:
     policy = await body_of(api, request, Policy)
     if policy.name != name:
         raise InvalidRequestError("ACL policy name does not match request path")
-    call = acl_wire.PolicyWrite(policy=policy, options=write_options(api, request))
+    call = acl_requests.PolicyWrite(policy=policy, options=write_options(api, request))
     return await write_response(request, await api.caller.call(acl.UPSERT_POLICY, call))
 
 
@@ -45,8 +45,8 @@ async def delete_policy(api: Api, request: Request) -> Reply:
 
 async def bootstrap(api: Api, request: Request) -> Reply:
     """PUT /v1/acl/bootstrap, with a body or without."""
-    body = await body_of(api, request, acl_wire.BootstrapRequest, optional=True)
-    call = acl_wire.BootstrapWrite(request=body, options=write_options(api, request))
+    body = await body_of(api, request, acl_requests.BootstrapRequest, optional=True)
+    call = acl_requests.BootstrapWrite(request=body, options=write_options(api, request))
     return await write_response(request, await api.caller.call(acl.BOOTSTRAP, call))
 
 
@@ -76,10 +76,10 @@ async def change_token(api: Api, request: Request) -> Reply:
 
 
 async def _write_token(api: Api, request: Request, accessor_id: str) -> Reply:
-    wanted = await body_of(api, request, acl_wire.ACLToken)
+    wanted = await body_of(api, request, acl_requests.ACLToken)
     if accessor_id and wanted.accessor_id != accessor_id:
         raise InvalidRequestError("ACL token accessor does not match request path")
-    call = acl_wire.TokenWrite(wanted=wanted, options=write_options(api, request))
+    call = acl_requests.TokenWrite(wanted=wanted, options=write_options(api, request))
     return await write_response(request, await api.caller.call(acl.UPSERT_TOKEN, call))
 
 
@@ -95,8 +95,8 @@ async def create_one_time_token(api: Api, request: Request) -> Reply:
 
 async def exchange_one_time_token(api: Api, request: Request) -> Reply:
     """PUT /v1/acl/token/onetime/exchange."""
-    body = await body_of(api, request, acl_wire.OneTimeTokenExchangeRequest)
-    call = acl_wire.OneTimeTokenExchange(request=body, options=write_options(api, request))
+    body = await body_of(api, request, acl_requests.OneTimeTokenExchangeRequest)
+    call = acl_requests.OneTimeTokenExchange(request=body, options=write_options(api, request))
     return await write_response(request, await api.caller.call(acl.EXCHANGE_ONE_TIME_TOKEN, call))
 
 
@@ -132,7 +132,7 @@ async def _write_role(api: Api, request: Request, role_id: str) -> Reply:
     role = await body_of(api, request, Role)
     if role_id and role.id != role_id:
         raise InvalidRequestError("ACL role ID does not match request path")
-    call = acl_wire.RoleWrite(role=role, options=write_options(api, request))
+    call = acl_requests.RoleWrite(role=role, options=write_options(api, request))
     return await write_response(request, await api.caller.call(acl.UPSERT_ROLE, call))
 
 

@@ -10,9 +10,9 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read
 from nomadpy.api.request import go_bool, require
 from nomadpy.api.response import body_response, json_response
-from nomadpy.errors import InvalidRequestError, UnreachableError, UnsupportedError
-from nomadpy.models.operator import AgentHealth, AgentSelf
+from nomadpy.models.cluster.operator import AgentHealth, AgentSelf
 from nomadpy.rpc.methods import status
+from nomadpy.runtime.errors import InvalidRequestError, UnreachableError, UnsupportedError
 
 
 async def self_(api: Api, request: Request) -> Reply:

@@ -8,10 +8,15 @@ from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import as_struct, raw_body, require
 from nomadpy.api.response import json_response
-from nomadpy.errors import DefiniteError, InvalidRequestError, NotFoundError, UnsupportedError
 from nomadpy.models import calls
-from nomadpy.models.agent import SchedulerWorkerConfig
+from nomadpy.models.cluster.agent import SchedulerWorkerConfig
 from nomadpy.rpc.methods import status
+from nomadpy.runtime.errors import (
+    DefiniteError,
+    InvalidRequestError,
+    NotFoundError,
+    UnsupportedError,
+)
 
 _KEY_OPERATIONS = ("list", "install", "use", "remove")
 

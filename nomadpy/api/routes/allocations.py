@@ -7,8 +7,8 @@ from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of
-from nomadpy.errors import InvalidRequestError
 from nomadpy.rpc.methods import allocs
+from nomadpy.runtime.errors import InvalidRequestError
 
 
 async def list_allocations(api: Api, request: Request) -> Reply:

@@ -14,11 +14,11 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_of, go_bool, go_int, query_options, token_of
 from nomadpy.api.response import JSON, read_response, stream_response, write_response
 from nomadpy.api.routes.exec import exec_
-from nomadpy.errors import InvalidRequestError
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import client
+from nomadpy.runtime.errors import InvalidRequestError
 
 _STREAMED = "text/plain; charset=utf-8"
 

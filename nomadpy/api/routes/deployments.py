@@ -8,9 +8,9 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read
 from nomadpy.api.request import body_of, write_options
 from nomadpy.api.response import write_response
-from nomadpy.errors import InvalidRequestError
 from nomadpy.models import calls
 from nomadpy.rpc.methods import deployments
+from nomadpy.runtime.errors import InvalidRequestError
 
 
 async def list_deployments(api: Api, request: Request) -> Reply:

@@ -10,9 +10,9 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read
 from nomadpy.api.request import body_of, query_options, write_options
 from nomadpy.api.response import read_response, write_response
-from nomadpy.errors import InvalidRequestError
 from nomadpy.models import calls
 from nomadpy.rpc.methods import evals
+from nomadpy.runtime.errors import InvalidRequestError
 
 
 async def list_evaluations(api: Api, request: Request) -> Reply:

@@ -9,19 +9,19 @@ from collections.abc import AsyncIterator, Callable
 
 from aiohttp import hdrs, web
 
-from nomadpy import logs
 from nomadpy.api.context import Api, StreamRoute
 from nomadpy.api.request import query_options
 from nomadpy.api.response import JSON
-from nomadpy.errors import (
+from nomadpy.models.calls import EventsRead
+from nomadpy.models.event import ALL, TOPICS
+from nomadpy.rpc.methods import events
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import (
     ConnectionLostError,
     InvalidRequestError,
     NomadError,
     UnreachableError,
 )
-from nomadpy.models.calls import EventsRead
-from nomadpy.models.event import ALL, TOPICS
-from nomadpy.rpc.methods import events
 
 log = logs.get(__name__)
 

@@ -14,14 +14,19 @@ import msgspec
 from aiohttp import WSCloseCode, WSMsgType, web
 
 from nomadpy.acl.missing import HEADER
-from nomadpy.api.browsers import is_own_origin
 from nomadpy.api.context import MEBIBYTE, Api
+from nomadpy.api.cross_site import is_own_origin
 from nomadpy.api.errors import refusal_reason
 from nomadpy.api.request import go_bool, query_options, token_of
-from nomadpy.errors import InvalidRequestError, NomadError, PermissionDeniedError, TooLargeError
 from nomadpy.models import calls
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.methods import client
+from nomadpy.runtime.errors import (
+    InvalidRequestError,
+    NomadError,
+    PermissionDeniedError,
+    TooLargeError,
+)
 
 HANDSHAKE_S = 10.0
 PING_S = 30.0

@@ -6,21 +6,21 @@ from typing import Any, get_type_hints
 
 from aiohttp import web
 
-from nomadpy import logs
 from nomadpy.api.context import AnyRoute, Api, Handler, Route, StreamHandler, StreamRoute
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of, query_options, raw_body, write_options
 from nomadpy.api.response import write_response
 from nomadpy.api.routes.events import SERVER_SENT
-from nomadpy.errors import NomadError
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
-from nomadpy.models.framework import Framework
-from nomadpy.models.framework_api import OfferAccept
-from nomadpy.models.framework_calls import AcceptCall, RegisterCall
+from nomadpy.models.frameworks.framework import Framework
+from nomadpy.models.frameworks.framework_api import OfferAccept
+from nomadpy.models.frameworks.framework_calls import AcceptCall, RegisterCall
 from nomadpy.rpc.method import Method, StreamMethod
 from nomadpy.rpc.methods import frameworks
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError
 
 log = logs.get(__name__)
 
@@ -65,7 +65,7 @@ def _write(method: Method[calls.Write, Answer]) -> Handler:
 
 
 def _with_body(method: Method[Any, Answer], *, optional: bool = False) -> Handler:
-    """The handler of a method whose request has a `body` (models/framework_calls.py)."""
+    """The handler of a method whose request has a `body` (models/frameworks/framework_calls.py)."""
     kind = get_type_hints(method.request)["body"]
 
     async def handle(api: Api, request: Request) -> Reply:

@@ -12,9 +12,9 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import write
 from nomadpy.api.request import body_bytes, body_of, write_options
 from nomadpy.api.response import write_response
-from nomadpy.errors import InvalidRequestError
 from nomadpy.models import calls
 from nomadpy.rpc.methods import jobs
+from nomadpy.runtime.errors import InvalidRequestError
 
 
 async def dispatch(api: Api, request: Request, job_id: str) -> Reply:

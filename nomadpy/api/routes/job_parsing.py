@@ -11,14 +11,14 @@ from nomadpy.api.context import Api
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_of, require
 from nomadpy.api.response import json_response
-from nomadpy.entropy import SystemEntropy
-from nomadpy.errors import InvalidRequestError
-from nomadpy.hcl.faults import HclFaultsError, NamedText
+from nomadpy.hcl.diagnostics import HclFaultsError, NamedText
 from nomadpy.hcl.functions.library import library
 from nomadpy.hcl.functions.signature import Function
 from nomadpy.jobspec.hcl.canonical import canonical
 from nomadpy.jobspec.hcl.job import parse_job
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.errors import InvalidRequestError
 
 _FILE = "input.hcl"
 """What errors call the job file, and the variables."""

@@ -7,10 +7,10 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of, write_options
 from nomadpy.api.response import write_response
-from nomadpy.errors import InvalidRequestError
 from nomadpy.models import calls
-from nomadpy.models.job_policy import SentinelPolicy
+from nomadpy.models.access.job_policy import SentinelPolicy
 from nomadpy.rpc.methods import job_policies
+from nomadpy.runtime.errors import InvalidRequestError
 
 
 async def list_policies(api: Api, request: Request) -> Reply:

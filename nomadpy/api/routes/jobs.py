@@ -33,11 +33,11 @@ from nomadpy.api.routes.exec import action
 from nomadpy.api.routes.job_children import dispatch, dispatch_payload, force
 from nomadpy.api.routes.job_parsing import parse
 from nomadpy.api.routing import raw_tail
-from nomadpy.errors import InvalidRequestError
 from nomadpy.models import calls
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer, WriteOptions
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import jobs
+from nomadpy.runtime.errors import InvalidRequestError
 
 _READS: dict[str, tuple[Method[calls.Read, Answer], tuple[str, ...], tuple[str, ...]]] = {
     # last word of the path: method, switches, words

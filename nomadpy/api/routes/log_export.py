@@ -7,9 +7,9 @@ from aiohttp import web
 from nomadpy.api.context import Api, StreamRoute
 from nomadpy.api.request import go_bool, target_of, token_of
 from nomadpy.api.response import JSON, stream_response
-from nomadpy.errors import InvalidRequestError, UnsupportedError
 from nomadpy.models.calls import LogExport
 from nomadpy.rpc.methods import inspection
+from nomadpy.runtime.errors import InvalidRequestError, UnsupportedError
 
 
 async def export(api: Api, request: web.Request) -> web.StreamResponse:

@@ -12,11 +12,12 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of, flags, query_options, write_options
 from nomadpy.api.response import read_response, write_response
-from nomadpy.errors import InvalidRequestError
-from nomadpy.models import calls, login
-from nomadpy.models.auth_method import AuthMethod, BindingRule
+from nomadpy.models import calls
+from nomadpy.models.access import login
+from nomadpy.models.access.auth_method import AuthMethod, BindingRule
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.rpc.methods import logins
+from nomadpy.runtime.errors import InvalidRequestError
 
 ANSWER_S = 60.0
 """The leader asks identity providers, and may have to be found first."""

@@ -9,11 +9,11 @@ from aiohttp import web
 from nomadpy.api.context import Api, StreamRoute
 from nomadpy.api.request import go_bool, require, token_of
 from nomadpy.api.response import JSON, stream_response
-from nomadpy.errors import InvalidRequestError, NomadError
 from nomadpy.models.calls import MonitorRead
 from nomadpy.rpc import log_reader
-from nomadpy.rpc.guard import LOOK_AGAIN_S
+from nomadpy.rpc.acl_guard import LOOK_AGAIN_S
 from nomadpy.rpc.methods import client, operator
+from nomadpy.runtime.errors import InvalidRequestError, NomadError
 
 
 async def monitor(api: Api, request: web.Request) -> web.StreamResponse:

@@ -7,10 +7,10 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of, write_options
 from nomadpy.api.response import write_response
-from nomadpy.errors import InvalidRequestError
 from nomadpy.models import calls
-from nomadpy.models.namespace import Namespace
+from nomadpy.models.access.namespace import Namespace
 from nomadpy.rpc.methods import namespaces
+from nomadpy.runtime.errors import InvalidRequestError
 
 
 async def list_namespaces(api: Api, request: Request) -> Reply:

@@ -8,10 +8,10 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of, write_options
 from nomadpy.api.response import write_response
-from nomadpy.errors import InvalidRequestError
 from nomadpy.models import calls
-from nomadpy.models.node import NodePool
+from nomadpy.models.nodes.node import NodePool
 from nomadpy.rpc.methods import node_pools, nodes
+from nomadpy.runtime.errors import InvalidRequestError
 
 
 async def list_nodes(api: Api, request: Request) -> Reply:

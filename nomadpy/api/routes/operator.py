@@ -21,10 +21,10 @@ from nomadpy.api.request import (
     write_options,
 )
 from nomadpy.api.response import body_response, write_response
-from nomadpy.errors import InvalidRequestError
 from nomadpy.models import calls
-from nomadpy.models.operator import AutopilotConfiguration, SchedulerConfiguration
+from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.rpc.methods import keyring, operator
+from nomadpy.runtime.errors import InvalidRequestError
 
 
 async def raft_configuration(api: Api, request: Request) -> Reply:

@@ -7,10 +7,10 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of, write_options
 from nomadpy.api.response import write_response
-from nomadpy.errors import InvalidRequestError
 from nomadpy.models import calls
-from nomadpy.models.quota import QuotaSpec
+from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.rpc.methods import quotas
+from nomadpy.runtime.errors import InvalidRequestError
 
 
 async def list_quotas(api: Api, request: Request) -> Reply:

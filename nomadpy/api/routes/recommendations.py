@@ -7,7 +7,7 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read
 from nomadpy.api.request import body_of, write_options
 from nomadpy.api.response import write_response
-from nomadpy.models.recommendation import (
+from nomadpy.models.autoscaling.recommendation import (
     Recommendation,
     RecommendationApplyRequest,
     RecommendationsApply,

@@ -8,7 +8,7 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import as_struct, body_of, raw_body, write_options
 from nomadpy.api.response import write_response
 from nomadpy.models import calls
-from nomadpy.models.what_if import RebalanceRequest, WhatIfRequest
+from nomadpy.models.scheduling.what_if import RebalanceRequest, WhatIfRequest
 from nomadpy.rpc.methods import scheduler
 
 

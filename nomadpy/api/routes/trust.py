@@ -7,7 +7,7 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of, write_options
 from nomadpy.api.response import write_response
-from nomadpy.models import trust as models
+from nomadpy.models.cluster import trust as models
 from nomadpy.rpc.methods import trust
 
 

@@ -9,9 +9,9 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read
 from nomadpy.api.request import body_of, go_uint, write_options
 from nomadpy.api.response import JSON, body_response
-from nomadpy.errors import InvalidRequestError
 from nomadpy.models import calls
 from nomadpy.rpc.methods import variables
+from nomadpy.runtime.errors import InvalidRequestError
 
 LOCK_OPERATIONS = ("lock-acquire", "lock-release", "lock-renew")
 

@@ -9,11 +9,11 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.reads import read, write
 from nomadpy.api.request import body_of, flags, write_options
 from nomadpy.api.response import json_response, write_response
-from nomadpy.errors import InvalidRequestError
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import csi, host_volumes
+from nomadpy.runtime.errors import InvalidRequestError
 
 NODE_WAIT_S = 90.0
 """A plugin has a minute, and the way there takes its time too."""

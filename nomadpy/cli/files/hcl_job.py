@@ -8,9 +8,9 @@ import re
 import shlex
 from typing import Any, NamedTuple
 
-from nomadpy.cli.errors import CliError
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.flags import Flag, Options, many
 from nomadpy.cli.files.text_input import read_job_text
-from nomadpy.cli.flags import Flag, Options, many
 
 VARIABLES = (
     many("var", "Set a variable in an HCL job file. Can be repeated.", "name=value"),
@@ -86,10 +86,10 @@ def _is_json_form(text: str) -> bool:
 def parse(text: str, path: str, given: Variables) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the job and the submission to store with it. Raises CliError listing all errors."""
     from nomadpy.cli.files.file_functions import file_functions
-    from nomadpy.entropy import SystemEntropy
-    from nomadpy.hcl.faults import HclFaultsError, NamedText
+    from nomadpy.hcl.diagnostics import HclFaultsError, NamedText
     from nomadpy.hcl.functions.library import library
     from nomadpy.jobspec.hcl.job import parse_job
+    from nomadpy.runtime.entropy import SystemEntropy
 
     name = "standard input" if path == "-" else path
     files = [NamedText(file, read_job_text(file)) for file in given.files]

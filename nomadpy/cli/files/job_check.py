@@ -6,15 +6,15 @@ from typing import Any
 
 from nomadpy.agent.task_checks import check_block
 from nomadpy.config.check import PRIORITY_CAP
-from nomadpy.errors import NomadError
-from nomadpy.jobspec.canonicalize import canonicalize
-from nomadpy.jobspec.decode import decode
+from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.findings.cluster import Cluster
 from nomadpy.jobspec.findings.report import findings
-from nomadpy.jobspec.limits import size_errors
-from nomadpy.jobspec.validate import validate, warnings
-from nomadpy.models.job import Job
-from nomadpy.server.unsupported import refused, without_effect
+from nomadpy.jobspec.parsing.decode import decode
+from nomadpy.jobspec.validation.job import validate, warnings
+from nomadpy.jobspec.validation.limits import size_errors
+from nomadpy.models.jobs.job import Job
+from nomadpy.runtime.errors import NomadError
+from nomadpy.server.job_admission.unsupported import refused, without_effect
 
 
 def check_job(job: dict[str, Any], namespace: str = "") -> tuple[list[str], list[str]]:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 from typing import Any, NamedTuple
 
-from nomadpy.cli.client import Client
-from nomadpy.cli.errors import ApiError, CliError
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.core.output import warn
 from nomadpy.cli.files import hcl_job
 from nomadpy.cli.files.hcl_job import Variables
 from nomadpy.cli.files.text_input import read_job_text
-from nomadpy.cli.output import warn
-from nomadpy.errors import NomadError
-from nomadpy.jobspec.faults import format_errors, format_warnings
+from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
+from nomadpy.runtime.errors import NomadError
 
 
 class JobFile(NamedTuple):
@@ -53,7 +53,7 @@ def read(path: str, variables: Variables | None = None) -> JobFile:
         raise CliError("Error getting job struct: variables are supported only in HCL job files")
     # Imported here so that only commands that read a job file pay the cost.
     from nomadpy.cli.files.driver_fields import schema_of
-    from nomadpy.jobspec.parse import parse
+    from nomadpy.jobspec.parsing.parse import parse
 
     name = "standard input" if path == "-" else path
     try:

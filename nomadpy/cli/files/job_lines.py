@@ -7,12 +7,12 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from nomadpy.errors import NomadError
 from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.body_parser import parse_body
-from nomadpy.hcl.faults import FaultError, NamedText
-from nomadpy.jobspec import document
+from nomadpy.hcl.diagnostics import FaultError, NamedText
 from nomadpy.jobspec.findings.blocks import CHILDREN
+from nomadpy.jobspec.parsing import document
+from nomadpy.runtime.errors import NomadError
 
 _STRING = r'"(?:[^"\\]|\\.)*"'
 _STEP = re.compile(

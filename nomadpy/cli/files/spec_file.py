@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from nomadpy.cli.errors import CliError
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.output import warn
 from nomadpy.cli.files.text_input import read_file, read_json, with_numbers
 from nomadpy.cli.files.volume_spec import size_in_bytes
-from nomadpy.cli.output import warn
-from nomadpy.printable import one_line
+from nomadpy.runtime.printable import one_line
 
 if TYPE_CHECKING:
     from nomadpy.hcl.lenient import Document, Entry
@@ -50,7 +50,7 @@ def read_spec(path: str, schema: Schema) -> Spec:
     text, name = read_file(path), "standard input" if path == "-" else path
     if text.lstrip().startswith("{"):
         return _json_spec(with_numbers(read_json(text, name)), schema, name)
-    from nomadpy.hcl.faults import HclFaultsError
+    from nomadpy.hcl.diagnostics import HclFaultsError
     from nomadpy.hcl.lenient import read
 
     try:

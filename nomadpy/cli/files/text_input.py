@@ -5,8 +5,8 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from nomadpy.cli.errors import CliError
-from nomadpy.printable import one_line
+from nomadpy.api_client.errors import CliError
+from nomadpy.runtime.printable import one_line
 
 
 def read_file(path: str) -> str:

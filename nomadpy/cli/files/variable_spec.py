@@ -7,10 +7,10 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from nomadpy.cli.errors import CliError
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.output import pairs, stamp
 from nomadpy.cli.files.text_input import read_json, with_numbers
-from nomadpy.cli.output import pairs, stamp
-from nomadpy.printable import one_line
+from nomadpy.runtime.printable import one_line
 
 if TYPE_CHECKING:
     from nomadpy.hcl.lenient import Document, Entry, Part
@@ -70,7 +70,7 @@ def _from_json(text: str, name: str) -> dict[str, Any]:
 
 
 def _from_hcl(text: str, name: str) -> dict[str, Any]:
-    from nomadpy.hcl.faults import HclFaultsError
+    from nomadpy.hcl.diagnostics import HclFaultsError
     from nomadpy.hcl.lenient import Part, read
 
     found: dict[str, Any] = {}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Any
 
-from nomadpy.cli.errors import CliError
+from nomadpy.api_client.errors import CliError
 from nomadpy.cli.files.text_input import Number, read_json, with_numbers
 
 if TYPE_CHECKING:
@@ -170,7 +170,7 @@ def size_in_bytes(text: str) -> int | None:
 
 
 def _hcl(text: str, name: str) -> Spec:
-    from nomadpy.hcl.faults import HclFaultsError
+    from nomadpy.hcl.diagnostics import HclFaultsError
     from nomadpy.hcl.lenient import Part, read
 
     try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.cli.output import table
+from nomadpy.cli.core.output import table
 
 
 def deployed_table(deployment: dict[str, Any], indent: str = "") -> str:

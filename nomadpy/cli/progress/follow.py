@@ -7,19 +7,19 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
-from nomadpy.cli.client import Client, escaped
-from nomadpy.cli.command import Call
-from nomadpy.cli.errors import ApiError, CliError
-from nomadpy.cli.hints import proposed
-from nomadpy.cli.output import each_line, say, short, stamp
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.core.command import Call
+from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.output import each_line, say, short, stamp
+from nomadpy.cli.core.terminal import is_terminal, wants_colour
 from nomadpy.cli.progress.deployment_rows import deployed_table
 from nomadpy.cli.progress.live_view import LiveView
 from nomadpy.cli.progress.placement import advice, failures, waits
-from nomadpy.cli.progress.steady import SteadyReader
-from nomadpy.cli.progress.task_trouble import troubles
-from nomadpy.cli.terminal import is_terminal, wants_colour
+from nomadpy.cli.progress.retrying_reads import SteadyReader
+from nomadpy.cli.progress.task_failure import troubles
 from nomadpy.models.statuses import EVAL_TERMINAL
-from nomadpy.printable import one_line
+from nomadpy.runtime.printable import one_line
 
 DEPLOYED = ("successful", "failed", "cancelled")
 NOT_PLACED = 2

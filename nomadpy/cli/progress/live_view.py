@@ -6,13 +6,13 @@ import contextlib
 import sys
 from typing import Any
 
-from nomadpy.cli.client import Client, escaped
-from nomadpy.cli.errors import CliError
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.terminal import LiveBlock
 from nomadpy.cli.progress.rollout import Rollout, clock_text, wanted
-from nomadpy.cli.terminal import LiveBlock
-from nomadpy.clock import SystemClock
 from nomadpy.models.statuses import DESIRED_TERMINAL
-from nomadpy.printable import one_line
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.printable import one_line
 
 Row = dict[str, Any]
 _ASKED = 4

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.cli.client import Client, escaped
-from nomadpy.cli.errors import CliError
-from nomadpy.cli.hints import proposed
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.hints import proposed
 
 
 def failure_lines(client: Client, metrics: dict[str, Any], indent: str = "  ") -> list[str]:

@@ -14,9 +14,9 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
-from nomadpy.cli.terminal import Line, Span
+from nomadpy.cli.core.terminal import Line, Span
 from nomadpy.models.statuses import CLIENT_TERMINAL, DESIRED_TERMINAL
-from nomadpy.printable import one_line
+from nomadpy.runtime.printable import one_line
 
 Row = dict[str, Any]
 _PHASES = ("placed", "fetched", "started", "checks", "healthy")

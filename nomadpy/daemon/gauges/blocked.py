@@ -10,9 +10,9 @@ from __future__ import annotations
 import collections
 from collections.abc import Iterable
 
-from nomadpy.metrics import Registry
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.node import DEFAULT_POOL
+from nomadpy.models.nodes.node import DEFAULT_POOL
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.runtime.metrics import Registry
 
 
 class BlockedGauges:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import collections
 
-from nomadpy.metrics import Registry
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.gotime import to_ns
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.runtime.metrics import Registry
 from nomadpy.scheduler.reconcile.reschedule import fail_time, policy_of
-from nomadpy.server.leader.eval_broker import EvalBroker
+from nomadpy.server.leader.evaluations.eval_broker import EvalBroker
 from nomadpy.server.settings import SCHEDULER_TYPES
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 _RESCHEDULE = ("attempted", "limit", "wait_until")
 RETAIN_S = 60.0

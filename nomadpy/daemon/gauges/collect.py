@@ -12,19 +12,19 @@ import gc
 import sys
 from typing import TYPE_CHECKING, Any
 
-from nomadpy.clock import Clock
 from nomadpy.daemon.gauges.blocked import BlockedGauges
 from nomadpy.daemon.gauges.broker import BrokerGauges
 from nomadpy.daemon.gauges.jobs import JobSummaryGauges
-from nomadpy.metrics import Registry
-from nomadpy.models.stats import HostStats
+from nomadpy.models.nodes.stats import HostStats
 from nomadpy.pki.tls import TLSMaterial
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.metrics import Registry
 from nomadpy.scheduler.capacity import fit
 
 if TYPE_CHECKING:
     from nomadpy.agent.agent import Agent
-    from nomadpy.agent.stats import HostSampler
-    from nomadpy.daemon.server_process import ServerProcess
+    from nomadpy.agent.usage.stats import HostSampler
+    from nomadpy.daemon.setup.server_process import ServerProcess
 
 HOST_MAX_AGE_S = 1.0
 OLDEST_GENERATION = 2

@@ -8,11 +8,11 @@ servers.
 
 from __future__ import annotations
 
-from nomadpy.metrics import Registry
-from nomadpy.models.job import JobSummary
+from nomadpy.models.jobs.job import JobSummary
+from nomadpy.runtime.metrics import Registry
 from nomadpy.state import schema
+from nomadpy.state.engine.table import values
 from nomadpy.state.reads import Reads
-from nomadpy.state.table import values
 
 STATES = ("queued", "complete", "failed", "running", "starting", "lost", "unknown")
 

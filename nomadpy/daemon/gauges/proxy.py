@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from nomadpy.agent.proxy.node_proxy import NodeProxy
+from nomadpy.agent.proxy.controller.node_proxy import NodeProxy
 from nomadpy.agent.proxy.stats import ServiceStats
-from nomadpy.metrics import Registry
+from nomadpy.runtime.metrics import Registry
 
 _NAMES = ServiceStats.__struct_fields__
 

@@ -11,12 +11,12 @@ import asyncio
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
-from nomadpy.clock import Clock
 from nomadpy.daemon.gauges.jobs import labels_of_child
-from nomadpy.errors import NomadError
-from nomadpy.metrics import Registry, prometheus_name
-from nomadpy.models.allocation import Allocation, TaskState
-from nomadpy.models.stats import CpuStats, MemoryStats, ResourceUsage
+from nomadpy.models.allocations.allocation import Allocation, TaskState
+from nomadpy.models.nodes.stats import CpuStats, MemoryStats, ResourceUsage
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.metrics import Registry, prometheus_name
 
 if TYPE_CHECKING:
     from nomadpy.agent.agent import Agent

@@ -4,6 +4,6 @@ from collections.abc import Callable
 from typing import Any
 
 from nomadpy.fsm.commands import Command
-from nomadpy.state.transaction import Transaction
+from nomadpy.state.engine.transaction import Transaction
 
 Handlers = dict[type[Command], Callable[[Transaction, Any], object]]

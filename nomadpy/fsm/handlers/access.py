@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from nomadpy.fsm import commands
 from nomadpy.fsm.handlers import Handlers
-from nomadpy.state import acl, auth_methods, job_policies, namespaces, quotas
-from nomadpy.state.transaction import Transaction
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.tables import acl, auth_methods, job_policies, namespaces, quotas
 
 
 def _acl_bootstrap(tx: Transaction, c: commands.ACLBootstrap) -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from nomadpy.fsm import commands
 from nomadpy.fsm.handlers import Handlers
-from nomadpy.state import joining, operator, regions, trust
-from nomadpy.state.transaction import Transaction
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.tables import joining, operator, regions, trust
 
 
 def _scheduler_config_set(tx: Transaction, c: commands.SchedulerConfigSet) -> object:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from nomadpy.fsm import commands
 from nomadpy.fsm.handlers import Handlers
-from nomadpy.state import framework_tasks, frameworks
-from nomadpy.state.transaction import Transaction
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.tables import framework_tasks, frameworks
 
 
 def _framework_upsert(tx: Transaction, c: commands.FrameworkUpsert) -> None:

@@ -6,9 +6,9 @@ import msgspec
 
 from nomadpy.fsm import commands
 from nomadpy.fsm.handlers import Handlers
-from nomadpy.models.job import Job
-from nomadpy.state import jobs, periodic, recommendations
-from nomadpy.state.transaction import Transaction
+from nomadpy.models.jobs.job import Job
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.tables import jobs, periodic, recommendations
 
 
 def _written(job: Job) -> dict[str, int]:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from nomadpy.fsm import commands
 from nomadpy.fsm.handlers import Handlers
-from nomadpy.state import evals, nodes, services
-from nomadpy.state.transaction import Transaction
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.tables import evals, nodes, services
 
 
 def _node_register(tx: Transaction, c: commands.NodeRegister) -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from nomadpy.fsm import commands
 from nomadpy.fsm.handlers import Handlers
 from nomadpy.fsm.packing import unpack
-from nomadpy.state import allocs, deployments, evals, plan_results
-from nomadpy.state.transaction import Transaction
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.tables import allocs, deployments, evals, plan_results
 
 
 def _eval_upsert(tx: Transaction, c: commands.EvalUpsert) -> None:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from nomadpy.fsm import commands
 from nomadpy.fsm.handlers import Handlers
-from nomadpy.models.variable import HeldLock
-from nomadpy.state import host_volumes, operator, variables
-from nomadpy.state.transaction import Transaction
+from nomadpy.models.access.variable import HeldLock
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.tables import host_volumes, operator, variables
 
 
 def _variable_set(tx: Transaction, c: commands.VariableSet) -> object:

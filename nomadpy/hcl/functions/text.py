@@ -74,7 +74,7 @@ def _replace(value: str, old: str, new: str, *, limit: int) -> str:
 
 
 def _regex_replace(value: str, pattern: str, new: str, *, limit: int) -> str:
-    from nomadpy import regexp
+    from nomadpy.runtime import regexp
 
     try:
         compiled = regexp.with_groups(pattern)

@@ -16,11 +16,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.importers.aurora.library import library
 from nomadpy.importers.aurora.values import Budget, Struct, calculate, method
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.source import Field
+from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_LENGTH = 256 * 1024
 MAX_INCLUDE_DEPTH = 10

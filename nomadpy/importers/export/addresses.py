@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from nomadpy.importers.export.jobs import Unit
 from nomadpy.importers.source import Field
-from nomadpy.models.proxy import REDIRECTED_PREFIX
+from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
 
 
 class Address(NamedTuple):

@@ -14,12 +14,12 @@ from nomadpy.importers.collisions import TakenNames
 from nomadpy.importers.jobs.stack import STACK_KEY
 from nomadpy.importers.model import slug
 from nomadpy.importers.source import Field, field_of
-from nomadpy.jobspec.canonicalize import canonicalize
-from nomadpy.jobspec.decode import decode
-from nomadpy.jobspec.document import read_json
+from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.interpolate import interpolate, references
-from nomadpy.models.job import Job
-from nomadpy.models.proxy import REDIRECTED_PREFIX
+from nomadpy.jobspec.parsing.decode import decode
+from nomadpy.jobspec.parsing.document import read_json
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
 
 FIRST_CHOSEN_PORT = 20000
 _STATE = "Name Region Status StatusDescription Stable Version SubmitTime CreateIndex ModifyIndex JobModifyIndex Update".split()

@@ -13,7 +13,7 @@ from nomadpy.importers.export.kubernetes_services import Services
 from nomadpy.importers.kubernetes.placement import ATTRIBUTES
 from nomadpy.importers.model import identifier, slug
 from nomadpy.importers.source import Field
-from nomadpy.models.lifecycle import START_AFTER
+from nomadpy.models.jobs.lifecycle import START_AFTER
 
 Block = dict[str, Any]
 _CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}

@@ -7,11 +7,11 @@ from typing import Any
 
 import yaml
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.importers.export import compose, kubernetes
 from nomadpy.importers.export.jobs import job_fields, units_of
 from nomadpy.importers.registry import ALIASES
 from nomadpy.importers.report import Finding, findings
+from nomadpy.runtime.errors import InvalidRequestError
 
 TARGETS = {"compose": compose.documents, "kubernetes": kubernetes.documents}
 

@@ -19,7 +19,7 @@ from nomadpy.importers.model import (
     reference,
     slug,
 )
-from nomadpy.models.node import FEATURES_ATTRIBUTE, ORDERED_PRESTART, REDIRECTED_UPSTREAMS
+from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, ORDERED_PRESTART, REDIRECTED_UPSTREAMS
 
 _USUAL_DISK_MB = 300
 _LOGS_MB = 100

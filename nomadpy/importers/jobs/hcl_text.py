@@ -6,11 +6,11 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.hcl.durations import MILLISECOND, format_duration
 from nomadpy.hcl.format import format_text
 from nomadpy.importers.model import MARK
-from nomadpy.printable import printable
+from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.printable import printable
 
 _WIDTH = 90
 _PATH = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*", re.ASCII)

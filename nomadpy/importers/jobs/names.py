@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.importers.model import Group, Workload, reference
-from nomadpy.models.proxy import REDIRECTED_PREFIX
+from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
+from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_ROUTES = 500
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 from graphlib import CycleError, TopologicalSorter
 from typing import Any, NamedTuple
 
-from nomadpy.errors import InvalidRequestError, NomadError
-from nomadpy.hcl.faults import HclFaultsError, NamedText
+from nomadpy.hcl.diagnostics import HclFaultsError, NamedText
 from nomadpy.importers.collisions import check_names
 from nomadpy.importers.jobs.groups import group_block
 from nomadpy.importers.jobs.hcl_text import Block
@@ -14,11 +13,12 @@ from nomadpy.importers.jobs.names import Route, names_for, routes_of
 from nomadpy.importers.jobs.tasks import OPEN_FOLDERS, Variables, scratch_names
 from nomadpy.importers.jobs.volumes import VolumeSet, volume_sets
 from nomadpy.importers.model import Workload
-from nomadpy.jobspec.canonicalize import canonicalize
-from nomadpy.jobspec.decode import decode
+from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.hcl.job import parse_job
-from nomadpy.jobspec.validate import check
-from nomadpy.models.job import Job
+from nomadpy.jobspec.parsing.decode import decode
+from nomadpy.jobspec.validation.job import check
+from nomadpy.models.jobs.job import Job
+from nomadpy.runtime.errors import InvalidRequestError, NomadError
 
 STACK_KEY = "nomadpy_stack"
 """In the meta of a job: the name of its stack."""

@@ -8,7 +8,6 @@ import math
 import posixpath
 from dataclasses import dataclass, field
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.importers.jobs.hcl_text import Block, Verbatim, duration
 from nomadpy.importers.model import (
     MHZ_PER_CORE,
@@ -20,7 +19,8 @@ from nomadpy.importers.model import (
     identifier,
     slug,
 )
-from nomadpy.models.lifecycle import START_AFTER
+from nomadpy.models.jobs.lifecycle import START_AFTER
+from nomadpy.runtime.errors import InvalidRequestError
 
 VOLUME_KINDS = ("volume", "member", "external")
 OPEN_FOLDERS = ("data", "tmp")

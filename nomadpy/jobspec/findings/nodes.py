@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from nomadpy.jobspec.findings.blocks import Block, maps, quoted
 from nomadpy.jobspec.findings.cluster import Cluster
-from nomadpy.jobspec.suggestions import likely_key
+from nomadpy.jobspec.parsing.suggestions import likely_key
 
 BUILT_IN_DRIVERS = ("docker", "exec", "mock_driver", "raw_exec")
 NODE_NAMES = ("class", "datacenter", "pool", "region", "unique.id", "unique.name")

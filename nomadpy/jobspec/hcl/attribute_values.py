@@ -6,9 +6,9 @@ from decimal import Decimal
 from typing import Any
 
 from nomadpy.hcl import expressions as ast
+from nomadpy.hcl.diagnostics import FaultError
 from nomadpy.hcl.durations import parse_duration
 from nomadpy.hcl.evaluate import Evaluator
-from nomadpy.hcl.faults import FaultError
 from nomadpy.hcl.values import BOOL, NUMBER, STRING, ConversionError, convert, kind_of
 from nomadpy.hcl.values import plain as plain_value
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.hcl import expressions as ast
-from nomadpy.hcl.faults import Fault, FaultError
+from nomadpy.hcl.diagnostics import Fault, FaultError
 from nomadpy.hcl.suggest import did_you_mean
 
 

@@ -7,9 +7,9 @@ from typing import Any
 
 from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.body_parser import json_blocks
+from nomadpy.hcl.diagnostics import Fault, FaultError
 from nomadpy.hcl.elements import pairs
 from nomadpy.hcl.evaluate import Evaluator
-from nomadpy.hcl.faults import Fault, FaultError
 from nomadpy.hcl.values import (
     STRING,
     ConversionError,

@@ -1,6 +1,6 @@
 """Apply the same defaults as Nomad's client library, as `/v1/jobs/parse` does with `Canonicalize`.
 
-The servers apply more defaults when the job is registered (nomadpy/jobspec/canonicalize.py).
+The servers apply more defaults when the job is registered (nomadpy/jobspec/canonical/canonicalize.py).
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ import copy
 from collections.abc import Iterable
 from typing import Any
 
-from nomadpy.jobspec import defaults
-from nomadpy.jobspec.durations import SECOND
+from nomadpy.jobspec.canonical import defaults
+from nomadpy.jobspec.parsing.durations import SECOND
 
 _Block = dict[str, Any]
 

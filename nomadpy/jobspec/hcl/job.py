@@ -7,8 +7,8 @@ from typing import Any
 
 from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.body_parser import json_blocks, json_body, parse_body
+from nomadpy.hcl.diagnostics import Fault, FaultError, HclFaultsError, NamedText
 from nomadpy.hcl.expression_parser import parse_expression
-from nomadpy.hcl.faults import Fault, FaultError, HclFaultsError, NamedText
 from nomadpy.hcl.functions.signature import Function
 from nomadpy.jobspec.hcl.block_faults import (
     label_faults,

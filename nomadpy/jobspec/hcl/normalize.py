@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 from nomadpy.hcl import expressions as ast
+from nomadpy.hcl.diagnostics import Fault, FaultError
 from nomadpy.hcl.durations import SECOND
-from nomadpy.hcl.faults import Fault, FaultError
 from nomadpy.jobspec.hcl.schema import Schema
 
 _Block = dict[str, Any]

@@ -8,10 +8,10 @@ from typing import Any, NamedTuple
 from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.body_parser import json_body, parse_body
 from nomadpy.hcl.budget import Budget
+from nomadpy.hcl.diagnostics import Fault, FaultError, NamedText
 from nomadpy.hcl.elements import unsupported_attribute
 from nomadpy.hcl.evaluate import Evaluator
 from nomadpy.hcl.expression_parser import parse_expression
-from nomadpy.hcl.faults import Fault, FaultError, NamedText
 from nomadpy.hcl.functions.signature import Function
 from nomadpy.hcl.type_expressions import type_of_expression
 from nomadpy.hcl.values import ANY, STRING, ConversionError, convert, type_of

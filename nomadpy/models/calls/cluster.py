@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+from nomadpy.models.access.job_policy import SentinelPolicy
+from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.calls.base import Call
+from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.envelope import WriteOptions
-from nomadpy.models.host_volume import HostVolume
-from nomadpy.models.job_policy import SentinelPolicy
-from nomadpy.models.namespace import Namespace
-from nomadpy.models.node import DrainSpec, NodePool
-from nomadpy.models.operator import AutopilotConfiguration, SchedulerConfiguration
-from nomadpy.models.quota import QuotaSpec
-from nomadpy.models.what_if import RebalanceRequest, WhatIfRequest
+from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.node import DrainSpec, NodePool
+from nomadpy.models.quotas.quota import QuotaSpec
+from nomadpy.models.scheduling.what_if import RebalanceRequest, WhatIfRequest
 
 
 class NodeDrainWrite(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from nomadpy.models.allocation import Allocation
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions
-from nomadpy.models.node import Node
+from nomadpy.models.nodes.node import Node
 
 
 class NodeRegister(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -53,7 +53,7 @@ class NodeReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     - servers: all known servers, leader first.
     - access_control: whether ACLs are enabled.
     - cluster_id: "" from older servers.
-    - services: a checksum of the node's service registrations (state/services.py), or "" if there is nothing to compare.
+    - services: a checksum of the node's service registrations (state/tables/services.py), or "" if there is nothing to compare.
     """
 
     index: int = 0

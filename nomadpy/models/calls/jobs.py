@@ -6,7 +6,7 @@ from typing import Any
 
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import WriteOptions
-from nomadpy.models.job import JobSubmission
+from nomadpy.models.jobs.job import JobSubmission
 
 
 class JobWrite(Call, frozen=True, kw_only=True, omit_defaults=True):

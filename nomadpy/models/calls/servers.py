@@ -6,7 +6,7 @@ from nomadpy.models.calls.base import Call
 from nomadpy.models.calls.from_agents import (
     ServerAddress,
 )
-from nomadpy.models.cluster_status import BackupStatus, CertificateExpiry
+from nomadpy.models.cluster.cluster_status import BackupStatus, CertificateExpiry
 from nomadpy.models.envelope import WriteOptions
 
 

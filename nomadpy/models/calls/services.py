@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions
-from nomadpy.models.proxy import LookupGrant, ProxiedService
-from nomadpy.models.service import ServiceRegistration
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.nodes.proxy import LookupGrant, ProxiedService
 
 
 class ServiceReport(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -62,7 +62,7 @@ class ProxyTable(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class NameTable(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """All registered services, packed as in models/proxy.py. `packed` is empty if nothing changed since the given checksum."""
+    """All registered services, packed as in models/nodes/proxy.py. `packed` is empty if nothing changed since the given checksum."""
 
     mark: str = ""
     packed: bytes = b""

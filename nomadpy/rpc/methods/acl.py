@@ -5,33 +5,34 @@ Methods without `needs` do their own checks, because everyone can read their own
 
 from __future__ import annotations
 
-from nomadpy.models import acl_wire, calls
+from nomadpy.models import calls
+from nomadpy.models.access import acl_requests
 from nomadpy.rpc.authorization import open_to_all
 from nomadpy.rpc.method import read, write
 
 LIST_POLICIES = read("ACL.ListPolicies")
 GET_POLICY = read("ACL.GetPolicy")
-UPSERT_POLICY = write("ACL.UpsertPolicies", acl_wire.PolicyWrite, "management")
+UPSERT_POLICY = write("ACL.UpsertPolicies", acl_requests.PolicyWrite, "management")
 DELETE_POLICY = write("ACL.DeletePolicies", calls.Write, "management")
 
 # Possible once, by whoever comes first.
-BOOTSTRAP = write("ACL.Bootstrap", acl_wire.BootstrapWrite, authorize=open_to_all)
+BOOTSTRAP = write("ACL.Bootstrap", acl_requests.BootstrapWrite, authorize=open_to_all)
 LIST_TOKENS = read("ACL.ListTokens", "management")
 GET_TOKEN = read("ACL.GetToken")
 SELF = read("ACL.WhoAmI")
-UPSERT_TOKEN = write("ACL.UpsertTokens", acl_wire.TokenWrite, "management")
+UPSERT_TOKEN = write("ACL.UpsertTokens", acl_requests.TokenWrite, "management")
 DELETE_TOKEN = write("ACL.DeleteTokens", calls.Write, "management")
 
 # For the caller's own token, and for whoever has the secret that came of it.
 UPSERT_ONE_TIME_TOKEN = write("ACL.UpsertOneTimeToken", calls.Write)
 EXCHANGE_ONE_TIME_TOKEN = write(
-    "ACL.ExchangeOneTimeToken", acl_wire.OneTimeTokenExchange, authorize=open_to_all
+    "ACL.ExchangeOneTimeToken", acl_requests.OneTimeTokenExchange, authorize=open_to_all
 )
 
 LIST_ROLES = read("ACL.ListRoles")
 GET_ROLE = read("ACL.GetRoleByID")
 GET_ROLE_BY_NAME = read("ACL.GetRoleByName")
-UPSERT_ROLE = write("ACL.UpsertRoles", acl_wire.RoleWrite, "management")
+UPSERT_ROLE = write("ACL.UpsertRoles", acl_requests.RoleWrite, "management")
 DELETE_ROLE = write("ACL.DeleteRolesByID", calls.Write, "management")
 
 # For a node that is to join.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.models import calls
-from nomadpy.models import framework_calls as own
+from nomadpy.models.frameworks import framework_calls as own
 from nomadpy.rpc.authorization import Capability, in_listed_namespaces, of_launched_tasks
 from nomadpy.rpc.method import StreamMethod, read, write
 

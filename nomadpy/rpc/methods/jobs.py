@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.models import calls
-from nomadpy.models.regions import CheckedCopy
+from nomadpy.models.cluster.regions import CheckedCopy
 from nomadpy.rpc.authorization import (
     in_listed_namespaces,
     of_deregistered_job,

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from nomadpy.models import calls, joining
+from nomadpy.models import calls
+from nomadpy.models.cluster import joining
 from nomadpy.rpc.authorization import open_to_all
 from nomadpy.rpc.method import AGENTS, Method, read, write
 

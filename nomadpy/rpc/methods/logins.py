@@ -5,7 +5,8 @@ Listing auth methods and logging in require no token.
 
 from __future__ import annotations
 
-from nomadpy.models import calls, login
+from nomadpy.models import calls
+from nomadpy.models.access import login
 from nomadpy.rpc.authorization import open_to_all
 from nomadpy.rpc.method import read, write
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.models.recommendation import RecommendationsApply, RecommendationWrite
+from nomadpy.models.autoscaling.recommendation import RecommendationsApply, RecommendationWrite
 from nomadpy.rpc.authorization import Needs, by_rows, in_listed_namespaces
 from nomadpy.rpc.method import read, write
 

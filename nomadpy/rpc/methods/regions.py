@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from nomadpy.models import calls, regions
+from nomadpy.models import calls
+from nomadpy.models.cluster import regions
 from nomadpy.pki.roles import FEDERATED
 from nomadpy.rpc.method import AGENTS, SERVERS, Method, StreamMethod
 

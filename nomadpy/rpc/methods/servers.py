@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from nomadpy.models import calls, planning
+from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
+from nomadpy.models.scheduling import follower_planning
 from nomadpy.rpc.method import SERVERS, Method
 
 HELLO = Method(
@@ -36,15 +37,15 @@ READ_INDEX = Method(
 )
 CHECK_PLANNER = Method(
     name="Server.CheckPlanner",
-    request=planning.PlannerCheck,
-    reply=planning.PlannerTypes,
+    request=follower_planning.PlannerCheck,
+    reply=follower_planning.PlannerTypes,
     where="any",
     roles=SERVERS,
 )
 PLAN_BATCH = Method(
     name="Server.PlanBatch",
-    request=planning.PlanBatch,
-    reply=planning.PlannedBatch,
+    request=follower_planning.PlanBatch,
+    reply=follower_planning.PlannedBatch,
     where="any",
     roles=SERVERS,
 )

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from nomadpy.models import calls, trust
+from nomadpy.models import calls
+from nomadpy.models.cluster import trust
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.method import AGENTS, SERVERS, Method, read, write
 

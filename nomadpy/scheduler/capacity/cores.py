@@ -11,8 +11,8 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
-from nomadpy.models.node import Node
-from nomadpy.models.task import Task
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.nodes.node import Node
 
 PREFER = "prefer"
 REQUIRE = "require"

@@ -14,16 +14,16 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from nomadpy.models.constraint import Affinity, Constraint
-from nomadpy.models.node import NodeDevice, NodeDeviceResource
-from nomadpy.models.quantities import attribute_text
-from nomadpy.models.resources import (
+from nomadpy.models.jobs.constraint import Affinity, Constraint
+from nomadpy.models.jobs.resources import (
     AllocatedDeviceResource,
     AllocatedTaskResources,
     NUMAResource,
     RequestedDevice,
 )
-from nomadpy.models.task import Task
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.nodes.device_attributes import attribute_text
+from nomadpy.models.nodes.node import NodeDevice, NodeDeviceResource
 from nomadpy.scheduler.operators import DISTINCT_HOSTS, DISTINCT_PROPERTY, amounts_hold
 
 WHOLE = 1000

@@ -9,11 +9,11 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.lifecycle import TaskLifecycle
-from nomadpy.models.node import Node
-from nomadpy.models.resources import AllocatedResources
-from nomadpy.models.terminal import terminal
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.jobs.lifecycle import TaskLifecycle
+from nomadpy.models.jobs.resources import AllocatedResources
+from nomadpy.models.nodes.node import Node
 from nomadpy.scheduler.capacity.cores import numa_nodes
 from nomadpy.scheduler.capacity.devices import (
     WHOLE,

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.exclusive import followed, holds_alone, ports_of
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.exclusive_resources import followed, holds_alone, ports_of
 from nomadpy.scheduler.capacity.devices import WHOLE, DeviceKey, DeviceUse
 from nomadpy.scheduler.capacity.devices import count as count_devices
 from nomadpy.scheduler.capacity.fit import usage

@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from nomadpy.models.node import Node
+from nomadpy.models.nodes.node import Node
 from nomadpy.scheduler.capacity import cores, devices
 from nomadpy.scheduler.capacity.cores import PREFER, CoreRequest
 from nomadpy.scheduler.capacity.devices import Chosen, DeviceGroup, DeviceKey, DeviceRequest

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.node import Node
-from nomadpy.models.plan import AllocStop, Plan
-from nomadpy.models.terminal import client_terminal, server_terminal
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import client_terminal, server_terminal
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.scheduling.plan import AllocStop, Plan
 from nomadpy.scheduler.capacity.fit import allocs_fit, capacity, usage
 from nomadpy.scheduler.capacity.leaving import taken_by_leaving
 from nomadpy.scheduler.capacity.readiness import not_ready

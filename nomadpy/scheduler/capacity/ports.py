@@ -3,19 +3,19 @@
 A port belongs to one of the node's addresses. A network request names a host network, which is an alias for an
 address ("default" if empty). The node's reserved ports count as used on every address. The agent's own ports are
 never assigned on the addresses where it listens. Ports that every node listens on are checked at job registration
-(state/port_claims.py).
+(state/tables/port_claims.py).
 """
 
 from __future__ import annotations
 
 import msgspec
 
-from nomadpy.entropy import Entropy
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.exclusive import ports_of
-from nomadpy.models.host_ports import INGRESS, agent_ports
-from nomadpy.models.node import Node
-from nomadpy.models.resources import NetworkResource, Port, PortMapping
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.exclusive_resources import ports_of
+from nomadpy.models.jobs.resources import NetworkResource, Port, PortMapping
+from nomadpy.models.nodes.host_ports import INGRESS, agent_ports
+from nomadpy.models.nodes.node import Node
+from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity.errors import GrantError
 
 DEFAULT_HOST_NETWORK = "default"

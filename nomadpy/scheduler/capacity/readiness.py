@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.models.node import Node, pressure_of
+from nomadpy.models.nodes.node import Node, pressure_of
 
 
 def ready_for_placements(node: Node) -> bool:

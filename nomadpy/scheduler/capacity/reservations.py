@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.framework import ZERO, Size, launched_by
-from nomadpy.models.job import Job
-from nomadpy.models.terminal import terminal
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.frameworks.framework import ZERO, Size, launched_by
+from nomadpy.models.jobs.job import Job
 from nomadpy.scheduler.capacity.fit import Amount, Capacity, usage
 from nomadpy.scheduler.snapshot import Snapshot
 

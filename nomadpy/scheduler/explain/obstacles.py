@@ -1,7 +1,7 @@
 """Explain where a job's groups can be placed, listing every obstacle on every node.
 
 The scheduler stops at a node's first obstacle; this module lists all of them in plain language and changes nothing.
-It takes a snapshot and a registered or proposed job, and returns the models in models/explanation.py.
+It takes a snapshot and a registered or proposed job, and returns the models in models/scheduling/explanation.py.
 suggestions.py proposes fixes.
 """
 
@@ -11,22 +11,22 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.entropy import Entropy
 from nomadpy.models import gotime
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.exclusive import ports_of
-from nomadpy.models.explanation import (
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.exclusive_resources import ports_of
+from nomadpy.models.allocations.terminal_status import stopping, terminal
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.nodes.host_volume import index_of
+from nomadpy.models.nodes.node import DEFAULT_POOL, Node
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.explanation import (
     GroupExplanation,
     JobExplanation,
     NodeVerdict,
     Obstacle,
     PlacedAlloc,
 )
-from nomadpy.models.host_volume import index_of
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.node import DEFAULT_POOL, Node
-from nomadpy.models.terminal import stopping, terminal
+from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity import devices as node_devices
 from nomadpy.scheduler.capacity.errors import GrantError
 from nomadpy.scheduler.capacity.fit import usage
@@ -34,7 +34,6 @@ from nomadpy.scheduler.capacity.numa import APART
 from nomadpy.scheduler.capacity.readiness import not_ready
 from nomadpy.scheduler.capacity.reservations import RESERVED
 from nomadpy.scheduler.explain import suggestions
-from nomadpy.scheduler.holds import holds as held_back
 from nomadpy.scheduler.job_nodes import in_datacenters, in_pool
 from nomadpy.scheduler.offers import job_share
 from nomadpy.scheduler.operators import holds
@@ -57,6 +56,7 @@ from nomadpy.scheduler.reconcile.reschedule import next_reschedule, policy_of
 from nomadpy.scheduler.reconcile.updates import needs_replacement, same_version
 from nomadpy.scheduler.settings import effective_config, may_preempt
 from nomadpy.scheduler.snapshot import Snapshot
+from nomadpy.scheduler.waiting_groups import holds as held_back
 
 NODES_SHOWN = 20
 

@@ -12,15 +12,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nomadpy.entropy import Entropy
-from nomadpy.models.allocation import Allocation, alloc_index
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import Job, find_group
-from nomadpy.models.operator import SPREAD
-from nomadpy.models.plan import AllocStop, Plan
+from nomadpy.models.allocations.allocation import Allocation, alloc_index
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.cluster.operator import SPREAD
+from nomadpy.models.jobs.job import Job, find_group
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.plan import AllocStop, Plan
+from nomadpy.models.scheduling.what_if import Move, RebalanceRequest, RebalanceResponse, move_of
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
-from nomadpy.models.terminal import terminal
-from nomadpy.models.what_if import Move, RebalanceRequest, RebalanceResponse, move_of
+from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.availability import Budget, budget_of, is_moving
 from nomadpy.scheduler.capacity.fit import usage
 from nomadpy.scheduler.capacity.readiness import ready_for_placements
@@ -31,7 +31,7 @@ from nomadpy.scheduler.placement.volumes import keeps_data
 from nomadpy.scheduler.planned_allocs import new_allocation
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.scheduler.settings import effective_config
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 PACK = "pack"
 SPREAD_OUT = "spread"

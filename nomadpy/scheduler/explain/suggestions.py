@@ -8,9 +8,9 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from nomadpy.models.explanation import NodeVerdict
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.node import ALL_POOL, Node
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.nodes.node import ALL_POOL, Node
+from nomadpy.models.scheduling.explanation import NodeVerdict
 from nomadpy.scheduler.operators import holds
 from nomadpy.scheduler.placement.ask import GroupAsk
 from nomadpy.scheduler.placement.feasibility import Requirements, has_driver, resolve

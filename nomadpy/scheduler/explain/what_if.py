@@ -11,16 +11,23 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from nomadpy.entropy import Entropy
-from nomadpy.errors import InvalidRequestError, NotFoundError
 from nomadpy.models import gotime
-from nomadpy.models.allocation import Allocation, AllocDeploymentStatus, DesiredTransition
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import Job
-from nomadpy.models.node import Node
-from nomadpy.models.resources import AllocatedResources
-from nomadpy.models.terminal import client_terminal, server_terminal, stopping, terminal
-from nomadpy.models.what_if import (
+from nomadpy.models.allocations.allocation import (
+    Allocation,
+    AllocDeploymentStatus,
+    DesiredTransition,
+)
+from nomadpy.models.allocations.terminal_status import (
+    client_terminal,
+    server_terminal,
+    stopping,
+    terminal,
+)
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.resources import AllocatedResources
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.what_if import (
     AddedNodes,
     Move,
     NodeLoad,
@@ -29,17 +36,19 @@ from nomadpy.models.what_if import (
     WhatIfResponse,
     move_of,
 )
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.scheduler.capacity.readiness import ready_for_placements
 from nomadpy.scheduler.decision import Decision
 from nomadpy.scheduler.placement.node_table import NodeRow, NodeTable
 from nomadpy.scheduler.schedule import schedule
-from nomadpy.state import allocs as alloc_writes
-from nomadpy.state import evals, jobs, nodes, plan_results
-from nomadpy.state.release import release
+from nomadpy.state.engine.incremental_free import release
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import ALLOCS
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.store import StateStore
-from nomadpy.state.transaction import Transaction
+from nomadpy.state.tables import allocs as alloc_writes
+from nomadpy.state.tables import evals, jobs, nodes, plan_results
 
 _ROUNDS = 200
 """How many times a job is evaluated before it is reported as not converging."""

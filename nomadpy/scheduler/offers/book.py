@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterable, Iterator
 
 import msgspec
 
-from nomadpy.errors import ConflictError, InvalidRequestError
-from nomadpy.models.framework import ZERO, Framework, FrameworkKey, Size
-from nomadpy.models.framework_api import Offer
-from nomadpy.models.node import Node
+from nomadpy.models.frameworks.framework import ZERO, Framework, FrameworkKey, Size
+from nomadpy.models.frameworks.framework_api import Offer
+from nomadpy.models.nodes.node import Node
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.scheduler.offers import drf
 
 OFFER_TIMEOUT_S = 10.0

@@ -12,8 +12,8 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from nomadpy.models.framework import ZERO, Size
-from nomadpy.models.node import ALL_POOL, DEFAULT_POOL, Node
+from nomadpy.models.frameworks.framework import ZERO, Size
+from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, Node
 from nomadpy.scheduler.capacity.reservations import Owner, role_of, size_of
 from nomadpy.scheduler.placement.ask import NodeUse
 from nomadpy.scheduler.snapshot import Snapshot

@@ -11,11 +11,11 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.framework import Size
-from nomadpy.models.job import Job
-from nomadpy.models.terminal import terminal
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.frameworks.framework import Size
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.scheduler.capacity.fit import usage
 from nomadpy.scheduler.capacity.reservations import Owner, Reservations, owner_of, size_of
 from nomadpy.scheduler.offers import drf

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.entropy import Entropy
-from nomadpy.errors import ConflictError, InvalidRequestError
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.framework import ZERO, Framework, FrameworkTask, TaskStatus
-from nomadpy.models.framework_api import Offer
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.plan import Plan
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.frameworks.framework import ZERO, Framework, FrameworkTask, TaskStatus
+from nomadpy.models.frameworks.framework_api import Offer
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.plan import Plan
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.scheduler.capacity.reservations import size_of
 from nomadpy.scheduler.placement.ask import GroupAsk
 from nomadpy.scheduler.placement.cluster import Cluster

@@ -6,10 +6,8 @@ from typing import Protocol
 
 import msgspec
 
-from nomadpy.entropy import Entropy
-from nomadpy.models.job import TaskGroup
-from nomadpy.models.node import Node
-from nomadpy.models.resources import (
+from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.jobs.resources import (
     AllocatedCpuResources,
     AllocatedMemoryResources,
     AllocatedResources,
@@ -18,7 +16,9 @@ from nomadpy.models.resources import (
     NetworkResource,
     Resources,
 )
-from nomadpy.models.task import Task
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.nodes.node import Node
+from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity import cores, devices, numa
 from nomadpy.scheduler.capacity.devices import DeviceKey
 from nomadpy.scheduler.capacity.errors import GrantError

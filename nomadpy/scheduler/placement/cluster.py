@@ -10,11 +10,11 @@ from collections.abc import Collection, Iterable
 
 import msgspec
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.exclusive import holds_alone
-from nomadpy.models.job import find_group
-from nomadpy.models.node import Node
-from nomadpy.models.terminal import client_terminal, server_terminal
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.exclusive_resources import holds_alone
+from nomadpy.models.allocations.terminal_status import client_terminal, server_terminal
+from nomadpy.models.jobs.job import find_group
+from nomadpy.models.nodes.node import Node
 from nomadpy.scheduler.capacity.cores import count as count_cores
 from nomadpy.scheduler.capacity.devices import DeviceKey, DeviceUse
 from nomadpy.scheduler.capacity.devices import count as count_devices

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nomadpy.models.constraint import Spread
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.node import Node
+from nomadpy.models.jobs.constraint import Spread
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.nodes.node import Node
 from nomadpy.scheduler.operators import DISTINCT_HOSTS, DISTINCT_PROPERTY
 from nomadpy.scheduler.placement.feasibility import resolve
 

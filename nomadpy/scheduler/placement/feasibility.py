@@ -11,11 +11,11 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.models.constraint import Affinity, Constraint
-from nomadpy.models.host_volume import host_requests, source_of
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.node import ALL_POOL, DEFAULT_POOL, Node
-from nomadpy.models.proxy import PEER_ATTRIBUTE
+from nomadpy.models.jobs.constraint import Affinity, Constraint
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.nodes.host_volume import host_requests, source_of
+from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, Node
+from nomadpy.models.nodes.proxy import PEER_ATTRIBUTE
 from nomadpy.scheduler.capacity import devices
 from nomadpy.scheduler.capacity.devices import DeviceRequest
 from nomadpy.scheduler.capacity.readiness import ready_for_placements

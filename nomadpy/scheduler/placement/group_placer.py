@@ -11,11 +11,11 @@ from collections.abc import Collection, Iterator
 
 import msgspec
 
-from nomadpy.entropy import Entropy
-from nomadpy.models.allocation import Allocation, AllocationMetric, NodeScoreMeta
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.operator import GPU_AWARE, SchedulerConfiguration
-from nomadpy.models.resources import Resources
+from nomadpy.models.allocations.allocation import Allocation, AllocationMetric, NodeScoreMeta
+from nomadpy.models.cluster.operator import GPU_AWARE, SchedulerConfiguration
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.resources import Resources
+from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity.errors import GrantError
 from nomadpy.scheduler.capacity.fit import Amount
 from nomadpy.scheduler.capacity.reservations import Reservations, owner_of, size_of
@@ -36,7 +36,7 @@ from nomadpy.scheduler.placement.ranking import (
     anti_affinity,
     combine,
 )
-from nomadpy.scheduler.placement.refusals import Refusals, summed
+from nomadpy.scheduler.placement.rejections import Refusals, summed
 from nomadpy.scheduler.placement.volumes import Aim, GroupClaims, VolumeRules, sticky
 
 _TOP_SCORES = 5

@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from nomadpy.models.constraint import Affinity
+from nomadpy.models.jobs.constraint import Affinity
 from nomadpy.scheduler.capacity.devices import WHOLE, devices_full
 from nomadpy.scheduler.placement import gpu_aware
 from nomadpy.scheduler.placement.ask import GroupAsk, NodeUse
@@ -24,7 +24,7 @@ from nomadpy.scheduler.placement.lane import OUTSIDE, Lane
 from nomadpy.scheduler.placement.node_table import NodeRow, NodeView
 from nomadpy.scheduler.placement.order import Order
 from nomadpy.scheduler.placement.ranking import PACK_SCORES, pack_score, with_devices
-from nomadpy.scheduler.placement.refusals import Refusals
+from nomadpy.scheduler.placement.rejections import Refusals
 
 NodeScore = Callable[[NodeUse], float]
 """A node with what is taken of it, to a score from 0 to 1."""

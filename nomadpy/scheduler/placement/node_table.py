@@ -17,13 +17,13 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.exclusive import holds_alone
-from nomadpy.models.job import Job
-from nomadpy.models.node import Node
-from nomadpy.models.plan import Plan
-from nomadpy.models.resources import AllocatedResources
-from nomadpy.models.terminal import client_terminal, server_terminal, terminal
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.exclusive_resources import holds_alone
+from nomadpy.models.allocations.terminal_status import client_terminal, server_terminal, terminal
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.resources import AllocatedResources
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.scheduling.plan import Plan
 from nomadpy.scheduler.capacity.cores import count as count_cores
 from nomadpy.scheduler.capacity.devices import WHOLE, DeviceKey
 from nomadpy.scheduler.capacity.devices import count as count_devices
@@ -33,7 +33,7 @@ from nomadpy.scheduler.capacity.readiness import not_ready
 from nomadpy.scheduler.placement.feasibility import ready_nodes
 from nomadpy.scheduler.placement.gpu_aware import Beside, PerDevice, usual
 from nomadpy.scheduler.snapshot import Snapshot
-from nomadpy.state.changes import Change, ChangeSet
+from nomadpy.state.engine.changes import Change, ChangeSet
 
 FEED_LIMIT = 20_000
 """The maximum number of change sets queued between passes. Beyond it, the table reloads the state."""

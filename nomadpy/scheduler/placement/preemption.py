@@ -17,8 +17,8 @@ from itertools import combinations, groupby
 
 import msgspec
 
-from nomadpy.models.allocation import Allocation, NodeScoreMeta
-from nomadpy.models.job import Job, find_group
+from nomadpy.models.allocations.allocation import Allocation, NodeScoreMeta
+from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.scheduler.capacity.fit import Amount, usage
 from nomadpy.scheduler.placement.cluster import Cluster, NodeState
 from nomadpy.scheduler.placement.group_placer import Choice, GroupPlacer

@@ -1,18 +1,18 @@
 """Track the remaining quota in a job's namespace as one pass stops and places allocations.
 
-This only avoids plans that would be rejected. The quota is enforced when the plan is applied (state/quotas.py).
+This only avoids plans that would be rejected. The quota is enforced when the plan is applied (state/tables/quotas.py).
 """
 
 from __future__ import annotations
 
-from nomadpy.models import quota_use
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.quota import QuotaSpec
-from nomadpy.models.quota_limits import excesses, limits
-from nomadpy.models.quota_use import Use
-from nomadpy.models.resources import AllocatedResources
-from nomadpy.models.terminal import terminal
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.resources import AllocatedResources
+from nomadpy.models.quotas import usage
+from nomadpy.models.quotas.limits import excesses, limits
+from nomadpy.models.quotas.quota import QuotaSpec
+from nomadpy.models.quotas.usage import Use
 from nomadpy.scheduler.placement.node_table import NodeTable
 from nomadpy.scheduler.snapshot import Snapshot
 
@@ -32,7 +32,7 @@ class QuotaRoom:
         self._asked: dict[int, tuple[TaskGroup, Use]] = {}
         self._left: set[str] = set()
         # Allocations of one group often share the object that says what they take.
-        self._known: tuple[AllocatedResources | None, Use] = (None, quota_use.allocated(None))
+        self._known: tuple[AllocatedResources | None, Use] = (None, usage.allocated(None))
         for before, after in table.assumed:
             if before is not None and not terminal(before):
                 self._count(before, -1)
@@ -43,7 +43,7 @@ class QuotaRoom:
         """Return why one more allocation of a group would be too much, a sentence for each limit; [] when it would not."""
         known = self._asked.get(id(group))
         if known is None:
-            use = quota_use.asked(group, oversubscribe=self._oversubscribe)
+            use = usage.asked(group, oversubscribe=self._oversubscribe)
             known = self._asked[id(group)] = (group, use)
         return [f"{self.name}: {one}" for one in excesses(self._limits, self._used, known[1])]
 
@@ -74,7 +74,7 @@ class QuotaRoom:
         grown = {name: new.get(name, 0) - old.get(name, 0) for name in {**new, **old}}
         if excesses(self._limits, self._used, grown):
             return False
-        self._used = quota_use.merged((self._used, grown))
+        self._used = usage.merged((self._used, grown))
         return True
 
     def _count(self, alloc: Allocation, by: int) -> None:
@@ -85,7 +85,7 @@ class QuotaRoom:
     def _use(self, alloc: Allocation) -> Use:
         resources, use = self._known
         if alloc.allocated_resources is not resources:
-            use = quota_use.allocated(alloc.allocated_resources)
+            use = usage.allocated(alloc.allocated_resources)
             self._known = (alloc.allocated_resources, use)
         return use
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 
-from nomadpy.models import operator
+from nomadpy.models.cluster import operator
 
 PackScore = Callable[[int, int, int, int], float]
 """cpu and memory used, cpu and memory in all, to a score from 0 to 1."""

@@ -2,7 +2,7 @@
 
 feasibility.py checks that volumes with the requested names exist, which is enough for static volumes. A dynamic
 volume must also be ready, support the requested access mode, and have no other writer if it allows only one. A
-sticky volume must be the one that the group has claimed (state/host_volumes.py).
+sticky volume must be the one that the group has claimed (state/tables/host_volumes.py).
 """
 
 from __future__ import annotations
@@ -11,9 +11,16 @@ from collections.abc import Callable, Collection, Iterable
 
 import msgspec
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.exclusive import followed
-from nomadpy.models.host_volume import (
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.exclusive_resources import followed
+from nomadpy.models.allocations.terminal_status import (
+    client_terminal,
+    server_terminal,
+    stopping,
+    terminal,
+)
+from nomadpy.models.jobs.job import Job, TaskGroup, VolumeRequest, find_group
+from nomadpy.models.nodes.host_volume import (
     READER_ONLY,
     READY,
     SINGLE_WRITER,
@@ -24,10 +31,8 @@ from nomadpy.models.host_volume import (
     index_of,
     source_of,
 )
-from nomadpy.models.job import Job, TaskGroup, VolumeRequest, find_group
-from nomadpy.models.node import Node
-from nomadpy.models.plan import Plan
-from nomadpy.models.terminal import client_terminal, server_terminal, stopping, terminal
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.scheduling.plan import Plan
 from nomadpy.scheduler.capacity.plan_fit import NodePlan
 from nomadpy.scheduler.placement.cluster import NodeState
 from nomadpy.scheduler.snapshot import Snapshot

@@ -8,19 +8,19 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from nomadpy.entropy import Entropy
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.job import Job, find_group
-from nomadpy.models.node import ALL_POOL, PRESSURE_ATTRIBUTE, Node
-from nomadpy.models.terminal import client_terminal, terminal
-from nomadpy.models.what_if import WhatIfRequest
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import client_terminal, terminal
+from nomadpy.models.jobs.job import Job, find_group
+from nomadpy.models.nodes.node import ALL_POOL, PRESSURE_ATTRIBUTE, Node
+from nomadpy.models.scheduling.what_if import WhatIfRequest
+from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity.readiness import ready_for_placements
 from nomadpy.scheduler.explain.what_if import World, what_if
 from nomadpy.scheduler.placement.node_table import NodeRow
-from nomadpy.state import nodes
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import values
 from nomadpy.state.schema import EVALS, POOL_SCALING, JobKey
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.table import values
+from nomadpy.state.tables import nodes
 
 MOST_JOBS = 100
 """The maximum number of blocked jobs per trial. If there are more, each trial uses a different subset."""

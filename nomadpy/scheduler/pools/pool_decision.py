@@ -6,9 +6,9 @@ from collections.abc import Container, Mapping
 
 from msgspec.structs import replace
 
-from nomadpy.entropy import Entropy
-from nomadpy.models.node import Node
-from nomadpy.models.pool_scaling import NodeAddition, NodeRemoval
+from nomadpy.models.autoscaling.pool_scaling import NodeAddition, NodeRemoval
+from nomadpy.models.nodes.node import Node
+from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity.readiness import ready_for_placements
 from nomadpy.scheduler.pools.node_needs import (
     blocked_jobs,

@@ -16,10 +16,15 @@ from typing import Any, Literal
 import msgspec
 from msgspec.structs import replace
 
-from nomadpy.models.node import Node
-from nomadpy.models.pool_scaling import NodeAddition, NodeRemoval, PoolScaling, PoolScalingEvent
-from nomadpy.models.terminal import client_terminal
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.models.allocations.terminal_status import client_terminal
+from nomadpy.models.autoscaling.pool_scaling import (
+    NodeAddition,
+    NodeRemoval,
+    PoolScaling,
+    PoolScalingEvent,
+)
+from nomadpy.models.nodes.node import Node
+from nomadpy.state.engine.snapshot import Snapshot
 
 DRAIN_MARK = "autoscaler_request"
 """The key in a drain's meta that has the id of the removal."""

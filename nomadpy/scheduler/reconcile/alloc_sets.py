@@ -9,14 +9,19 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.models.allocation import Allocation, alloc_index
-from nomadpy.models.deployment import Deployment
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.node import Node
-from nomadpy.models.plan import AllocStop
+from nomadpy.models.allocations.allocation import Allocation, alloc_index
+from nomadpy.models.allocations.terminal_status import (
+    client_terminal,
+    server_terminal,
+    stopping,
+    terminal,
+)
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.plan import AllocStop
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
-from nomadpy.models.terminal import client_terminal, server_terminal, stopping, terminal
 from nomadpy.scheduler.reconcile.reschedule import next_attempt, next_reschedule
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.scheduler.snapshot import Snapshot

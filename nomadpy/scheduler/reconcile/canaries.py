@@ -11,9 +11,9 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.models.allocation import Allocation, alloc_index
-from nomadpy.models.deployment import Deployment, DeploymentState
-from nomadpy.models.job import Job, TaskGroup
+from nomadpy.models.allocations.allocation import Allocation, alloc_index
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
 from nomadpy.scheduler.reconcile.alloc_sets import AllocSets
 from nomadpy.scheduler.reconcile.updates import needs_replacement
 

@@ -5,13 +5,13 @@ See system_rollout.py for system jobs, and server/leader/deployment_watcher.py f
 
 from __future__ import annotations
 
-from nomadpy.entropy import Entropy
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.deployment import Deployment, DeploymentState
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.plan import DeploymentStatusUpdate
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.plan import DeploymentStatusUpdate
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
+from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.reconcile.alloc_sets import retried_deployment
 from nomadpy.scheduler.reconcile.descriptions import (
     DEPLOYMENT_NEWER_JOB,

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from nomadpy.entropy import Entropy
 from nomadpy.models import gotime
-from nomadpy.models.allocation import Allocation, alloc_index
-from nomadpy.models.annotations import DesiredUpdates
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.plan import AllocStop
-from nomadpy.models.terminal import client_terminal, terminal
+from nomadpy.models.allocations.allocation import Allocation, alloc_index
+from nomadpy.models.allocations.terminal_status import client_terminal, terminal
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.plan import AllocStop
+from nomadpy.models.scheduling.plan_annotations import DesiredUpdates
+from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.decision import DELAYED_RESCHEDULING, DISCONNECT_TIMEOUT, follow_up
 from nomadpy.scheduler.reconcile import canaries as reconcile_canaries
 from nomadpy.scheduler.reconcile.alloc_sets import (
@@ -35,9 +35,9 @@ from nomadpy.scheduler.reconcile.descriptions import (
     UNKNOWN,
 )
 from nomadpy.scheduler.reconcile.group_rollout import GroupRollout, is_deployed
-from nomadpy.scheduler.reconcile.places import after_taken, by_name, places_to_fill
 from nomadpy.scheduler.reconcile.reconciled import Placement, Reconciled
 from nomadpy.scheduler.reconcile.reschedule import delay, next_reschedule
+from nomadpy.scheduler.reconcile.slots import after_taken, by_name, places_to_fill
 from nomadpy.scheduler.reconcile.updates import needs_replacement, same_version
 from nomadpy.scheduler.snapshot import Snapshot
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.entropy import Entropy
 from nomadpy.jobspec.multiregion import is_coordinated
-from nomadpy.models.deployment import Deployment, DeploymentState
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import Job, UpdateStrategy
+from nomadpy.models.jobs.job import Job, UpdateStrategy
+from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
+from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.reconcile.canaries import described
 from nomadpy.scheduler.reconcile.descriptions import DEPLOYMENT_RUNNING, DEPLOYMENT_WAITS
 

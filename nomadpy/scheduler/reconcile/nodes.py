@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterable, Mapping
 
 import msgspec
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.job import Job, TaskGroup, find_group
-from nomadpy.models.node import Node, pressure_of
-from nomadpy.models.plan import AllocStop
-from nomadpy.models.terminal import server_terminal, terminal
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import server_terminal, terminal
+from nomadpy.models.jobs.job import Job, TaskGroup, find_group
+from nomadpy.models.nodes.node import Node, pressure_of
+from nomadpy.models.scheduling.plan import AllocStop
 from nomadpy.scheduler.job_nodes import in_pool
 from nomadpy.scheduler.reconcile.alloc_sets import (
     disconnect_rules,

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.annotations import DesiredUpdates
-from nomadpy.models.deployment import Deployment
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import TaskGroup
-from nomadpy.models.plan import AllocStop, DeploymentStatusUpdate
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.plan import AllocStop, DeploymentStatusUpdate
+from nomadpy.models.scheduling.plan_annotations import DesiredUpdates
 
 
 class Placement(msgspec.Struct, frozen=True, gc=False):

@@ -7,12 +7,17 @@ from typing import NamedTuple
 
 import msgspec
 
-from nomadpy.jobspec import defaults
+from nomadpy.jobspec.canonical import defaults
 from nomadpy.models import gotime
-from nomadpy.models.allocation import Allocation, RescheduleEvent, RescheduleTracker, TaskState
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import Job, ReschedulePolicy, TaskGroup
-from nomadpy.models.plan import AllocStop
+from nomadpy.models.allocations.allocation import (
+    Allocation,
+    RescheduleEvent,
+    RescheduleTracker,
+    TaskState,
+)
+from nomadpy.models.jobs.job import Job, ReschedulePolicy, TaskGroup
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.plan import AllocStop
 
 # A replacement due within this is made now, rather than by another evaluation.
 _NEARLY_NOW_NS = 1_000_000_000

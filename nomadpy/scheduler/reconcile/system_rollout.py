@@ -13,15 +13,15 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.entropy import Entropy
 from nomadpy.models import gotime
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.deployment import Deployment, DeploymentState
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import Job, TaskGroup, UpdateStrategy
-from nomadpy.models.plan import DeploymentStatusUpdate
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.jobs.job import Job, TaskGroup, UpdateStrategy
+from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.plan import DeploymentStatusUpdate
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
-from nomadpy.models.terminal import terminal
+from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.reconcile.alloc_sets import retried_deployment
 from nomadpy.scheduler.reconcile.descriptions import (
     DEPLOYMENT_NEWER_JOB,

@@ -13,10 +13,10 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.models.job import Job, TaskGroup, find_group
-from nomadpy.models.service import Service
-from nomadpy.models.task import Task
-from nomadpy.models.task_blocks import LogConfig, RestartPolicy
+from nomadpy.models.jobs.job import Job, TaskGroup, find_group
+from nomadpy.models.jobs.service import Service
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.jobs.task_blocks import LogConfig, RestartPolicy
 
 
 def same_version(job: Job | None, other: Job) -> bool:

@@ -11,8 +11,8 @@ from collections.abc import Collection, Iterable
 
 import msgspec
 
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.scaling import ScalingEvent, ScalingPolicy
+from nomadpy.models.autoscaling.scaling import ScalingEvent, ScalingPolicy
+from nomadpy.models.jobs.job import Job, TaskGroup
 
 
 class Wishes(msgspec.Struct, frozen=True, kw_only=True):

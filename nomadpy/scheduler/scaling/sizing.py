@@ -10,9 +10,8 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.jobspec.validate_task import MIN_CPU_MHZ, MIN_MEMORY_MB
-from nomadpy.models.job import Job
-from nomadpy.models.recommendation import (
+from nomadpy.jobspec.validation.task import MIN_CPU_MHZ, MIN_MEMORY_MB
+from nomadpy.models.autoscaling.recommendation import (
     CPU,
     MEASURED,
     MEMORY,
@@ -23,7 +22,8 @@ from nomadpy.models.recommendation import (
     sizing_policies,
     task_at,
 )
-from nomadpy.models.scaling import ScalingPolicy
+from nomadpy.models.autoscaling.scaling import ScalingPolicy
+from nomadpy.models.jobs.job import Job
 from nomadpy.scheduler.scaling.policy import MAX_CHECKS, labelled, read_duration, unknown_settings
 from nomadpy.scheduler.scaling.usage import DAY_S, DAYS, mean, peak, percentile
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from nomadpy.models.recommendation import Usage
+from nomadpy.models.autoscaling.recommendation import Usage
 
 DAY_S = 86_400
 DAYS = 8

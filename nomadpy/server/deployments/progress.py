@@ -8,12 +8,12 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.deployment import Deployment, DeploymentState
-from nomadpy.models.deployment_deadline import deadline_of
-from nomadpy.models.job import find_group
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.jobs.job import find_group
+from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
+from nomadpy.models.scheduling.deployment_deadline import deadline_of
 from nomadpy.models.statuses import DEPLOYMENT_WAITING
-from nomadpy.models.terminal import terminal
 from nomadpy.scheduler.reconcile.reschedule import next_reschedule, policy_of
 
 FAILED_UNHEALTHY = "Failed due to unhealthy allocations"

@@ -9,11 +9,11 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.jobspec.multiregion import given_back
-from nomadpy.models.deployment import Deployment
-from nomadpy.models.job import Job
-from nomadpy.state.jobs import same_spec
-from nomadpy.state.port_claims import enforced_conflicts
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.jobs import same_spec
+from nomadpy.state.tables.port_claims import enforced_conflicts
 
 
 class Rollback(msgspec.Struct, frozen=True):

@@ -10,12 +10,12 @@ from collections.abc import Sequence
 import msgspec
 
 from nomadpy.models import gotime
-from nomadpy.models.allocation import Allocation, AllocationMetric
-from nomadpy.models.deployment import Deployment, DeploymentState
-from nomadpy.models.fetching import IMAGE, fetch_of
-from nomadpy.models.job import Job, find_group
+from nomadpy.models.allocations.allocation import Allocation, AllocationMetric
+from nomadpy.models.allocations.download_status import IMAGE, fetch_of
+from nomadpy.models.allocations.terminal_status import server_terminal, stopping, terminal
+from nomadpy.models.jobs.job import Job, find_group
+from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE, DEPLOYMENT_WAITING
-from nomadpy.models.terminal import server_terminal, stopping, terminal
 from nomadpy.server.deployments.progress import (
     grouped,
     healthy_canaries,
@@ -23,7 +23,7 @@ from nomadpy.server.deployments.progress import (
     open_deadline,
     waits_for_canaries,
 )
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 SHORT = 8
 """The length of a short ID."""

@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from nomadpy.errors import DefiniteError
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.replies import CSISnapshotListResponse, CSIVolumeListExternalResponse
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import csi
+from nomadpy.runtime.errors import DefiniteError
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.reads import filter_expression
 from nomadpy.server.reads.query import Found

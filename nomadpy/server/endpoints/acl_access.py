@@ -13,14 +13,14 @@ from typing import Protocol
 import msgspec
 
 from nomadpy.acl.principal import Principal
-from nomadpy.errors import InvalidRequestError
-from nomadpy.models.acl import ANONYMOUS
+from nomadpy.models.access.acl import ANONYMOUS
 from nomadpy.rpc.dispatch import CallContext, Handler
 from nomadpy.rpc.method import Method, Q, R
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.identity.authenticate import policies_of
 from nomadpy.server.identity.workloads import policies_of_task
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 MAX_TEXT = 256
 """The maximum length of a description or token name."""

@@ -6,22 +6,22 @@ import msgspec
 
 from nomadpy.acl.missing import refusal
 from nomadpy.acl.policy import FAILED, check_rules, parse_rules
-from nomadpy.errors import InvalidRequestError
 from nomadpy.fsm import commands
-from nomadpy.hcl.faults import HclFaultsError
-from nomadpy.jobspec.faults import format_errors
+from nomadpy.hcl.diagnostics import HclFaultsError
+from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
-from nomadpy.models.acl import ANONYMOUS, Policy
-from nomadpy.models.acl_wire import ACLPolicyListStub, PolicyWrite, ShownPolicy
+from nomadpy.models.access.acl import ANONYMOUS, Policy
+from nomadpy.models.access.acl_requests import ACLPolicyListStub, PolicyWrite, ShownPolicy
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import acl
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.endpoints.acl_access import check_name, digest, own_policies, registration
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 MAX_PLACE = 1024
 """The maximum length of each name in a job ACL."""

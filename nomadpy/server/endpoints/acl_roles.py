@@ -7,15 +7,15 @@ from collections.abc import Callable
 import msgspec
 
 from nomadpy.acl.missing import refusal
-from nomadpy.errors import InvalidRequestError
 from nomadpy.fsm import commands
-from nomadpy.jobspec.faults import format_errors
+from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
-from nomadpy.models.acl import Role, RolePolicy
-from nomadpy.models.acl_wire import RoleWrite
+from nomadpy.models.access.acl import Role, RolePolicy
+from nomadpy.models.access.acl_requests import RoleWrite
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import acl
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.endpoints.acl_access import (
     MAX_TEXT,
     check_links,
@@ -28,7 +28,7 @@ from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 
 class Roles:

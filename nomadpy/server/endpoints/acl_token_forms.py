@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.hcl.durations import format_duration
-from nomadpy.jobspec.faults import format_errors
-from nomadpy.models.acl import ANONYMOUS, MANAGEMENT, OneTimeToken, Token
-from nomadpy.models.acl_wire import (
+from nomadpy.jobspec.validation.error_list import format_errors
+from nomadpy.models.access.acl import ANONYMOUS, MANAGEMENT, OneTimeToken, Token
+from nomadpy.models.access.acl_requests import (
     ACLToken,
     ACLTokenListStub,
     ACLTokenRoleLink,
@@ -16,9 +15,10 @@ from nomadpy.models.acl_wire import (
     ShownToken,
 )
 from nomadpy.models.gotime import from_ns, to_ns
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.endpoints.acl_access import MAX_TEXT, check_links, digest
 from nomadpy.server.settings import ServerSettings
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 ANONYMOUS_TOKEN = ShownToken(
     accessor_id=ANONYMOUS, name="Anonymous Token", type="client", policies=[ANONYMOUS]

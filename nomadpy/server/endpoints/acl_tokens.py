@@ -14,17 +14,22 @@ from typing import TypeVar
 
 import msgspec
 
-from nomadpy import logs
 from nomadpy.acl.missing import refusal
-from nomadpy.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
 from nomadpy.fsm import commands
 from nomadpy.hcl.text_files import read_text
 from nomadpy.models import calls
-from nomadpy.models.acl import OneTimeToken, Token
-from nomadpy.models.acl_wire import ACLToken, BootstrapWrite, OneTimeTokenExchange, TokenWrite
+from nomadpy.models.access.acl import OneTimeToken, Token
+from nomadpy.models.access.acl_requests import (
+    ACLToken,
+    BootstrapWrite,
+    OneTimeTokenExchange,
+    TokenWrite,
+)
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import acl
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
 from nomadpy.server.endpoints.acl_access import digest, registration
 from nomadpy.server.endpoints.acl_token_forms import (
     ANONYMOUS_TOKEN,
@@ -39,9 +44,9 @@ from nomadpy.server.identity.token_readiness import require_readiness
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found, check_uuid, check_uuid_prefix
-from nomadpy.server.worker import RunBlocking
-from nomadpy.state.ordered import Span
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.state.engine.ordered import Span
+from nomadpy.state.engine.snapshot import Snapshot
 
 log = logs.get(__name__)
 

@@ -6,25 +6,24 @@ from __future__ import annotations
 
 import functools
 
-from nomadpy.errors import (
+from nomadpy.fsm import commands
+from nomadpy.models import calls
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.allocations.allocation import Allocation, DesiredTransition
+from nomadpy.models.envelope import Answer
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.replies import AllocStopResponse
+from nomadpy.models.statuses import CLIENT_ENDED
+from nomadpy.pki.identity import sign_identity
+from nomadpy.pki.issuing import sign_task_certificate, spiffe_id
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import allocs
+from nomadpy.runtime.errors import (
     ConfigError,
     CorruptionError,
     NotFoundError,
     PermissionDeniedError,
 )
-from nomadpy.fsm import commands
-from nomadpy.models import calls
-from nomadpy.models.allocation import Allocation, DesiredTransition
-from nomadpy.models.envelope import Answer
-from nomadpy.models.replies import AllocStopResponse
-from nomadpy.models.root_key import RootKey
-from nomadpy.models.statuses import CLIENT_ENDED
-from nomadpy.models.task import Task
-from nomadpy.pki.ca import sign_task_certificate, spiffe_id
-from nomadpy.pki.identity import sign_identity
-from nomadpy.rpc.dispatch import CallContext
-from nomadpy.rpc.methods import allocs
-from nomadpy.server import new_evaluations
 from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.endpoints.nodes import known_node
@@ -35,7 +34,8 @@ from nomadpy.server.reads.encoded import itself
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found, check_uuid, check_uuid_prefix
 from nomadpy.server.reads.visibility import visible_to
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.snapshot import Snapshot
 
 
 class Allocs:

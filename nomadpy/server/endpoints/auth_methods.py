@@ -7,22 +7,22 @@ import hashlib
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.fsm import commands
 from nomadpy.hcl.durations import format_duration
-from nomadpy.jobspec.faults import format_errors
+from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
-from nomadpy.models.auth_method import (
+from nomadpy.models.access.auth_method import (
     AuthMethod,
     AuthMethodStub,
     BindingRule,
     BindingRuleStub,
     sanitized,
 )
+from nomadpy.models.access.login import AuthMethodWrite, BindingRuleWrite
 from nomadpy.models.envelope import Answer
-from nomadpy.models.login import AuthMethodWrite, BindingRuleWrite
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import logins
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.endpoints.acl_access import digest, registration
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.login.method_rules import (
@@ -34,8 +34,8 @@ from nomadpy.server.login.method_rules import (
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.watch import Key
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
 
 _TEXT_DURATIONS = ("ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway")
 

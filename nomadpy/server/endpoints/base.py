@@ -10,7 +10,7 @@ import msgspec
 
 from nomadpy.jobspec.findings.cluster import BlockCheck
 from nomadpy.models.envelope import Answer
-from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.pki.keyring import Keyring
 from nomadpy.server.core import Core
 from nomadpy.server.forward import ConnectedNodes, Router
@@ -19,8 +19,8 @@ from nomadpy.server.leader.duties import LeaderDuties
 from nomadpy.server.long_work import LongWork
 from nomadpy.server.peers.members import Members
 from nomadpy.server.reads.query import Queries
-from nomadpy.state.ordered import Span
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.ordered import Span
+from nomadpy.state.engine.snapshot import Snapshot
 
 T = TypeVar("T")
 

@@ -12,7 +12,7 @@ import msgspec
 
 from nomadpy.models import calls
 from nomadpy.models.base import ZERO_TIME
-from nomadpy.models.cluster_status import (
+from nomadpy.models.cluster.cluster_status import (
     CA_EXPIRY_ATTRIBUTE,
     CERTIFICATE_EXPIRY_ATTRIBUTE,
     BackupStatus,
@@ -24,7 +24,7 @@ from nomadpy.models.cluster_status import (
 )
 from nomadpy.models.envelope import Answer
 from nomadpy.models.gotime import to_ns
-from nomadpy.models.node import VERSION_ATTRIBUTE, Node
+from nomadpy.models.nodes.node import VERSION_ATTRIBUTE, Node
 from nomadpy.raft.config import PeerSpec
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from nomadpy.models import calls
 from nomadpy.models.base import ZERO_TIME
-from nomadpy.models.draining import DrainProgress
 from nomadpy.models.envelope import Answer
+from nomadpy.models.nodes.drain_progress import DrainProgress
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import nodes
 from nomadpy.server.draining import remaining, shown
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.reads.query import Found, check_uuid
 from nomadpy.server.reads.visibility import EVERYWHERE, visible_to
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 
 class Drains:

@@ -7,22 +7,22 @@ are running or awaiting replacement.
 
 from __future__ import annotations
 
-from nomadpy.errors import InvalidRequestError, NotFoundError, ValidationError
 from nomadpy.fsm.commands import EvalDelete
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer, QueryOptions
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import find_group
+from nomadpy.models.jobs.job import find_group
 from nomadpy.models.replies import EvalDeleteResponse
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import evals
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, ValidationError
 from nomadpy.scheduler.reconcile.reschedule import policy_of
 from nomadpy.server.endpoints.base import Services, written
-from nomadpy.server.leader.garbage import IN_ONE_ENTRY
+from nomadpy.server.leader.garbage_collector import IN_ONE_ENTRY
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.pace import Pace
 from nomadpy.server.reads.query import check_uuid
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 MOST_IDS = 7281
 """The maximum number of IDs per request, as in Nomad."""

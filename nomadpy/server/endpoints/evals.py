@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError, NotFoundError, ValidationError
 from nomadpy.fsm import commands
 from nomadpy.models import calls
-from nomadpy.models.deployment import Deployment
 from nomadpy.models.envelope import Answer
-from nomadpy.models.evaluation import Evaluation, EvaluationStub
-from nomadpy.models.job import Job
+from nomadpy.models.jobs.job import Job
 from nomadpy.models.replies import DeploymentUpdateResponse, EvalCountResponse
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.models.scheduling.evaluation import Evaluation, EvaluationStub
 from nomadpy.models.statuses import DEPLOYMENT_TERMINAL, DEPLOYMENT_WAITING
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import deployments, evals
-from nomadpy.server import new_evaluations
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, ValidationError
 from nomadpy.server.deployments.progress import FAILED_UNHEALTHY
 from nomadpy.server.deployments.rollback import Rollback, has_auto_revert, rollback
 from nomadpy.server.deployments.waits import with_waits
@@ -27,10 +26,11 @@ from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found, check_uuid, check_uuid_prefix
 from nomadpy.server.reads.visibility import Visible, visible_to
 from nomadpy.server.regions.rollout import unblocked
-from nomadpy.state.ordered import Span
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.ordered import Span
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
 from nomadpy.state.schema import ALLOCS
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.watch import Key
 
 
 class Evals:

@@ -11,16 +11,21 @@ from typing import NamedTuple
 
 import msgspec
 
-from nomadpy import logs
 from nomadpy.acl.principal import Principal
 from nomadpy.acl.rights import Rights
-from nomadpy.errors import EventsGoneError, NomadError, PermissionDeniedError, UnsupportedError
 from nomadpy.models.calls import EventsRead
 from nomadpy.rpc.authorization import NoObjects, of_topics
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.frames import WINDOW
 from nomadpy.rpc.methods import events
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import (
+    EventsGoneError,
+    NomadError,
+    PermissionDeniedError,
+    UnsupportedError,
+)
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.events.stream import EventStream, Position, View
 from nomadpy.server.events.view import is_partial, view_of

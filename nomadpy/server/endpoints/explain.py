@@ -8,19 +8,19 @@ from collections.abc import Callable
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.models.calls import JobWrite, Read
 from nomadpy.models.envelope import Answer
-from nomadpy.models.explanation import JobExplanation
+from nomadpy.models.scheduling.explanation import JobExplanation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import evals, jobs
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.scheduler.explain.obstacles import NODES_SHOWN, explain_job
-from nomadpy.server.admission import admit
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.endpoints.job_plan import with_job
+from nomadpy.server.job_admission.admission import admit
 from nomadpy.server.reads.query import Found, check_uuid
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.watch import Key
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
 
 _MOST_NODES = 10_000
 

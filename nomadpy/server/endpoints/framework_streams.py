@@ -8,7 +8,17 @@ import asyncio
 import functools
 from collections.abc import Awaitable, Callable
 
-from nomadpy.errors import (
+from nomadpy.fsm import commands
+from nomadpy.models import calls
+from nomadpy.models.envelope import Answer
+from nomadpy.models.frameworks.framework import FrameworkTask, TaskStatus
+from nomadpy.models.frameworks.framework_api import FrameworkEvent
+from nomadpy.models.frameworks.framework_calls import MessageCall, UpdateCall
+from nomadpy.rpc.caller import Stream
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.method import StreamMethod
+from nomadpy.rpc.methods import frameworks
+from nomadpy.runtime.errors import (
     ConflictError,
     DeadlineError,
     DefiniteError,
@@ -16,16 +26,6 @@ from nomadpy.errors import (
     NoLeaderError,
     NotFoundError,
 )
-from nomadpy.fsm import commands
-from nomadpy.models import calls
-from nomadpy.models.envelope import Answer
-from nomadpy.models.framework import FrameworkTask, TaskStatus
-from nomadpy.models.framework_api import FrameworkEvent
-from nomadpy.models.framework_calls import MessageCall, UpdateCall
-from nomadpy.rpc.caller import Stream
-from nomadpy.rpc.dispatch import CallContext
-from nomadpy.rpc.method import StreamMethod
-from nomadpy.rpc.methods import frameworks
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.frameworks import leading, registered
 from nomadpy.server.frameworks.admission import check_data, check_task_ids

@@ -4,23 +4,34 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.errors import ConflictError, DefiniteError, InvalidRequestError, NotLeaderError
 from nomadpy.fsm import commands
 from nomadpy.models import calls
-from nomadpy.models import framework_calls as own
 from nomadpy.models.envelope import Answer
-from nomadpy.models.framework import ZERO, Framework, FrameworkKey, FrameworkRole, Size, TaskStatus
-from nomadpy.models.framework_api import DEFAULT_REFUSE_S, FrameworkRoleStatus, FrameworkStatus
+from nomadpy.models.frameworks import framework_calls as own
+from nomadpy.models.frameworks.framework import (
+    ZERO,
+    Framework,
+    FrameworkKey,
+    FrameworkRole,
+    Size,
+    TaskStatus,
+)
+from nomadpy.models.frameworks.framework_api import (
+    DEFAULT_REFUSE_S,
+    FrameworkRoleStatus,
+    FrameworkStatus,
+)
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import frameworks
+from nomadpy.runtime.errors import ConflictError, DefiniteError, InvalidRequestError, NotLeaderError
 from nomadpy.scheduler.offers.drf import dominant_share
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.endpoints.job_writes import single
 from nomadpy.server.frameworks import admission
 from nomadpy.server.reads.visibility import visible_to
-from nomadpy.state.frameworks import not_registered
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import FRAMEWORK_TASKS
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.tables.frameworks import not_registered
 
 
 async def leading(services: Services) -> Snapshot:

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nomadpy.errors import ValidationError
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
-from nomadpy.models.job import Job
+from nomadpy.models.jobs.job import Job
 from nomadpy.models.replies import FuzzyMatch, FuzzySearchResponse
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import search
+from nomadpy.runtime.errors import ValidationError
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.search import (
     CONTEXTS,
@@ -24,7 +24,7 @@ from nomadpy.server.endpoints.search import (
 )
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_namespaces, visible_pools, visible_to
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 LIMIT = 100
 """The maximum number of results per object type."""

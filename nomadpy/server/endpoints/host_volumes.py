@@ -13,12 +13,10 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.errors import IndefiniteError, InvalidRequestError, NomadError, NotFoundError
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
-from nomadpy.models.host_volume import (
+from nomadpy.models.nodes.host_volume import (
     PENDING,
     READY,
     UNAVAILABLE,
@@ -31,6 +29,8 @@ from nomadpy.models.host_volume import (
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client, host_volumes
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import IndefiniteError, InvalidRequestError, NomadError, NotFoundError
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.endpoints.stubs import alloc_stub
@@ -39,8 +39,8 @@ from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_to
-from nomadpy.state.host_volumes import check_quota, in_use, users_of, uses
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.host_volumes import check_quota, in_use, users_of, uses
 
 log = logs.get(__name__)
 

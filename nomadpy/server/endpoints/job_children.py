@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
-from nomadpy.errors import ConflictError, ValidationError
 from nomadpy.fsm import commands
 from nomadpy.jobspec.children import MAX_QUEUED, SECOND_NS, dispatched
-from nomadpy.jobspec.faults import format_errors
+from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
-from nomadpy.models.job import Job
+from nomadpy.models.jobs.job import Job
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
-from nomadpy.server import new_evaluations
-from nomadpy.server.admission import check_registration_enabled
+from nomadpy.runtime.errors import ConflictError, ValidationError
 from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.endpoints.job_writes import single
+from nomadpy.server.job_admission.admission import check_registration_enabled
+from nomadpy.server.job_admission.namespace_rules import rule_errors
 from nomadpy.server.leader.periodic import launch
-from nomadpy.server.namespace_rules import rule_errors
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import select
 from nomadpy.state.schema import JOBS
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.table import select
 
 TRIES = 60
 

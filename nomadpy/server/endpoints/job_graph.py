@@ -12,8 +12,8 @@ from nomadpy.rpc.methods import jobs
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.job_graph import graph_of_job, graph_of_jobs
 from nomadpy.server.reads.query import Found
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.watch import Key
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
 
 _NAMES = ("jobs", "allocs", "evals", "deployments", "services", "queued_children")
 _TABLES: list[Key] = [("table", name) for name in _NAMES]

@@ -6,29 +6,29 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.errors import NomadError, ValidationError
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
 from nomadpy.fsm.commands import Entry, JobRegister
 from nomadpy.jobspec.diff import annotate, diff_jobs
-from nomadpy.jobspec.faults import format_warnings
-from nomadpy.jobspec.periodic import is_launched, launch_after
-from nomadpy.models.annotations import PlanAnnotations
+from nomadpy.jobspec.schedules.periodic import is_launched, launch_after
+from nomadpy.jobspec.validation.error_list import format_warnings
 from nomadpy.models.calls import JobWrite
 from nomadpy.models.envelope import Answer
 from nomadpy.models.gotime import from_ns
-from nomadpy.models.job import Job
+from nomadpy.models.jobs.job import Job
 from nomadpy.models.replies import JobPlanResponse
+from nomadpy.models.scheduling.plan_annotations import PlanAnnotations
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
+from nomadpy.runtime.errors import NomadError, ValidationError
 from nomadpy.scheduler.schedule import schedule
-from nomadpy.server import new_evaluations
-from nomadpy.server.admission import admit
 from nomadpy.server.endpoints.base import Services, written
-from nomadpy.server.job_findings import job_findings
-from nomadpy.server.preserved_fields import SCALED_COUNTS, with_preserved_fields
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.store import StateStore
+from nomadpy.server.job_admission.admission import admit
+from nomadpy.server.job_admission.findings import job_findings
+from nomadpy.server.job_admission.preserved_fields import SCALED_COUNTS, with_preserved_fields
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.store import StateStore
 
 
 class JobPlan:

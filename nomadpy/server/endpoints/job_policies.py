@@ -6,19 +6,24 @@ import re
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.fsm import commands
 from nomadpy.models import calls
+from nomadpy.models.access.job_policy import (
+    LEVELS,
+    SUBMIT_JOB,
+    SentinelPolicy,
+    SentinelPolicyListStub,
+)
 from nomadpy.models.envelope import Answer
-from nomadpy.models.job_policy import LEVELS, SUBMIT_JOB, SentinelPolicy, SentinelPolicyListStub
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import job_policies
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JOB_POLICIES
-from nomadpy.state.snapshot import Snapshot
 
 MAX_DESCRIPTION = 256
 MAX_SOURCE = 16_384

@@ -8,19 +8,19 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.diff import diff_jobs
-from nomadpy.models.allocation import Allocation
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.calls import Read
-from nomadpy.models.deployment import Deployment
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, Answer
-from nomadpy.models.job import Job, TaskGroupScaleStatus
+from nomadpy.models.jobs.job import Job, TaskGroupScaleStatus
 from nomadpy.models.replies import JobScaleStatusResponse, JobVersionsResponse
+from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
-from nomadpy.models.terminal import terminal
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.deployments.waits import with_waits
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.stubs import job_stub, plain_stubs
@@ -28,10 +28,10 @@ from nomadpy.server.reads.encoded import encode, itself
 from nomadpy.server.reads.listing import ALL_ROWS, Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import Visible, visible_to
-from nomadpy.state.ordered import SortedKeys, Span
+from nomadpy.state.engine.ordered import SortedKeys, Span
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
 from nomadpy.state.schema import EVALS, JobKey
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.watch import Key
 
 
 def truth(flags: dict[str, str], name: str) -> bool:

@@ -7,35 +7,39 @@ from collections.abc import Callable
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError, NotFoundError, ValidationError
 from nomadpy.fsm import commands
-from nomadpy.jobspec.faults import format_errors, format_warnings
 from nomadpy.jobspec.findings.report import has_templates
-from nomadpy.jobspec.limits import is_large
-from nomadpy.jobspec.periodic import is_periodic
+from nomadpy.jobspec.schedules.periodic import is_periodic
+from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
+from nomadpy.jobspec.validation.limits import is_large
 from nomadpy.models import calls
-from nomadpy.models.allocation import DesiredTransition
+from nomadpy.models.allocations.allocation import DesiredTransition
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer, WriteOptions
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.job import Job
+from nomadpy.models.jobs.job import Job
 from nomadpy.models.replies import (
     JobDeregisterResponse,
     JobRegisterResponse,
     JobStabilityResponse,
     JobValidateResponse,
 )
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
-from nomadpy.server import new_evaluations
-from nomadpy.server.admission import Admitted, admit, check_registration_enabled
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, ValidationError
 from nomadpy.server.endpoints.base import Services, evaluation_of, written
 from nomadpy.server.group_scaling import scale_group
-from nomadpy.server.job_findings import NODES_NOT_CHECKED, job_findings
-from nomadpy.server.namespace_rules import rule_errors
-from nomadpy.server.preserved_fields import SCALED_COUNTS, reverted, with_preserved_fields
-from nomadpy.server.worker import RunBlocking
+from nomadpy.server.job_admission.admission import Admitted, admit, check_registration_enabled
+from nomadpy.server.job_admission.findings import NODES_NOT_CHECKED, job_findings
+from nomadpy.server.job_admission.namespace_rules import rule_errors
+from nomadpy.server.job_admission.preserved_fields import (
+    SCALED_COUNTS,
+    reverted,
+    with_preserved_fields,
+)
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOCS
-from nomadpy.state.snapshot import Snapshot
 
 
 class JobWrites:

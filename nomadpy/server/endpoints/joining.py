@@ -10,26 +10,32 @@ import hmac
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.errors import ConfigError, InvalidRequestError, NotFoundError, PermissionDeniedError
 from nomadpy.fsm import commands
-from nomadpy.models import calls, joining
+from nomadpy.models import calls
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.cluster import joining
 from nomadpy.models.envelope import Answer
 from nomadpy.models.gotime import from_ns
-from nomadpy.models.node import DEFAULT_POOL
-from nomadpy.models.root_key import RootKey
+from nomadpy.models.nodes.node import DEFAULT_POOL
 from nomadpy.pki import requests
-from nomadpy.pki.authority import load_ca
-from nomadpy.pki.ca import certify
+from nomadpy.pki.certificate_authority import load_ca
 from nomadpy.pki.identity import sign_introduction
+from nomadpy.pki.issuing import certify
 from nomadpy.pki.join_token import SECRET_BYTES, JoinText, encode, secret_hash
 from nomadpy.pki.rotation import unexpired
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import joining as methods
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import (
+    ConfigError,
+    InvalidRequestError,
+    NotFoundError,
+    PermissionDeniedError,
+)
 from nomadpy.server.endpoints.base import Services, done, written
 from nomadpy.server.reads.query import Found
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.trust import is_key_revoked, trust_state, trusted_cas
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.trust import is_key_revoked, trust_state, trusted_cas
 
 log = logs.get(__name__)
 

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.fsm import commands
 from nomadpy.models import calls
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.cluster.operator import RootKeyMeta
 from nomadpy.models.envelope import Answer
-from nomadpy.models.operator import RootKeyMeta
-from nomadpy.models.root_key import RootKey
 from nomadpy.pki.identity import jwks
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import keyring
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.reads.query import Found
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 ALGORITHM = "aes256-gcm"
 

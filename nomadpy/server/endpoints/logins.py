@@ -10,16 +10,21 @@ from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
 from typing import TypeVar
 
-from nomadpy import logs
-from nomadpy.errors import InvalidRequestError, LoginDeniedError, NotFoundError, ProviderError
 from nomadpy.fsm import commands
-from nomadpy.jobspec.faults import format_errors
-from nomadpy.models.acl import Token
-from nomadpy.models.auth_method import GLOBAL, JWT, OIDC, AuthMethod, AuthMethodConfig
+from nomadpy.jobspec.validation.error_list import format_errors
+from nomadpy.models.access.acl import Token
+from nomadpy.models.access.auth_method import GLOBAL, JWT, OIDC, AuthMethod, AuthMethodConfig
+from nomadpy.models.access.login import AuthURL, CompleteAuth, Login
 from nomadpy.models.envelope import Answer
-from nomadpy.models.login import AuthURL, CompleteAuth, Login
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import logins
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import (
+    InvalidRequestError,
+    LoginDeniedError,
+    NotFoundError,
+    ProviderError,
+)
 from nomadpy.server.endpoints.acl_access import digest, registration
 from nomadpy.server.endpoints.acl_token_forms import shown_token
 from nomadpy.server.endpoints.base import Services, created_at, written
@@ -28,7 +33,7 @@ from nomadpy.server.login.claims import Raw, map_claims
 from nomadpy.server.login.identity import check_claims
 from nomadpy.server.login.oidc import OidcLogins, used_twice
 from nomadpy.server.login.providers import Providers, Web
-from nomadpy.server.worker import RunBlocking
+from nomadpy.server.scheduling.worker import RunBlocking
 
 log = logs.get(__name__)
 

@@ -8,23 +8,23 @@ import re
 
 import msgspec
 
-from nomadpy.errors import ValidationError
 from nomadpy.fsm import commands
 from nomadpy.fsm.formats import needs_finalization
-from nomadpy.jobspec.durations import go_quote
-from nomadpy.jobspec.faults import format_errors
+from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
+from nomadpy.models.access.namespace import ClaimRules, Namespace
 from nomadpy.models.envelope import Answer
-from nomadpy.models.host_ports import CLAIMS_FORMAT, port_range
-from nomadpy.models.namespace import ClaimRules, Namespace
+from nomadpy.models.nodes.host_ports import CLAIMS_FORMAT, port_range
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import namespaces
+from nomadpy.runtime.errors import ValidationError
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_namespaces
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 MOST_DESCRIPTION = 256
 MAX_CLAIM_RULES = 1000

@@ -7,20 +7,15 @@ import hmac
 
 import msgspec
 
-from nomadpy.errors import (
-    ConflictError,
-    InvalidRequestError,
-    PermissionDeniedError,
-)
 from nomadpy.fsm import commands
 from nomadpy.models import calls
-from nomadpy.models.allocation import DesiredTransition
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.node import Node, pressure_of
+from nomadpy.models.allocations.allocation import DesiredTransition
+from nomadpy.models.nodes.node import Node, pressure_of
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import allocs, nodes
-from nomadpy.rpc.turns import Turns
-from nomadpy.server import new_evaluations
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, PermissionDeniedError
+from nomadpy.runtime.event_loop.task_pacing import Turns
 from nomadpy.server.alloc_reports import AllocReports
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.nodes import known_node, node_event
@@ -28,10 +23,11 @@ from nomadpy.server.identity.introductions import Introductions, check_home
 from nomadpy.server.identity.token_readiness import require_ready_node
 from nomadpy.server.moved_ports import stranded_allocs
 from nomadpy.server.reads.query import Found
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
 from nomadpy.state.schema import RESTORED
-from nomadpy.state.services import mark_of
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.watch import Key
+from nomadpy.state.tables.services import mark_of
 
 AGENT_STATUSES = ("initializing", "ready", "down")
 NODE_WRITES_AT_ONCE = 32

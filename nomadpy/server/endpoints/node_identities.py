@@ -4,14 +4,14 @@ nodes.
 
 from __future__ import annotations
 
-from nomadpy.errors import DefiniteError, InvalidRequestError
 from nomadpy.models import calls
+from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.envelope import Answer
-from nomadpy.models.node import DEFAULT_POOL
-from nomadpy.models.root_key import RootKey
+from nomadpy.models.nodes.node import DEFAULT_POOL
 from nomadpy.pki.identity import sign_introduction, sign_node_identity
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import acl, nodes
+from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.endpoints.nodes import known_node
 

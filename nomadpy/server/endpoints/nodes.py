@@ -7,21 +7,16 @@ import hmac
 
 import msgspec
 
-from nomadpy.errors import (
-    NotFoundError,
-    PermissionDeniedError,
-    ValidationError,
-)
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
-from nomadpy.models.evaluation import Evaluation
 from nomadpy.models.gotime import from_ns
-from nomadpy.models.node import DrainStrategy, Node, NodeEvent
+from nomadpy.models.nodes.node import DrainStrategy, Node, NodeEvent
 from nomadpy.models.replies import NodeDrainUpdateResponse, NodeEligibilityUpdateResponse
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import nodes
-from nomadpy.server import new_evaluations
+from nomadpy.runtime.errors import NotFoundError, PermissionDeniedError, ValidationError
 from nomadpy.server.endpoints.base import Services, evaluations_of, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.endpoints.stubs import node_stub
@@ -29,8 +24,9 @@ from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found, check_uuid, check_uuid_prefix
 from nomadpy.server.reads.visibility import EVERYWHERE, visible_to
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOCS
-from nomadpy.state.snapshot import Snapshot
 
 
 class NodeReads:

@@ -6,11 +6,9 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError, NotLeaderError
 from nomadpy.fsm import commands
-from nomadpy.models import calls, quota_use
-from nomadpy.models.envelope import Answer
-from nomadpy.models.operator import (
+from nomadpy.models import calls
+from nomadpy.models.cluster.operator import (
     SCHEDULER_ALGORITHMS,
     AgentMember,
     RaftConfiguration,
@@ -18,15 +16,18 @@ from nomadpy.models.operator import (
     SchedulerConfigurationResponse,
     SchedulerSetConfigurationResponse,
 )
+from nomadpy.models.envelope import Answer
+from nomadpy.models.quotas import usage
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator, servers, status
+from nomadpy.runtime.errors import InvalidRequestError, NotLeaderError
 from nomadpy.server.cluster_capacity import cluster_capacity
 from nomadpy.server.endpoints.base import Services, done, written
 from nomadpy.server.peers.members import Member
 from nomadpy.server.reads.query import Found
 from nomadpy.server.regions.peers import Peers
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.watch import Key
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
 from nomadpy.version import revision
 
 SERF_PROTOCOL = {"ProtocolMin": 1, "ProtocolMax": 5, "ProtocolCur": 2}
@@ -66,7 +67,7 @@ class Operators:
         """Return the cluster's total and allocated capacity."""
 
         def read(snapshot: Snapshot) -> Found:
-            taken = quota_use.merged(snapshot.use_of(one.name) for one in snapshot.namespaces())
+            taken = usage.merged(snapshot.use_of(one.name) for one in snapshot.namespaces())
             return Found(
                 index=snapshot.table_index("nodes", "allocs"),
                 value=cluster_capacity(snapshot.nodes(), taken),

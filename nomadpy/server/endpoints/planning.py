@@ -7,16 +7,21 @@ or still waiting.
 
 from __future__ import annotations
 
-from nomadpy.errors import UnsupportedError
-from nomadpy.models.agent import SchedulerWorker
-from nomadpy.models.planning import PlanBatch, PlannedBatch, PlannerCheck, PlannerTypes
+from nomadpy.models.cluster.agent import SchedulerWorker
+from nomadpy.models.scheduling.follower_planning import (
+    PlanBatch,
+    PlannedBatch,
+    PlannerCheck,
+    PlannerTypes,
+)
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import servers
+from nomadpy.runtime.errors import UnsupportedError
 from nomadpy.scheduler.placement.lane import Lane
 from nomadpy.server.endpoints.base import Services
-from nomadpy.server.planner import Planner, encode
-from nomadpy.server.worker import RunBlocking, own_types, shown_worker
-from nomadpy.state.changes import ChangeSet
+from nomadpy.server.scheduling.planner import Planner, encode
+from nomadpy.server.scheduling.worker import RunBlocking, own_types, shown_worker
+from nomadpy.state.engine.changes import ChangeSet
 
 CATCH_UP_S = 1.0
 KEEP_TABLE_S = 60.0

@@ -8,17 +8,17 @@ import re
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError, NotFoundError
 from nomadpy.fsm import commands
-from nomadpy.jobspec.faults import format_errors
+from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
+from nomadpy.models.autoscaling.pool_scaling import PoolScalingStatus
+from nomadpy.models.cluster.operator import SCHEDULER_ALGORITHMS
 from nomadpy.models.envelope import Answer
-from nomadpy.models.job import Job
-from nomadpy.models.node import Node, NodePool
-from nomadpy.models.operator import SCHEDULER_ALGORITHMS
-from nomadpy.models.pool_scaling import PoolScalingStatus
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.nodes.node import Node, NodePool
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import node_pools
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.scheduler.pools.pool_requests import Pool
 from nomadpy.server.endpoints.base import Services, done
 from nomadpy.server.endpoints.job_reads import jobs_of, truth
@@ -27,7 +27,7 @@ from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_pools, visible_to
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 _NAME = re.compile(r"^[a-zA-Z0-9-_]{1,128}$")
 NODE_IDENTITY_TTL_NS = 86_400_000_000_000

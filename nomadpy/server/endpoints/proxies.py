@@ -11,17 +11,17 @@ import msgspec
 
 from nomadpy.acl.shared_rights import SharedRights
 from nomadpy.models import calls
-from nomadpy.models.job import proxied_services_of
-from nomadpy.models.proxy import LookupGrant
+from nomadpy.models.jobs.job import proxied_services_of
+from nomadpy.models.nodes.proxy import LookupGrant
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.server.identity.lookup_grants import lookup_grants
 from nomadpy.server.reads.query import Found
-from nomadpy.state.proxies import table_of, upstreams_of
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.watch import Key
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
+from nomadpy.state.tables.proxies import table_of, upstreams_of
 
 MOST_WATCHED = 100
 """The maximum number of services to watch individually. Beyond it, any registration wakes the

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from nomadpy.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.models import calls
+from nomadpy.models.cluster.operator import OperatorHealthReply, ServerHealth
 from nomadpy.models.envelope import Answer
 from nomadpy.models.gotime import from_ns
-from nomadpy.models.operator import OperatorHealthReply, ServerHealth
 from nomadpy.raft.config import PeerSpec
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator, servers
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.server.endpoints.base import Services, done, written
 from nomadpy.server.leader.autopilot import Autopilot
 from nomadpy.server.peers.state_check import StateCheck

@@ -8,22 +8,22 @@ import re
 
 import msgspec
 
-from nomadpy.errors import ValidationError
 from nomadpy.fsm import commands
-from nomadpy.jobspec.faults import format_errors
+from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
+from nomadpy.models.cluster.regions import REGIONS_FORMAT
 from nomadpy.models.envelope import Answer
-from nomadpy.models.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
-from nomadpy.models.quota_limits import for_region, usage
-from nomadpy.models.regions import REGIONS_FORMAT
+from nomadpy.models.quotas.limits import for_region, usage
+from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import quotas
+from nomadpy.runtime.errors import ValidationError
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
-from nomadpy.state.ordered import Span
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.ordered import Span
+from nomadpy.state.engine.snapshot import Snapshot
 
 MOST_DESCRIPTION = 256
 _NAME = re.compile(r"^[a-zA-Z0-9-]{1,128}$")

@@ -7,19 +7,10 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
-from nomadpy.errors import (
-    IndefiniteError,
-    InvalidRequestError,
-    NomadError,
-    NotFoundError,
-)
 from nomadpy.fsm import commands
-from nomadpy.jobspec.decode import decode_body
-from nomadpy.jobspec.faults import format_warnings
-from nomadpy.models.calls import JobWrite, Read
-from nomadpy.models.envelope import Answer, WriteOptions
-from nomadpy.models.job import Job
-from nomadpy.models.recommendation import (
+from nomadpy.jobspec.parsing.decode import decode_body
+from nomadpy.jobspec.validation.error_list import format_warnings
+from nomadpy.models.autoscaling.recommendation import (
     FIELDS,
     MEASURED,
     Recommendation,
@@ -29,21 +20,25 @@ from nomadpy.models.recommendation import (
     SingleRecommendationApplyError,
     SingleRecommendationApplyResult,
 )
-from nomadpy.models.task import Task
+from nomadpy.models.calls import JobWrite, Read
+from nomadpy.models.envelope import Answer, WriteOptions
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.task import Task
 from nomadpy.rpc.authorization import Needs, granted, namespace_of, of_registered_job, require
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import recommendations
+from nomadpy.runtime.errors import IndefiniteError, InvalidRequestError, NomadError, NotFoundError
 from nomadpy.scheduler.scaling.sizing import LEAST, MOST
-from nomadpy.server import new_evaluations
-from nomadpy.server.admission import admit, check_registration_enabled
 from nomadpy.server.endpoints.base import Services, written
+from nomadpy.server.job_admission.admission import admit, check_registration_enabled
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_to
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import prefixed
 from nomadpy.state.schema import RECOMMENDATIONS, JobKey
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.table import prefixed
 
 MOST_IDS = 200
 MOST_BYTES = 16 << 10

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.models.autoscaling.scaling import (
+    ScalingPolicy,
+    ScalingPolicyListStub,
+    ShownScalingPolicy,
+)
 from nomadpy.models.calls import Empty, Read, TrafficReport
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
-from nomadpy.models.job import Job
-from nomadpy.models.scaling import ScalingPolicy, ScalingPolicyListStub, ShownScalingPolicy
+from nomadpy.models.jobs.job import Job
 from nomadpy.rpc.authorization import may_list_scaling
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import scaling
@@ -17,7 +21,7 @@ from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.scaling_index import OwnedPolicy, ScalingIndex
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 
 class Scaling:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from nomadpy.errors import PermissionDeniedError, ValidationError
 from nomadpy.models import calls
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
 from nomadpy.models.replies import SearchResponse
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import search
+from nomadpy.runtime.errors import PermissionDeniedError, ValidationError
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_namespaces, visible_pools, visible_to
-from nomadpy.server.worker import RunBlocking
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.state.engine.snapshot import Snapshot
 
 LIMIT = 20
 CONTEXTS = (

@@ -8,15 +8,15 @@ from __future__ import annotations
 import asyncio
 
 from nomadpy.models import calls
-from nomadpy.models.proxy import pack
+from nomadpy.models.nodes.proxy import pack
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.server.reads.query import Found
-from nomadpy.server.worker import RunBlocking
-from nomadpy.state.service_names import names_of
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.service_names import names_of
 
 
 class ServiceNames:

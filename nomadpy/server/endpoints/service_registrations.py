@@ -15,11 +15,10 @@ from operator import itemgetter
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
-from nomadpy.models.service import (
+from nomadpy.models.jobs.service import (
     ServiceRegistration,
     ServiceRegistrationListStub,
     ServiceRegistrationStub,
@@ -27,15 +26,16 @@ from nomadpy.models.service import (
 from nomadpy.rpc.authorization import namespace_of, require
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import service_registrations
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.endpoints.base import Services, done
 from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.server.reads.encoded import encode
 from nomadpy.server.reads.listing import STEP, Listing
 from nomadpy.server.reads.visibility import Visible, visible_to
-from nomadpy.state import services as registered
-from nomadpy.state.ordered import Span
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.watch import Key
+from nomadpy.state.engine.ordered import Span
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
+from nomadpy.state.tables import services as registered
 
 TABLE = "services"
 MOST_OF_ALLOCATION = 1000

@@ -17,8 +17,6 @@ from typing import IO
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.errors import CorruptionError, InvalidRequestError
 from nomadpy.fsm import commands
 from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import calls
@@ -26,10 +24,12 @@ from nomadpy.models.envelope import Answer
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator, servers
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import CorruptionError, InvalidRequestError
 from nomadpy.server.endpoints.base import Services
+from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.server.snapshot_files import meta_of
-from nomadpy.server.worker import RunBlocking
-from nomadpy.state import archive, persist
+from nomadpy.state.persistence import archive, persist
 
 log = logs.get(__name__)
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from nomadpy.models.allocation import Allocation, AllocationListStub, DesiredTransition
-from nomadpy.models.job import Job, JobListStub, JobSummary
-from nomadpy.models.node import Node, NodeListStub
+from nomadpy.models.allocations.allocation import Allocation, AllocationListStub, DesiredTransition
+from nomadpy.models.jobs.job import Job, JobListStub, JobSummary
+from nomadpy.models.nodes.node import Node, NodeListStub
 from nomadpy.server.reads.encoded import EncodedRows
 
 

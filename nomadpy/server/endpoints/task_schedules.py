@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Never
 
-from nomadpy.errors import DefiniteError
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import allocs
+from nomadpy.runtime.errors import DefiniteError
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.reads.query import Found, check_uuid
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 
 class TaskSchedules:

@@ -6,15 +6,15 @@ from __future__ import annotations
 
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
-from nomadpy.models.job import Job
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.task import Task
 from nomadpy.models.replies import VaultIdentityCheckResponse
-from nomadpy.models.task import Task
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.endpoints.stubs import job_stub
 from nomadpy.server.reads.query import Found
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 DEFAULT_CLUSTER = "default"
 

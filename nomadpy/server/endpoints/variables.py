@@ -13,13 +13,11 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError, NotFoundError, UnsupportedError
 from nomadpy.fsm import commands
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models import calls
-from nomadpy.models.envelope import ALL_NAMESPACES, Answer
-from nomadpy.models.root_key import RootKey
-from nomadpy.models.variable import (
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.access.variable import (
     HeldLock,
     Items,
     Sealed,
@@ -29,14 +27,16 @@ from nomadpy.models.variable import (
     VariableMetadata,
     Written,
 )
+from nomadpy.models.envelope import ALL_NAMESPACES, Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import variables
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, UnsupportedError
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_to
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.variables import RetiredKeyError
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.variables import RetiredKeyError
 
 MAX_BYTES = 64 * 1024
 DEFAULT_TTL = DEFAULT_DELAY = 15 * 1_000_000_000

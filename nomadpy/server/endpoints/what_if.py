@@ -6,21 +6,21 @@ import asyncio
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError, NotFoundError
 from nomadpy.fsm import commands
 from nomadpy.models import calls
-from nomadpy.models.allocation import DesiredTransition
+from nomadpy.models.allocations.allocation import DesiredTransition
 from nomadpy.models.envelope import Answer
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.what_if import RebalanceRequest, RebalanceResponse
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.what_if import RebalanceRequest, RebalanceResponse
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import scheduler
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.scheduler.explain.rebalance import PACK, SPREAD_OUT, rebalance, still_allowed
 from nomadpy.scheduler.explain.what_if import what_if
-from nomadpy.server import new_evaluations
-from nomadpy.server.admission import admit
 from nomadpy.server.endpoints.base import Services, evaluations_of, written
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.server.job_admission.admission import admit
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.snapshot import Snapshot
 
 _MOST_MOVES = 1_000
 

@@ -13,16 +13,16 @@ from typing import Any, NamedTuple
 import msgspec
 
 from nomadpy.models import event
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.deployment import Deployment
-from nomadpy.models.evaluation import Evaluation
-from nomadpy.models.node import Node
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.server.endpoints.acl_token_forms import shown_token
 from nomadpy.server.endpoints.auth_methods import shown_method
 from nomadpy.server.endpoints.variables import variable_metadata
 from nomadpy.state import schema
-from nomadpy.state.changes import Change, ChangeSet
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.changes import Change, ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
 
 _BY_ROW = "by row"
 """For commands that touch several tables, each event type is its topic plus Upserted or Deleted."""

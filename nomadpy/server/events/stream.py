@@ -20,12 +20,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.errors import EventsGoneError
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import EventsGoneError
 from nomadpy.server.events.from_changes import EntryEvents, PendingEvent, events_of
-from nomadpy.state.changes import ChangeSet
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ACL_POLICIES, ACL_ROLES, ACL_TOKENS
-from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
 

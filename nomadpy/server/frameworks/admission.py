@@ -10,19 +10,19 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError, TooLargeError, ValidationError
-from nomadpy.models.framework import ZERO, Framework, FrameworkRole, Size, job_names
-from nomadpy.models.job import proxied_services_of
-from nomadpy.models.node import DEFAULT_POOL
+from nomadpy.models.frameworks.framework import ZERO, Framework, FrameworkRole, Size, job_names
+from nomadpy.models.jobs.job import proxied_services_of
+from nomadpy.models.nodes.node import DEFAULT_POOL
+from nomadpy.runtime.errors import InvalidRequestError, TooLargeError, ValidationError
 from nomadpy.scheduler.capacity.fit import capacity
 from nomadpy.scheduler.capacity.reservations import Reservations, size_of
 from nomadpy.scheduler.offers.drf import SMALLEST_OFFER
 from nomadpy.scheduler.offers.launch import Launch
-from nomadpy.server import new_evaluations
-from nomadpy.server.admission import admit, check_registration_enabled
 from nomadpy.server.core import Core
-from nomadpy.server.namespace_rules import allows
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.server.job_admission.admission import admit, check_registration_enabled
+from nomadpy.server.job_admission.namespace_rules import allows
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.snapshot import Snapshot
 
 TASKS_IN_ONE_CALL = 100
 IDS_IN_ONE_CALL = 10_000

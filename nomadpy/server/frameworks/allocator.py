@@ -11,10 +11,10 @@ import asyncio
 import contextlib
 from collections.abc import Iterable
 
-from nomadpy.errors import ConflictError, ProposalTimeoutError
-from nomadpy.models.framework import Framework, FrameworkKey
-from nomadpy.models.framework_api import FrameworkEvent
-from nomadpy.models.terminal import stopping, terminal
+from nomadpy.models.allocations.terminal_status import stopping, terminal
+from nomadpy.models.frameworks.framework import Framework, FrameworkKey
+from nomadpy.models.frameworks.framework_api import FrameworkEvent
+from nomadpy.runtime.errors import ConflictError, ProposalTimeoutError
 from nomadpy.scheduler.capacity.readiness import ready_for_placements
 from nomadpy.scheduler.capacity.reservations import Owner, Reservations, owner_of
 from nomadpy.scheduler.offers import drf
@@ -24,12 +24,12 @@ from nomadpy.scheduler.offers.launch import Launch, launch_plan
 from nomadpy.server.core import Core
 from nomadpy.server.frameworks.sessions import Sessions
 from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.eval_queue import EvalQueue
-from nomadpy.server.leader.plan_applier import PlanApplier
-from nomadpy.server.leader.shares import Shares
-from nomadpy.state.changes import Change, ChangeSet
-from nomadpy.state.plan_results import launch_refusal
+from nomadpy.server.leader.evaluations.dominant_shares import Shares
+from nomadpy.server.leader.evaluations.eval_queue import EvalQueue
+from nomadpy.server.leader.plans.plan_applier import PlanApplier
+from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.schema import ALLOCS, FRAMEWORK_ROLES, FRAMEWORK_TASKS, FRAMEWORKS, NODES
+from nomadpy.state.tables.plan_results import launch_refusal
 
 PAUSE_S, LONGEST_PAUSE_S = 0.02, 5.0
 """The pause between rounds."""

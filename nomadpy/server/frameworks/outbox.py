@@ -7,7 +7,7 @@ import collections
 
 import msgspec
 
-from nomadpy.models.framework_api import FrameworkEvent
+from nomadpy.models.frameworks.framework_api import FrameworkEvent
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.frames import WINDOW
 

@@ -9,22 +9,22 @@ from __future__ import annotations
 
 import asyncio
 
-from nomadpy import logs
-from nomadpy.errors import NomadError
 from nomadpy.fsm.commands import FrameworkDelete
-from nomadpy.models.framework import FrameworkKey, FrameworkTask
-from nomadpy.models.framework_api import FrameworkEvent
-from nomadpy.models.node import Node
-from nomadpy.models.terminal import client_terminal
+from nomadpy.models.allocations.terminal_status import client_terminal
+from nomadpy.models.frameworks.framework import FrameworkKey, FrameworkTask
+from nomadpy.models.frameworks.framework_api import FrameworkEvent
+from nomadpy.models.nodes.node import Node
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError
 from nomadpy.scheduler.capacity.readiness import draining
 from nomadpy.scheduler.capacity.reservations import owner_of
 from nomadpy.server.core import Core
 from nomadpy.server.frameworks.outbox import Outbox
 from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.rounds import counted
-from nomadpy.state.changes import Change, ChangeSet
+from nomadpy.server.leader.duty_activity import counted
+from nomadpy.state.engine.changes import Change, ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import FRAMEWORK_TASKS, FRAMEWORKS, NODES
-from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
 

@@ -11,15 +11,15 @@ from typing import Any, Protocol
 from nomadpy.acl.principal import NOBODY, Principal
 from nomadpy.acl.rights import EVERYTHING, Rights
 from nomadpy.acl.shared_rights import SharedRights
-from nomadpy.models.acl import ANONYMOUS, MANAGEMENT, Token
-from nomadpy.models.node import Node
+from nomadpy.models.access.acl import ANONYMOUS, MANAGEMENT, Token
+from nomadpy.models.nodes.node import Node
 from nomadpy.pki.keyring import Keyring
 from nomadpy.pki.roles import Identity
-from nomadpy.rpc.guard import Identified
+from nomadpy.rpc.acl_guard import Identified
 from nomadpy.server.core import Core
 from nomadpy.server.identity.workloads import Workloads, policies_of_task
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.trust import is_revoked, trust_state
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.trust import is_revoked, trust_state
 
 MOST_KNOWN = 10_000
 """The size of the principal cache."""
@@ -38,7 +38,7 @@ class Consistent(Protocol):
 
 
 class Authenticator:
-    """The server's implementation of `Authority` (rpc/guard.py)."""
+    """The server's implementation of `Authority` (rpc/acl_guard.py)."""
 
     def __init__(self, core: Core, queries: Consistent, keyring: Keyring) -> None:
         self._core = core

@@ -6,14 +6,14 @@ another cluster's tasks, because servers would stop tasks that they do not know.
 
 from __future__ import annotations
 
-from nomadpy import logs
-from nomadpy.errors import ConfigError, ConflictError, PermissionDeniedError
-from nomadpy.models.node import Node
+from nomadpy.models.nodes.node import Node
 from nomadpy.pki.identity import INTRODUCTION, verify_identity
 from nomadpy.pki.keyring import Keyring
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import ConfigError, ConflictError, PermissionDeniedError
 from nomadpy.server.core import Core
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import RESTORED
-from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
 

@@ -6,9 +6,9 @@ from __future__ import annotations
 
 from nomadpy.acl.shared_rights import SharedRights
 from nomadpy.acl.workload import Workload
-from nomadpy.models.proxy import LookupGrant
+from nomadpy.models.nodes.proxy import LookupGrant
 from nomadpy.server.identity.workloads import bound_policies
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 
 def lookup_grants(snapshot: Snapshot, shared: SharedRights) -> list[LookupGrant]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nomadpy.models.root_key import RootKey
+from nomadpy.models.access.root_key import RootKey
 
 _NS = 1_000_000_000
 MARGIN = 1.1

@@ -6,9 +6,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nomadpy.errors import ConflictError
-from nomadpy.models.node import VERSION_ATTRIBUTE, Node
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.models.nodes.node import VERSION_ATTRIBUTE, Node
+from nomadpy.runtime.errors import ConflictError
+from nomadpy.state.engine.snapshot import Snapshot
 
 MOST_NAMED = 10
 

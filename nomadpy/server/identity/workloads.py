@@ -8,14 +8,14 @@ from nomadpy.acl.principal import Principal
 from nomadpy.acl.rights import Rights
 from nomadpy.acl.shared_rights import SharedRights
 from nomadpy.acl.workload import Workload, WorkloadRights
-from nomadpy.errors import ConfigError, PermissionDeniedError
-from nomadpy.models.acl import Policy
-from nomadpy.models.allocation import Allocation
+from nomadpy.models.access.acl import Policy
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.statuses import CLIENT_ENDED
 from nomadpy.pki.identity import verify_identity
 from nomadpy.pki.keyring import Keyring
+from nomadpy.runtime.errors import ConfigError, PermissionDeniedError
 from nomadpy.server.core import Core
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 MOST_KEPT = 10_000
 """The size of the caches for verified identities and task permissions."""

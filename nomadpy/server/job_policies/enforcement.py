@@ -7,19 +7,19 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from nomadpy import logs
 from nomadpy.acl.principal import Principal
-from nomadpy.errors import (
+from nomadpy.jobspec.validation.error_list import format_errors
+from nomadpy.models.access.job_policy import ADVISORY, SOFT, SentinelPolicy
+from nomadpy.models.jobs.job import Job
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import (
     DefiniteError,
     InvalidRequestError,
     PermissionDeniedError,
     ValidationError,
 )
-from nomadpy.jobspec.faults import format_errors
-from nomadpy.models.job import Job
-from nomadpy.models.job_policy import ADVISORY, SOFT, SentinelPolicy
 from nomadpy.server.job_policies.messages import Question, Submitter, Variables, Verdict
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.workers.pool import WorkerEndedError, WorkerPool, WorkerStartError
 
 log = logs.get(__name__)

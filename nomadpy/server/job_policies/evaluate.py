@@ -14,7 +14,7 @@ import cel
 import msgspec
 from cel.stdlib import STDLIB_FUNCTIONS
 
-from nomadpy.printable import one_line
+from nomadpy.runtime.printable import one_line
 from nomadpy.server.job_policies.messages import Question, Variables, Verdict
 from nomadpy.workers.serving import serve
 

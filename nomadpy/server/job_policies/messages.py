@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.base import Wire
-from nomadpy.models.job import Job
-from nomadpy.models.namespace import Namespace
+from nomadpy.models.jobs.job import Job
 
 
 class Submitter(Wire, frozen=True, kw_only=True):

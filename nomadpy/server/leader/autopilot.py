@@ -11,14 +11,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable
 
-from nomadpy import logs
-from nomadpy.errors import NomadError
 from nomadpy.hcl.durations import parse_duration
-from nomadpy.models.operator import AutopilotConfiguration
+from nomadpy.models.cluster.operator import AutopilotConfiguration
 from nomadpy.raft.config import PeerSpec
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.rounds import counted
+from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.peers.log_format import LogFormats
 from nomadpy.server.peers.members import Members
 

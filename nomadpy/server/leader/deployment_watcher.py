@@ -12,20 +12,19 @@ import asyncio
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.errors import NomadError
 from nomadpy.fsm.commands import (
     AllocTransition,
     DeploymentPromote,
     DeploymentUpdate,
     EvalUpsert,
 )
-from nomadpy.models.allocation import Allocation, DesiredTransition
-from nomadpy.models.deployment import Deployment
-from nomadpy.models.evaluation import Evaluation
+from nomadpy.models.allocations.allocation import Allocation, DesiredTransition
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
-from nomadpy.rpc.turns import in_steps
-from nomadpy.server import new_evaluations
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.core import Core
 from nomadpy.server.deployments.progress import (
     Review,
@@ -37,10 +36,11 @@ from nomadpy.server.deployments.progress import (
 )
 from nomadpy.server.deployments.rollback import rollback
 from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.rounds import counted
-from nomadpy.state.changes import ChangeSet
+from nomadpy.server.leader.duty_activity import counted
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import DEPLOYMENTS
-from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
 

@@ -9,29 +9,29 @@ from __future__ import annotations
 
 import asyncio
 
-from nomadpy.models.operator import LeaderLoop
+from nomadpy.models.cluster.operator import LeaderLoop
 from nomadpy.pki.keyring import Keyring
 from nomadpy.server.core import Core
 from nomadpy.server.frameworks.allocator import Allocator
 from nomadpy.server.frameworks.sessions import Sessions
-from nomadpy.server.leader.autoscaler import Autoscaler
+from nomadpy.server.leader.autoscaling.autoscaler import Autoscaler
+from nomadpy.server.leader.autoscaling.traffic import Traffic
 from nomadpy.server.leader.deployment_watcher import DeploymentWatcher
-from nomadpy.server.leader.drainer import Drainer
 from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.eval_queue import EvalQueue
-from nomadpy.server.leader.garbage import Garbage
+from nomadpy.server.leader.evaluations.eval_queue import EvalQueue
+from nomadpy.server.leader.garbage_collector import Garbage
 from nomadpy.server.leader.key_rotation import KeyRotation, MakeKey
 from nomadpy.server.leader.new_cluster import NewCluster
+from nomadpy.server.leader.nodes.drainer import Drainer
+from nomadpy.server.leader.nodes.missed_heartbeats import SilentNodes
 from nomadpy.server.leader.periodic import PeriodicJobs
-from nomadpy.server.leader.plan_applier import PlanApplier
-from nomadpy.server.leader.silent_nodes import SilentNodes
+from nomadpy.server.leader.plans.plan_applier import PlanApplier
+from nomadpy.server.leader.plans.worker_pool import WorkerPool
 from nomadpy.server.leader.template_deployments import TemplateDeployments
-from nomadpy.server.leader.traffic import Traffic
 from nomadpy.server.leader.variable_locks import VariableLocks
-from nomadpy.server.leader.worker_pool import WorkerPool
 from nomadpy.server.peers.members import Outgoing
-from nomadpy.server.worker import RunBlocking
-from nomadpy.state.changes import ChangeSet
+from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.state.engine.changes import ChangeSet
 
 
 class LeaderDuties:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import functools
 
-from nomadpy.server.leader.rounds import Rounds
-from nomadpy.state.changes import ChangeSet
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.server.leader.duty_activity import Rounds
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
 
 
 class Duty:

@@ -15,8 +15,6 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.errors import ConfigError, CorruptionError, NomadError
 from nomadpy.fsm.commands import (
     NodeAuthoritySet,
     Resealed,
@@ -24,17 +22,19 @@ from nomadpy.fsm.commands import (
     RootKeyUpsert,
     VariableReseal,
 )
-from nomadpy.models.root_key import KeyState, RootKey
+from nomadpy.models.access.root_key import KeyState, RootKey
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.pki.keyring import Keyring
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import ConfigError, CorruptionError, NomadError
 from nomadpy.server.core import Core
 from nomadpy.server.identity.task_authority import is_needed
 from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.rounds import counted
+from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.settings import ServerSettings
-from nomadpy.state.changes import ChangeSet
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import VARIABLES, VariableKey
-from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
 

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import asyncio
 
-from nomadpy import logs
-from nomadpy.errors import NomadError
 from nomadpy.fsm.commands import (
     AutopilotConfigSet,
     ClusterMetadataSet,
     RootKeyUpsert,
     SchedulerConfigSet,
 )
-from nomadpy.models.operator import AutopilotConfiguration, SchedulerConfiguration
+from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
+from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.leader.key_rotation import KeyRotation
-from nomadpy.server.leader.rounds import counted
 
 log = logs.get(__name__)
 

@@ -10,20 +10,20 @@ import asyncio
 import heapq
 from collections.abc import Sequence
 
-from nomadpy import logs
-from nomadpy.errors import ConflictError, NomadError
 from nomadpy.fsm.commands import Applied, JobRegister, PeriodicSkip
 from nomadpy.jobspec.children import MAX_QUEUED, launched
-from nomadpy.jobspec.periodic import is_launched, launch_after
-from nomadpy.models.job import Job
-from nomadpy.rpc.turns import in_steps
-from nomadpy.server import new_evaluations
+from nomadpy.jobspec.schedules.periodic import is_launched, launch_after
+from nomadpy.models.jobs.job import Job
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import ConflictError, NomadError
+from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.rounds import counted
-from nomadpy.state.changes import ChangeSet
+from nomadpy.server.leader.duty_activity import counted
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JOBS, JobKey
-from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
 

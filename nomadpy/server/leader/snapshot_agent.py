@@ -12,18 +12,18 @@ import asyncio
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.errors import NomadError
 from nomadpy.models.base import ZERO_TIME
-from nomadpy.models.cluster_status import BackupStatus
+from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.gotime import from_ns, to_ns
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.rounds import counted
+from nomadpy.server.leader.duty_activity import counted
+from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.server.settings import SnapshotSettings
 from nomadpy.server.snapshot_destinations import Destination, LocalDestination, S3Destination
 from nomadpy.server.snapshot_files import meta_of
-from nomadpy.server.worker import RunBlocking
 
 log = logs.get(__name__)
 

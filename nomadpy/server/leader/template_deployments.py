@@ -12,20 +12,20 @@ import asyncio
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.errors import ConflictError, NomadError
 from nomadpy.fsm.commands import JobRegister
-from nomadpy.models.job import Job, find_group
-from nomadpy.models.template_inputs import SINCE_FORMAT, deploys_inputs, outdated_since
-from nomadpy.models.terminal import terminal
+from nomadpy.models.allocations.template_inputs import SINCE_FORMAT, deploys_inputs, outdated_since
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.jobs.job import Job, find_group
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import ConflictError, NomadError
 from nomadpy.scheduler.reconcile.updates import needs_replacement
-from nomadpy.server import new_evaluations
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.rounds import counted
-from nomadpy.state.changes import ChangeSet
+from nomadpy.server.leader.duty_activity import counted
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JOBS, JobKey
-from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
 

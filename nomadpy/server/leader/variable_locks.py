@@ -13,16 +13,16 @@ import heapq
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.errors import NomadError, NotLeaderError
 from nomadpy.fsm.commands import VariableUnlock
-from nomadpy.models.variable import StoredVariable
+from nomadpy.models.access.variable import StoredVariable
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError, NotLeaderError
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.rounds import counted
-from nomadpy.state.changes import ChangeSet
+from nomadpy.server.leader.duty_activity import counted
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import VariableKey
-from nomadpy.state.snapshot import Snapshot
 
 log = logs.get(__name__)
 

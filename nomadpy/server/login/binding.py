@@ -7,11 +7,11 @@ from collections.abc import Mapping
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError
-from nomadpy.models.auth_method import AuthMethod, BindingRule
+from nomadpy.models.access.auth_method import AuthMethod, BindingRule
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.login.claims import Claims
 from nomadpy.server.reads import filter_expression
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 DEFAULT_NAME_FORMAT = "${auth_method_type}-${auth_method_name}"
 MAX_NAME = 256

@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError
-from nomadpy.models.auth_method import AuthMethodConfig
+from nomadpy.models.access.auth_method import AuthMethodConfig
+from nomadpy.runtime.errors import InvalidRequestError
 
 Raw = Mapping[str, Any]
 """Claims as JSON has them."""

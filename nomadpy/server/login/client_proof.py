@@ -16,11 +16,11 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from nomadpy.errors import InvalidRequestError
-from nomadpy.models.auth_method import AssertionKey, AuthMethodConfig, ClientAssertion
-from nomadpy.models.root_key import RootKey
-from nomadpy.pki.authority import UNREADABLE
+from nomadpy.models.access.auth_method import AssertionKey, AuthMethodConfig, ClientAssertion
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.pki.certificate_authority import UNREADABLE
 from nomadpy.pki.pem import plain_pem
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.login.providers import Discovery
 
 ASSERTION_TYPE = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"

@@ -6,8 +6,8 @@ leeway.
 
 from __future__ import annotations
 
-from nomadpy.errors import LoginDeniedError
-from nomadpy.models.auth_method import AuthMethodConfig
+from nomadpy.models.access.auth_method import AuthMethodConfig
+from nomadpy.runtime.errors import LoginDeniedError
 from nomadpy.server.login.claims import Raw
 
 LEEWAY_NS = 150_000_000_000

@@ -11,7 +11,7 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
 
-from nomadpy.errors import LoginDeniedError
+from nomadpy.runtime.errors import LoginDeniedError
 
 MAX_KEYS = 100
 MAX_JWT = 65_536

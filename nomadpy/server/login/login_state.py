@@ -14,11 +14,11 @@ import hmac
 
 import msgspec
 
-from nomadpy.entropy import Entropy
-from nomadpy.errors import CorruptionError, InvalidRequestError
-from nomadpy.models.variable import Sealed
+from nomadpy.models.access.variable import Sealed
 from nomadpy.pki.keyring import Keyring
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import CorruptionError, InvalidRequestError
+from nomadpy.state.engine.snapshot import Snapshot
 
 EXPIRY_NS = 300 * 1_000_000_000
 MAX_STATE = 8192

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from nomadpy.hcl.durations import format_duration
-from nomadpy.models.auth_method import (
+from nomadpy.models.access.auth_method import (
     JWT,
     OIDC,
     REDACTED,

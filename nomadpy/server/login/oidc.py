@@ -12,10 +12,10 @@ from urllib.parse import urlencode, urlsplit
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError, LoginDeniedError, ProviderError
-from nomadpy.models.auth_method import AuthMethod, AuthMethodConfig
-from nomadpy.models.login import CompleteAuthRequest
+from nomadpy.models.access.auth_method import AuthMethod, AuthMethodConfig
+from nomadpy.models.access.login import CompleteAuthRequest
 from nomadpy.pki.keyring import Keyring
+from nomadpy.runtime.errors import InvalidRequestError, LoginDeniedError, ProviderError
 from nomadpy.server.core import Core
 from nomadpy.server.login.claims import Raw, with_user_info
 from nomadpy.server.login.client_proof import prove_client
@@ -34,7 +34,7 @@ from nomadpy.server.login.providers import (
     discovery_ca,
     host_of,
 )
-from nomadpy.server.worker import RunBlocking
+from nomadpy.server.scheduling.worker import RunBlocking
 
 MAX_USED = 100_000
 _SIGNED_JWT = re.compile(rb"[\w-]+\.[\w-]+\.[\w-]*")

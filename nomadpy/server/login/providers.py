@@ -13,9 +13,9 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from nomadpy.clock import Clock
-from nomadpy.errors import ProviderError
-from nomadpy.models.auth_method import AuthMethodConfig
+from nomadpy.models.access.auth_method import AuthMethodConfig
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.errors import ProviderError
 from nomadpy.server.login.keys import (
     UnknownKeyError,
     key_id_of,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from nomadpy.clock import Clock
+from nomadpy.runtime.clock import Clock
 from nomadpy.scheduler.scaling.queries import PROMETHEUS
 from nomadpy.server.login.providers import Web
 from nomadpy.server.measures.allocation_use import AllocationUse, NodeCaller

@@ -7,12 +7,12 @@ from typing import Protocol
 
 import msgspec
 
-from nomadpy.errors import DefiniteError, NomadError
-from nomadpy.models.allocation import Allocation
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import NodeRead
-from nomadpy.models.stats import AllocResourceUsage
+from nomadpy.models.nodes.stats import AllocResourceUsage
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import client
+from nomadpy.runtime.errors import DefiniteError, NomadError
 from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import Query, over_allocations
 from nomadpy.scheduler.scaling.strategies import Measurement

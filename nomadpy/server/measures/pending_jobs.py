@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.errors import NotFoundError
+from nomadpy.runtime.errors import NotFoundError
 from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import Query, per_allocation
 from nomadpy.scheduler.scaling.strategies import Measurement

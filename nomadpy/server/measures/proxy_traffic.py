@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nomadpy.clock import Clock
-from nomadpy.errors import InvalidRequestError
 from nomadpy.models.calls import ServiceTraffic
-from nomadpy.models.job import TaskGroup
+from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.scheduler.scaling.decide import Use
 from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import Query, per_allocation
 from nomadpy.scheduler.scaling.strategies import Measurement
-from nomadpy.server.leader.traffic import REPORT_INTERVAL_S, Traffic
+from nomadpy.server.leader.autoscaling.traffic import REPORT_INTERVAL_S, Traffic
 from nomadpy.server.measures.source import Group, services_of
 
 

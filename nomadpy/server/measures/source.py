@@ -6,12 +6,12 @@ from typing import Protocol
 
 import msgspec
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.job import Job, TaskGroup
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import Query
 from nomadpy.scheduler.scaling.strategies import Measurement
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 
 class Group(msgspec.Struct, frozen=True):

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import msgspec
 
-from nomadpy.errors import NomadError
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.recommendation import CPU, MEMORY, Target
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.autoscaling.recommendation import CPU, MEMORY, Target
+from nomadpy.runtime.errors import NomadError
 from nomadpy.server.measures.allocation_use import NodeCaller, usage_of
 
 _MIB = 1 << 20

@@ -14,8 +14,8 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from nomadpy.clock import Clock
-from nomadpy.errors import DefiniteError
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.errors import DefiniteError
 from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import Query, per_allocation
 from nomadpy.scheduler.scaling.strategies import Measurement

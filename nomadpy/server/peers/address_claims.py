@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy import logs
 from nomadpy.models.calls import ServerHello
+from nomadpy.runtime import logs
 
 log = logs.get(__name__)
 

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import asyncio
 
-from nomadpy import logs
-from nomadpy.errors import ConflictError, NomadError
 from nomadpy.fsm.commands import LogFormatSet
 from nomadpy.models.calls import ServerHello
-from nomadpy.models.cluster_status import UpgradeStatus
+from nomadpy.models.cluster.cluster_status import UpgradeStatus
 from nomadpy.models.gotime import from_ns
 from nomadpy.raft.config import PeerSpec
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import ConflictError, NomadError
 from nomadpy.server.core import Core
 from nomadpy.server.peers.members import Members
 from nomadpy.server.peers.upgrade_timer import UpgradeTimer

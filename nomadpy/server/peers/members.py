@@ -19,14 +19,14 @@ from typing import Protocol
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.clock import Clock
-from nomadpy.errors import AddressError, NomadError
 from nomadpy.models.calls import ServerAddress, ServerHello, ServerHelloReply, StateSums
-from nomadpy.models.cluster_status import BackupStatus, CertificateExpiry
+from nomadpy.models.cluster.cluster_status import BackupStatus, CertificateExpiry
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import servers
-from nomadpy.rpc.tasks import OneForEach
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.errors import AddressError, NomadError
+from nomadpy.runtime.event_loop.task_owner import OneForEach
 from nomadpy.server.core import Core
 from nomadpy.server.peers.address_claims import AddressClaims
 from nomadpy.server.settings import ServerSettings
@@ -96,7 +96,7 @@ class Members:
         """Told at which address a server has answered."""
         self.too_old: Callable[[ServerHello], str] = lambda _hello: ""  # set by log_format.py
         self.upgraded_since_ns: Callable[[], int] = lambda: 0  # set by log_format.py
-        self.expiry: CertificateExpiry | None = None  # set by daemon/expiry_report.py
+        self.expiry: CertificateExpiry | None = None  # set by daemon/certificates/expiry_report.py
         self.backups: Callable[[], list[BackupStatus]] = list
 
     @property

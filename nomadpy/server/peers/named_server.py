@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.errors import InvalidRequestError, NoLeaderError
+from nomadpy.runtime.errors import InvalidRequestError, NoLeaderError
 from nomadpy.server.core import Core
 from nomadpy.server.peers.members import Members
 

@@ -21,15 +21,15 @@ from collections.abc import Callable, Generator
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.errors import NomadError
 from nomadpy.fsm.commands import Checkpoint
 from nomadpy.fsm.formats import format_of
 from nomadpy.models.calls import StateSums
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError
 from nomadpy.server.core import Core
 from nomadpy.server.peers.members import Members
-from nomadpy.server.worker import RunBlocking
-from nomadpy.state.checksum import Sums, shape
+from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.state.persistence.checksum import Sums, shape
 
 log = logs.get(__name__)
 

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy import logs
 from nomadpy.raft.files import Files, write_atomically
+from nomadpy.runtime import logs
 
 log = logs.get(__name__)
 

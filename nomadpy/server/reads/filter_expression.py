@@ -17,8 +17,8 @@ from typing import NoReturn
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError
-from nomadpy.regexp import compile_pattern, total_error
+from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.regexp import compile_pattern, total_error
 from nomadpy.server.reads import filter_values
 from nomadpy.server.reads.filter_values import MATCH_STEPS, Scope, Selector, Test
 

@@ -15,8 +15,8 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
 
-from nomadpy.errors import InvalidRequestError
-from nomadpy.regexp import Pattern
+from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.regexp import Pattern
 
 MAX_WORK = 100_000
 """Comparisons that a filter may make for one object; some 50 ms."""

@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator
 from typing import Any, Generic, TypeVar
 
-from nomadpy.errors import InvalidRequestError
 from nomadpy.models.envelope import QueryOptions
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.reads import filter_expression
 from nomadpy.server.reads.filter_values import SlowMatchError
 from nomadpy.server.reads.pace import Steps, Work
-from nomadpy.state.ordered import Span
+from nomadpy.state.engine.ordered import Span
 
 T = TypeVar("T")
 

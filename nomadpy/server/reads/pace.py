@@ -10,7 +10,7 @@ import asyncio
 import collections
 from collections.abc import Awaitable, Callable, Iterator
 
-from nomadpy.clock import Clock
+from nomadpy.runtime.clock import Clock
 
 SHARE_S = 0.005
 """The time budget per event loop iteration. No new step starts once it is spent."""

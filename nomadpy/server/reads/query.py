@@ -19,7 +19,12 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
-from nomadpy.errors import (
+from nomadpy.models.calls import IndexRequest, Read
+from nomadpy.models.envelope import Answer, QueryOptions
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.methods import servers
+from nomadpy.runtime.errors import (
     ConnectionLostError,
     DeadlineError,
     InvalidRequestError,
@@ -28,22 +33,17 @@ from nomadpy.errors import (
     NotLeaderError,
     UnreachableError,
 )
-from nomadpy.models.calls import IndexRequest, Read
-from nomadpy.models.envelope import Answer, QueryOptions
-from nomadpy.rpc.dispatch import CallContext
-from nomadpy.rpc.method import Method, Q, R
-from nomadpy.rpc.methods import servers
-from nomadpy.rpc.turns import Turns
+from nomadpy.runtime.event_loop.task_pacing import Turns
 from nomadpy.server.core import Core
 from nomadpy.server.long_work import LongWork
 from nomadpy.server.reads.encoded import Body, EncodedRows, SharedBodies
 from nomadpy.server.reads.listing import ALL_ROWS, Listing
 from nomadpy.server.reads.pace import Pace, Steps
-from nomadpy.state.changes import ChangeSet
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import IndexKey, TableSpec, selected
+from nomadpy.state.engine.watch import Key
 from nomadpy.state.schema import RESTORED
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.table import IndexKey, TableSpec, selected
-from nomadpy.state.watch import Key
 
 DEFAULT_WAIT_S = 300.0
 MAX_WAIT_S = 300.0

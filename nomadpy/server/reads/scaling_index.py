@@ -12,14 +12,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from nomadpy.models.job import Job, scaling_policies_of
-from nomadpy.models.scaling import ScalingPolicy
-from nomadpy.rpc.turns import IN_ONE_STEP
-from nomadpy.state.changes import ChangeSet
-from nomadpy.state.ordered import Span
+from nomadpy.models.autoscaling.scaling import ScalingPolicy
+from nomadpy.models.jobs.job import Job, scaling_policies_of
+from nomadpy.runtime.event_loop.task_pacing import IN_ONE_STEP
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.ordered import Span
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.engine.table import LAST_CHARACTER, Table, TableSpec, between, table_of
 from nomadpy.state.schema import JOBS, JobKey
-from nomadpy.state.store import StateStore
-from nomadpy.state.table import LAST_CHARACTER, Table, TableSpec, between, table_of
 
 _Key = tuple[str, str]
 """The policy's ID, then namespace and ID of the job: dispatched jobs have the policies of their parent."""

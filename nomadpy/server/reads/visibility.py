@@ -14,7 +14,7 @@ from nomadpy.acl.rights import Rights
 from nomadpy.models.envelope import ALL_NAMESPACES, QueryOptions
 from nomadpy.rpc.authorization import Needs, granted
 from nomadpy.rpc.dispatch import CallContext
-from nomadpy.state.ordered import Span
+from nomadpy.state.engine.ordered import Span
 
 
 class InNamespace(Protocol):

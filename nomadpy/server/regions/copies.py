@@ -12,13 +12,13 @@ from typing import Any
 import msgspec
 
 from nomadpy.fsm.commands import Replicate
-from nomadpy.models.host_ports import CLAIMS_FORMAT
-from nomadpy.models.quota_limits import for_region
-from nomadpy.models.regions import RowKey, Shared, SharedRows
+from nomadpy.models.cluster.regions import RowKey, Shared, SharedRows
+from nomadpy.models.nodes.host_ports import CLAIMS_FORMAT
+from nomadpy.models.quotas.limits import for_region
 from nomadpy.state import schema
-from nomadpy.state.regions import SHARED_TABLES, in_use, is_own, keyed, row_at
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.table import values
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import values
+from nomadpy.state.tables.regions import SHARED_TABLES, in_use, is_own, keyed, row_at
 
 ENTRY_BYTES = 64 * 1024
 """A log entry takes no further row once it is this long."""

@@ -13,8 +13,8 @@ from collections.abc import Mapping
 import msgspec
 
 from nomadpy.jobspec.multiregion import taking_over
-from nomadpy.models.job import Job
-from nomadpy.models.regions import CopyKey, CopyState
+from nomadpy.models.cluster.regions import CopyKey, CopyState
+from nomadpy.models.jobs.job import Job
 
 FRESH_S = 8.0
 """How long a response stays fresh: longer than one query's timeout, and shorter than the minimum

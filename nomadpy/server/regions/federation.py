@@ -4,10 +4,10 @@ unreachable.
 
 from __future__ import annotations
 
-from nomadpy.errors import NomadError, PermissionDeniedError
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods import regions
 from nomadpy.rpc.pool import Pool
+from nomadpy.runtime.errors import NomadError, PermissionDeniedError
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.regions.forwarding import Forwarding
 from nomadpy.server.regions.job_watcher import MultiregionWatcher
@@ -15,7 +15,7 @@ from nomadpy.server.regions.job_writes import MultiregionWrites
 from nomadpy.server.regions.peers import Peers
 from nomadpy.server.regions.replication import Replication, SharedSource
 from nomadpy.server.regions.shared_writes import SharedWrites
-from nomadpy.server.worker import RunBlocking
+from nomadpy.server.scheduling.worker import RunBlocking
 
 
 class Federation:

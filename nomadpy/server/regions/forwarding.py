@@ -9,7 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from nomadpy.errors import (
+from nomadpy.models.cluster.regions import Forwarded, ForwardedReply
+from nomadpy.pki.roles import FEDERATED, Identity
+from nomadpy.rpc.caller import Stream
+from nomadpy.rpc.dispatch import CallContext, Dispatcher
+from nomadpy.rpc.methods import METHODS, joining, regions
+from nomadpy.runtime.errors import (
     DefiniteError,
     IndefiniteError,
     NoLeaderError,
@@ -17,11 +22,6 @@ from nomadpy.errors import (
     PermissionDeniedError,
     UnreachableError,
 )
-from nomadpy.models.regions import Forwarded, ForwardedReply
-from nomadpy.pki.roles import FEDERATED, Identity
-from nomadpy.rpc.caller import Stream
-from nomadpy.rpc.dispatch import CallContext, Dispatcher
-from nomadpy.rpc.methods import METHODS, joining, regions
 from nomadpy.server.forward import Splice
 from nomadpy.server.regions.peers import Peers, no_path
 from nomadpy.server.settings import ServerSettings

@@ -8,29 +8,29 @@ from __future__ import annotations
 
 import asyncio
 
-from nomadpy import logs
-from nomadpy.errors import NomadError, ValidationError
 from nomadpy.fsm.commands import DeploymentUpdate, JobRegister
 from nomadpy.jobspec.multiregion import given_back
-from nomadpy.jobspec.validate import count_errors
-from nomadpy.models.deployment import Deployment
-from nomadpy.models.job import Job
-from nomadpy.models.regions import CopiesRead, CopiesReply, CopyKey, CopyState
+from nomadpy.jobspec.validation.job import count_errors
+from nomadpy.models.cluster.regions import CopiesRead, CopiesReply, CopyKey, CopyState
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import regions
-from nomadpy.rpc.tasks import OneForEach
-from nomadpy.server import new_evaluations
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError, ValidationError
+from nomadpy.runtime.event_loop.task_owner import OneForEach
 from nomadpy.server.deployments.rollback import has_auto_revert, rollback
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.rounds import counted
+from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.regions.failover import Contact, failed_over, key_of
 from nomadpy.server.regions.peers import Peers
 from nomadpy.server.regions.rollout import SILENT, next_status, rollout_status
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import select
 from nomadpy.state.schema import JOBS
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.table import select
 
 log = logs.get(__name__)
 

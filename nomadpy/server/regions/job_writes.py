@@ -15,29 +15,29 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.errors import (
+from nomadpy.jobspec.multiregion import count_warnings, file_counts, regional_copy
+from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
+from nomadpy.models.calls import JobDeregister, JobWrite
+from nomadpy.models.cluster.regions import CheckedCopy
+from nomadpy.models.envelope import Answer
+from nomadpy.models.jobs.job import Multiregion, RegionRollout
+from nomadpy.rpc.dispatch import CallContext, Handler
+from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.methods import jobs
+from nomadpy.rpc.region_caller import RegionCaller
+from nomadpy.runtime.errors import (
     DefiniteError,
     IndefiniteError,
     InvalidRequestError,
     NomadError,
     ValidationError,
 )
-from nomadpy.jobspec.durations import go_quote
-from nomadpy.jobspec.faults import format_errors, format_warnings
-from nomadpy.jobspec.multiregion import count_warnings, file_counts, regional_copy
-from nomadpy.models.calls import JobDeregister, JobWrite
-from nomadpy.models.envelope import Answer
-from nomadpy.models.job import Multiregion, RegionRollout
-from nomadpy.models.regions import CheckedCopy
-from nomadpy.rpc.dispatch import CallContext, Handler
-from nomadpy.rpc.method import Method, Q, R
-from nomadpy.rpc.methods import jobs
-from nomadpy.rpc.region_caller import RegionCaller
-from nomadpy.server.admission import admit, check_registration_enabled, region_faults
 from nomadpy.server.endpoints.base import Services, written
-from nomadpy.server.preserved_fields import with_preserved_fields
+from nomadpy.server.job_admission.admission import admit, check_registration_enabled, region_faults
+from nomadpy.server.job_admission.preserved_fields import with_preserved_fields
 from nomadpy.server.regions.rollout import SETTLED, UNDER_WAY, rollout_status
-from nomadpy.state.jobs import enforce, same_spec
+from nomadpy.state.tables.jobs import enforce, same_spec
 
 
 class MultiregionWrites:

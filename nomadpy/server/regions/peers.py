@@ -16,8 +16,18 @@ from collections.abc import AsyncIterator
 
 import msgspec
 
-from nomadpy import logs
-from nomadpy.errors import (
+from nomadpy.fsm.commands import RegionServersSet
+from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.models.calls import ServerHello
+from nomadpy.models.cluster.regions import RegionHello, RegionServer
+from nomadpy.pki.roles import FEDERATED
+from nomadpy.rpc.connection import Connection
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.methods import regions
+from nomadpy.rpc.pool import Pool
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import (
     ConnectionLostError,
     DeadlineError,
     DefiniteError,
@@ -25,17 +35,7 @@ from nomadpy.errors import (
     NomadError,
     UnreachableError,
 )
-from nomadpy.fsm.commands import RegionServersSet
-from nomadpy.jobspec.durations import go_quote
-from nomadpy.models.calls import ServerHello
-from nomadpy.models.regions import RegionHello, RegionServer
-from nomadpy.pki.roles import FEDERATED
-from nomadpy.rpc.connection import Connection
-from nomadpy.rpc.dispatch import CallContext
-from nomadpy.rpc.method import Method, Q, R
-from nomadpy.rpc.methods import regions
-from nomadpy.rpc.pool import Pool
-from nomadpy.rpc.tasks import OneForEach
+from nomadpy.runtime.event_loop.task_owner import OneForEach
 from nomadpy.server.core import Core
 from nomadpy.server.peers.members import GOODBYE, Member, Members
 from nomadpy.state.schema import REGION_SERVERS

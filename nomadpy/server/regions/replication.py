@@ -9,24 +9,24 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from nomadpy import logs
-from nomadpy.errors import DefiniteError, NoLeaderError, NomadError, PermissionDeniedError
 from nomadpy.models.calls import Read
+from nomadpy.models.cluster.regions import RowKey, Shared
 from nomadpy.models.envelope import QueryOptions
-from nomadpy.models.regions import RowKey, Shared
+from nomadpy.rpc.acl_guard import Guard
 from nomadpy.rpc.dispatch import CallContext
-from nomadpy.rpc.guard import Guard
 from nomadpy.rpc.methods import regions
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import DefiniteError, NoLeaderError, NomadError, PermissionDeniedError
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.rounds import counted
+from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.reads.query import Found
 from nomadpy.server.regions.copies import compare, entries, shared_rows
 from nomadpy.server.regions.forwarding import not_authoritative
 from nomadpy.server.regions.peers import Peers
-from nomadpy.server.worker import RunBlocking
-from nomadpy.state.regions import SHARED_TABLES
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.regions import SHARED_TABLES
 
 log = logs.get(__name__)
 

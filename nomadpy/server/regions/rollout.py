@@ -10,11 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from nomadpy.models.deployment import Deployment
-from nomadpy.models.job import Job, Multiregion, MultiregionStrategy
+from nomadpy.models.jobs.job import Job, Multiregion, MultiregionStrategy
+from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.scheduler.reconcile.canaries import described
 from nomadpy.scheduler.reconcile.descriptions import DEPLOYMENT_RUNNING, DEPLOYMENT_SUCCESSFUL
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
 
 ABSENT = "not registered"
 SILENT = "no response"

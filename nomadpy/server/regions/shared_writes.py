@@ -9,19 +9,19 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.models.acl_wire import TokenWrite
-from nomadpy.models.auth_method import GLOBAL
+from nomadpy.models.access.acl_requests import TokenWrite
+from nomadpy.models.access.auth_method import GLOBAL
+from nomadpy.models.access.login import AuthURL, BindingRuleWrite, CompleteAuth, Login
 from nomadpy.models.calls import Write
 from nomadpy.models.envelope import Answer
-from nomadpy.models.login import AuthURL, BindingRuleWrite, CompleteAuth, Login
 from nomadpy.rpc.dispatch import CallContext, Handler
 from nomadpy.rpc.method import Method, Q
 from nomadpy.rpc.methods import acl, job_policies, logins, namespaces, node_pools, quotas
 from nomadpy.rpc.region_caller import RegionCaller
 from nomadpy.server.endpoints.base import Services
 from nomadpy.server.regions.replication import Replication
-from nomadpy.state.regions import SHARED_TABLES, is_own
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.regions import SHARED_TABLES, is_own
 
 _IsLocal = Callable[[Snapshot, Any], bool]
 

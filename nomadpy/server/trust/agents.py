@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from nomadpy.models.trust import AgentCertificate
+from nomadpy.models.cluster.trust import AgentCertificate
 from nomadpy.server.peers.members import Members
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.trust import agent_certificates, is_revoked
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.trust import agent_certificates, is_revoked
 
 
 class Agent(NamedTuple):

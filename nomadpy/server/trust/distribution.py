@@ -12,27 +12,27 @@ import itertools
 
 from msgspec.structs import replace
 
-from nomadpy import logs
-from nomadpy.errors import InvalidRequestError, NoLeaderError, NomadError, NotFoundError
 from nomadpy.fsm import commands
 from nomadpy.models import calls
-from nomadpy.models.envelope import Answer
-from nomadpy.models.trust import (
+from nomadpy.models.cluster.trust import (
     AgentCertificate,
     AgentCertificates,
     TlsReport,
     TrustSyncReply,
     TrustSyncRequest,
 )
+from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext, Handler
-from nomadpy.rpc.gate import PeerGate
 from nomadpy.rpc.methods import nodes
 from nomadpy.rpc.methods import trust as methods
+from nomadpy.rpc.revocation_gate import PeerGate
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import InvalidRequestError, NoLeaderError, NomadError, NotFoundError
 from nomadpy.server.endpoints.base import Services, done
 from nomadpy.server.endpoints.nodes import known_node
 from nomadpy.state import schema
-from nomadpy.state.changes import ChangeSet
-from nomadpy.state.trust import SINCE_FORMAT, bundle_of, merged, trust_state
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.tables.trust import SINCE_FORMAT, bundle_of, merged, trust_state
 
 log = logs.get(__name__)
 

@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
-from nomadpy import logs
-from nomadpy.errors import ConflictError, InvalidRequestError, PermissionDeniedError
 from nomadpy.fsm import commands
 from nomadpy.models import calls
+from nomadpy.models.cluster.trust import (
+    Revocation,
+    RevocationResponse,
+    RevocationStub,
+    RevocationWrite,
+)
 from nomadpy.models.envelope import Answer
 from nomadpy.models.gotime import from_ns
-from nomadpy.models.trust import Revocation, RevocationResponse, RevocationStub, RevocationWrite
 from nomadpy.rpc.dispatch import CallContext, Handler
 from nomadpy.rpc.methods import nodes
 from nomadpy.rpc.methods import trust as methods
-from nomadpy.server import new_evaluations
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, PermissionDeniedError
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.reads.query import Found
+from nomadpy.server.scheduling import new_evaluations
 from nomadpy.server.trust import revocation_rules
 from nomadpy.server.trust.agents import Agent, agents_of, servers_of
 from nomadpy.state import schema
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.trust import is_revoked, revocations
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.trust import is_revoked, revocations
 
 log = logs.get(__name__)
 

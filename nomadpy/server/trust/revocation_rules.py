@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from nomadpy.errors import ConflictError, InvalidRequestError, NotFoundError
-from nomadpy.models.trust import Revocation
+from nomadpy.models.cluster.trust import Revocation
 from nomadpy.pki.certificate_ids import describe_leaf, parse_serial
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.server.trust.agents import Agent, listed
 
 MIN_PREFIX = 8

@@ -9,27 +9,27 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from nomadpy import logs
-from nomadpy.errors import ConflictError, NomadError, NotFoundError
 from nomadpy.fsm import commands
 from nomadpy.models import calls
+from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.envelope import Answer
-from nomadpy.models.root_key import RootKey
 from nomadpy.pki.rotation import create_successor
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import trust as methods
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import ConflictError, NomadError, NotFoundError
 from nomadpy.server.endpoints.base import Services, written
 from nomadpy.server.endpoints.job_reads import truth
 from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.rounds import counted
+from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.reads.query import Found
 from nomadpy.server.trust import rotation_rules
 from nomadpy.server.trust.agents import Agent, agents_of, servers_of
 from nomadpy.state import schema
-from nomadpy.state.changes import ChangeSet
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.trust import agent_certificates, trust_state
-from nomadpy.state.watch import Key
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
+from nomadpy.state.tables.trust import agent_certificates, trust_state
 
 log = logs.get(__name__)
 

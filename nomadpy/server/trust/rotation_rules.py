@@ -9,14 +9,14 @@ retire   Agents stop trusting the old CA.
 
 from __future__ import annotations
 
-from nomadpy.errors import ConflictError
 from nomadpy.models.base import ZERO_TIME
+from nomadpy.models.cluster.trust import RotationAgent, RotationStatus, TlsReport, TrustState
 from nomadpy.models.gotime import from_ns
-from nomadpy.models.trust import RotationAgent, RotationStatus, TlsReport, TrustState
 from nomadpy.pki.certificate_ids import ca_id
+from nomadpy.runtime.errors import ConflictError
 from nomadpy.server.trust.agents import Agent, listed
-from nomadpy.state.snapshot import Snapshot
-from nomadpy.state.trust import is_exposed, trust_state, trusted_cas
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.trust import is_exposed, trust_state, trusted_cas
 
 _NO_REPORT = TlsReport()
 

@@ -9,16 +9,16 @@ import msgspec
 
 from nomadpy.agent.agent import Agent, AgentConfig
 from nomadpy.agent.drivers.base import TaskConfig
-from nomadpy.agent.garbage import GarbageLimits
+from nomadpy.agent.garbage_collector import GarbageLimits
 from nomadpy.agent.hooks.order import HookOrder
-from nomadpy.agent.link import Attachments, caller_of_servers
-from nomadpy.agent.server_list import ServerList
+from nomadpy.agent.servers.link import Attachments, caller_of_servers
+from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.agent.services.certificates import NoCredentials
-from nomadpy.entropy import SeededEntropy
-from nomadpy.models.node import Node
-from nomadpy.models.stats import HostStats, StreamFrame
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.stats import HostStats, StreamFrame
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.pool import Pool
+from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.simulator.cluster import SimClient, SimCluster
 from nomadpy.simulator.loop import SimClock
 from nomadpy.simulator.real_agents.scripted_tasks import Script, ScriptedDriver

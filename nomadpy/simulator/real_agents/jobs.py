@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.simulator.workload import User
+from nomadpy.simulator.workloads.jobs import User
 
 _SECOND = 1_000_000_000
 RECONCILE = ("best_score", "keep_original", "keep_replacement", "longest_running")

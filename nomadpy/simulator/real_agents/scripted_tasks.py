@@ -19,7 +19,7 @@ from nomadpy.agent.drivers.base import (
     TaskHandle,
     TaskNotFoundError,
 )
-from nomadpy.models.stats import CpuStats, MemoryStats, ResourceUsage
+from nomadpy.models.nodes.stats import CpuStats, MemoryStats, ResourceUsage
 
 KILLED = ExitResult(exit_code=137, signal=9)
 

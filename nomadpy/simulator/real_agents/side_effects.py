@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from nomadpy.agent.hooks.base import AllocHook, Hook, HookState, Prepared, SetupError, TaskHook
-from nomadpy.entropy import Entropy
+from nomadpy.runtime.entropy import Entropy
 
 STEP_S = (0.0, 0.05)
 FAILURES = 0.05

@@ -15,9 +15,9 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
-from nomadpy.agent.local_state import AllocRecord, LocalState, MemoryState
-from nomadpy.agent.task_dir import DirectoryError, MemoryDirectories, TaskDirectories
-from nomadpy.entropy import Entropy
+from nomadpy.agent.alloc_dir.task_dir import DirectoryError, MemoryDirectories, TaskDirectories
+from nomadpy.agent.state.local_state import AllocRecord, LocalState, MemoryState
+from nomadpy.runtime.entropy import Entropy
 
 WRITE_S = (0.0005, 0.008)
 _NEED_ROOM = ("put_", "delete_", "build", "write", "adopt")

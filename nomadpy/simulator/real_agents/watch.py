@@ -5,17 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
-from nomadpy.errors import NomadError
-from nomadpy.models.allocation import Allocation
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import Write
-from nomadpy.models.job import find_group
+from nomadpy.models.jobs.job import find_group
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.methods import operator
+from nomadpy.runtime.errors import NomadError
 from nomadpy.simulator.cluster import SimCluster
 from nomadpy.simulator.invariants import ViolationError, is_live, until
 from nomadpy.simulator.real_agents.host import RealClient
-from nomadpy.state.services import SILENT
-from nomadpy.state.snapshot import Snapshot
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.services import SILENT
 
 STEP_S = 0.2
 OBEY_S = 40.0

@@ -16,13 +16,13 @@ import botocore.auth
 import botocore.awsrequest
 import botocore.credentials
 import pytest
-from web_files import WebFiles, serving
 
 from nomadpy.agent.artifact.fetch import Fetcher
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.drivers.base import TaskPaths
-from nomadpy.clock import SystemClock
-from nomadpy.models.task_blocks import TaskArtifact
+from nomadpy.models.jobs.task_blocks import TaskArtifact
+from nomadpy.runtime.clock import SystemClock
+from tests.support.web_files import WebFiles, serving
 
 pytestmark = pytest.mark.real_time
 

@@ -9,7 +9,7 @@ import pytest
 from nomadpy.agent.devices.base import DeviceError, generic_env, variable_name
 from nomadpy.agent.devices.declared import DeclaredDevices, DeclaredInstance, DeclaredPlugin
 from nomadpy.agent.drivers.base import TaskDevice, TaskMount
-from nomadpy.models.resources import AllocatedDeviceResource, Attribute
+from nomadpy.models.jobs.resources import AllocatedDeviceResource, Attribute
 
 pytestmark = pytest.mark.real_time
 

@@ -14,7 +14,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from agent_world import LoopClock
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -22,9 +21,10 @@ from nomadpy.agent.devices import wire
 from nomadpy.agent.devices.base import DeviceError
 from nomadpy.agent.devices.external import MAX_LINE, ExternalPlugin, ExternalSettings
 from nomadpy.agent.devices.manager import Devices
-from nomadpy.entropy import SeededEntropy
-from nomadpy.models.node import NodeDevice
-from nomadpy.models.resources import AllocatedDeviceResource, Attribute
+from nomadpy.models.jobs.resources import AllocatedDeviceResource, Attribute
+from nomadpy.models.nodes.node import NodeDevice
+from nomadpy.runtime.entropy import SeededEntropy
+from tests.support.agent.agent_world import LoopClock
 
 pytestmark = pytest.mark.real_time
 

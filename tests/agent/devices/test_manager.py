@@ -7,16 +7,12 @@ import contextlib
 from collections.abc import AsyncIterator, Callable
 
 import pytest
-from agent_world import LoopClock
-from device_world import Scripted, given
 
 from nomadpy.agent.devices.base import DeviceError, Reservation
 from nomadpy.agent.devices.manager import BROKEN_PAUSE_S, FIRST_LOOK_S, STATS_AGE_S, Devices
-from nomadpy.models.node import (
-    NodeProcessors,
-    NodeResources,
-    NodeTopology,
-)
+from nomadpy.models.nodes.node import NodeProcessors, NodeResources, NodeTopology
+from tests.support.agent.agent_world import LoopClock
+from tests.support.agent.device_world import Scripted, given
 
 
 @contextlib.asynccontextmanager

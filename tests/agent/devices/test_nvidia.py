@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from agent_world import LoopClock
 
 from nomadpy.agent.devices.base import DeviceError
 from nomadpy.agent.devices.nvidia import NvidiaPlugin, NvidiaSettings, bus_id
-from nomadpy.models.resources import AllocatedDeviceResource, Attribute
+from nomadpy.models.jobs.resources import AllocatedDeviceResource, Attribute
+from tests.support.agent.agent_world import LoopClock
 
 pytestmark = pytest.mark.real_time
 

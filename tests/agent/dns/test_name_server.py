@@ -17,11 +17,11 @@ import dns.rrset
 import pytest
 
 from nomadpy.agent.dns.settings import DnsSettings
-from nomadpy.agent.proxy.client import ProxyClient
+from nomadpy.agent.proxy.controller.client import ProxyClient
 from nomadpy.agent.proxy.messages import Request, Status
 from nomadpy.agent.proxy.table import Table
 from nomadpy.demo.cluster import free_ports
-from nomadpy.models.proxy import ProxiedInstance, ProxiedService
+from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 
 pytestmark = pytest.mark.real_time
 

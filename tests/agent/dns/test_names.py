@@ -16,7 +16,7 @@ from nomadpy.agent.dns.directory import Directory
 from nomadpy.agent.dns.messages import PAYLOAD, SERVER_FAILURE, Question, refusal
 from nomadpy.agent.dns.settings import DnsSettings, dns_settings, with_gateways
 from nomadpy.agent.proxy.table import Table, listeners, name_listeners
-from nomadpy.models.proxy import ProxiedInstance, ProxiedService
+from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 
 GATEWAY = "172.26.64.1"
 

@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from docker_daemon import docker_host, private_docker
+from tests.support.docker_daemon import docker_host, private_docker
 
 __all__ = ["docker_host", "private_docker"]

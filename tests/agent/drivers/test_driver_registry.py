@@ -9,8 +9,8 @@ import pytest
 from nomadpy.agent.drivers.base import DriverFingerprint
 from nomadpy.agent.drivers.mock import MockDriver
 from nomadpy.agent.drivers.registry import Drivers, build
-from nomadpy.clock import SystemClock
-from nomadpy.errors import ConfigError
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.errors import ConfigError
 
 
 async def test_raw_exec_is_off_unless_turned_on() -> None:

@@ -8,20 +8,20 @@ import shutil
 import subprocess
 from pathlib import Path
 
-import plain_tasks
 import pytest
-from exec_tasks import make_driver, make_task, open_to_all, run
-from plain_tasks import ALLOC, log_text, until
 
-from nomadpy.agent.drivers import cgroups, oci
 from nomadpy.agent.drivers.base import DriverError, TaskConfig, TaskMount
-from nomadpy.agent.drivers.capabilities import DEFAULT_CAPS, grant
-from nomadpy.agent.drivers.seccomp import profile
-from nomadpy.models.resources import (
+from nomadpy.agent.drivers.isolation import cgroups, oci
+from nomadpy.agent.drivers.isolation.capabilities import DEFAULT_CAPS, grant
+from nomadpy.agent.drivers.isolation.seccomp import profile
+from nomadpy.models.jobs.resources import (
     AllocatedCpuResources,
     AllocatedMemoryResources,
     AllocatedTaskResources,
 )
+from tests.support.agent import plain_tasks
+from tests.support.agent.exec_tasks import make_driver, make_task, open_to_all, run
+from tests.support.agent.plain_tasks import ALLOC, log_text, until
 
 MIB = 1 << 20
 

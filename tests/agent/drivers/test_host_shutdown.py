@@ -8,17 +8,16 @@ import os
 import signal
 import sys
 
-import container_tasks
-import plain_tasks
 import pytest
-from plain_tasks import until
 
 from nomadpy.agent.drivers import shutdown
 from nomadpy.agent.drivers.docker import host
 from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineUnreachableError
 from nomadpy.agent.drivers.exec import ExecDriver, ExecPolicy
 from nomadpy.agent.drivers.supervised import notes_of
-from nomadpy.clock import SystemClock
+from nomadpy.runtime.clock import SystemClock
+from tests.support.agent import container_tasks, plain_tasks
+from tests.support.agent.plain_tasks import until
 
 pytestmark = pytest.mark.real_time
 

@@ -14,9 +14,8 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from plain_tasks import ALLOC, log_text, make_driver, make_task, until
 
-from nomadpy.agent.drivers import cgroups, terminal
+from nomadpy.agent.drivers import terminal
 from nomadpy.agent.drivers.base import (
     DriverError,
     ExecInput,
@@ -24,9 +23,11 @@ from nomadpy.agent.drivers.base import (
     TaskHandle,
     TaskNotFoundError,
 )
+from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.agent.drivers.supervisor import process
-from nomadpy.clock import SystemClock
+from nomadpy.runtime.clock import SystemClock
+from tests.support.agent.plain_tasks import ALLOC, log_text, make_driver, make_task, until
 
 pytestmark = pytest.mark.real_time
 
@@ -101,7 +102,7 @@ async def test_children_that_left_the_session_die_with_their_task(
     tmp_path: Path, grouped: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not grouped:
-        monkeypatch.setattr("nomadpy.agent.drivers.cgroups.task_folders", lambda *_: [])
+        monkeypatch.setattr("nomadpy.agent.drivers.isolation.cgroups.task_folders", lambda *_: [])
     driver = make_driver()
     task = make_task(
         tmp_path, "(setsid sh -c 'echo $$ > pid; exec sleep 300' &) ; sleep 0.3; exit 0"
@@ -167,8 +168,7 @@ async def test_a_killed_task_reports_its_signal(tmp_path: Path) -> None:
 _AGENT = """
 import asyncio, sys, msgspec
 from pathlib import Path
-sys.path.insert(0, {here!r})
-from plain_tasks import make_driver, make_task
+from tests.support.agent.plain_tasks import make_driver, make_task
 async def main():
     task = make_task(Path({root!r}), {script!r})
     started = await make_driver().start(task)
@@ -179,7 +179,7 @@ asyncio.run(main())
 
 
 def start_then_kill_agent(root: Path, script: str) -> TaskHandle:
-    source = _AGENT.format(here=str(Path(__file__).parent.parent), root=str(root), script=script)
+    source = _AGENT.format(root=str(root), script=script)
     with subprocess.Popen([sys.executable, "-c", source], stdout=subprocess.PIPE) as agent:
         assert agent.stdout is not None
         line = agent.stdout.readline()
@@ -218,7 +218,7 @@ async def test_a_task_whose_supervisor_was_killed_is_lost_and_leaves_no_process(
     tmp_path: Path, grouped: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not grouped:
-        monkeypatch.setattr("nomadpy.agent.drivers.cgroups.task_folders", lambda *_: [])
+        monkeypatch.setattr("nomadpy.agent.drivers.isolation.cgroups.task_folders", lambda *_: [])
     first = make_driver()
     task = make_task(tmp_path, "setsid sleep 300 & sleep 300")
     started = await first.start(task)

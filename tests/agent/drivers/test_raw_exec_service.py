@@ -16,12 +16,12 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from plain_tasks import log_text, make_driver, make_task, until
 
-from nomadpy.agent.drivers import cgroups
 from nomadpy.agent.drivers.base import TaskHandle
+from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.drivers.supervisor import process
-from nomadpy.entropy import SystemEntropy
+from nomadpy.runtime.entropy import SystemEntropy
+from tests.support.agent.plain_tasks import log_text, make_driver, make_task, until
 
 pytestmark = pytest.mark.real_time
 
@@ -30,9 +30,8 @@ import asyncio, sys, msgspec
 from pathlib import Path
 for group in {groups!r}:
     Path(group, "cgroup.procs").write_text("0")
-sys.path.insert(0, {here!r})
-from plain_tasks import make_driver, make_task
-from nomadpy.agent.drivers import cgroups
+from tests.support.agent.plain_tasks import make_driver, make_task
+from nomadpy.agent.drivers.isolation import cgroups
 if {earlier}:
     cgroups.supervisor_folders = lambda *_: []
 async def main():
@@ -71,7 +70,6 @@ def start_in_service(
 ) -> TaskHandle:
     source = _AGENT.format(
         groups=groups,
-        here=str(Path(__file__).parent.parent),
         root=str(root),
         script=script,
         earlier=earlier,

@@ -7,19 +7,19 @@ import os
 import shutil
 
 import pytest
-from plain_tasks import make_task
 
-from nomadpy.agent.drivers import oci_runtime
 from nomadpy.agent.drivers.base import PROBE_TIMED_OUT, DriverError
 from nomadpy.agent.drivers.exec import ExecDriver, ExecPolicy
+from nomadpy.agent.drivers.isolation import oci_runtime
 from nomadpy.agent.drivers.mock import MockDriver
 from nomadpy.agent.drivers.registry import Drivers
 from nomadpy.agent.fingerprint.drivers import infos
 from nomadpy.agent.network import plugins
-from nomadpy.agent.registration import Registration
-from nomadpy.clock import SystemClock
-from nomadpy.entropy import SeededEntropy
-from nomadpy.models.node import Node
+from nomadpy.agent.node.registration import Registration
+from nomadpy.models.nodes.node import Node
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import SeededEntropy
+from tests.support.agent.plain_tasks import make_task
 
 
 def slow_at_first(path, program):

@@ -10,17 +10,17 @@ from typing import Any
 
 import msgspec
 import pytest
-from docker_daemon import IMAGE
-from plain_tasks import ALLOC
 
 from nomadpy.agent.drivers.base import DriverError, TaskConfig, TaskPaths, TaskVolume
-from nomadpy.agent.drivers.docker.config import ConfigRefusedError, container_spec
+from nomadpy.agent.drivers.docker.container_config.request import ConfigRefusedError, container_spec
 from nomadpy.agent.drivers.docker.driver import DockerDriver
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, VolumesPolicy
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.agent.drivers.volume_links import link_volumes
-from nomadpy.clock import SystemClock
-from nomadpy.entropy import SystemEntropy
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import SystemEntropy
+from tests.support.agent.plain_tasks import ALLOC
+from tests.support.docker_daemon import IMAGE
 
 pytestmark = pytest.mark.real_time
 

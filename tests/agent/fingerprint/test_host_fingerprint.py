@@ -16,8 +16,8 @@ from nomadpy.agent.drivers.registry import build
 from nomadpy.agent.fingerprint import cpu, host, network, run
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part, format_ids, parse_ids
 from nomadpy.agent.fingerprint.run import FINGERPRINTERS, HostFingerprint, merge
-from nomadpy.clock import SystemClock
-from nomadpy.models.node import HostNetworkInfo, HostVolumeInfo, NodeTopology
+from nomadpy.models.nodes.node import HostNetworkInfo, HostVolumeInfo, NodeTopology
+from nomadpy.runtime.clock import SystemClock
 
 # Names of a recorded node that describe Nomad's own plugins, the drivers we do not have, or the kernel's features.
 EXPECTED = (

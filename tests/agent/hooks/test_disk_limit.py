@@ -8,12 +8,12 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from agent_world import LoopClock, allocation
 
+from nomadpy.agent.alloc_dir.task_dir import MemoryDirectories
 from nomadpy.agent.hooks.base import HookState
 from nomadpy.agent.hooks.disk_limit import COUNT_EVERY_S, DiskLimitHook
-from nomadpy.agent.task_dir import MemoryDirectories
-from nomadpy.models.job import EphemeralDisk
+from nomadpy.models.jobs.job import EphemeralDisk
+from tests.support.agent.agent_world import LoopClock, allocation
 
 MIB = 1 << 20
 

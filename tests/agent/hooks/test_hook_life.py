@@ -7,15 +7,15 @@ from typing import Any
 
 import msgspec
 import pytest
-from agent_world import SECOND, World, allocation, kinds, task
-from hook_world import RecordingAllocHook, RecordingTaskHook
 
 from nomadpy.agent.drivers.base import DriverNetwork
 from nomadpy.agent.hooks.base import HookNetwork, HookState, Prepared
 from nomadpy.agent.hooks.order import HookOrder
-from nomadpy.models.allocation import Allocation, AllocNetworkStatus
-from nomadpy.models.task_blocks import DispatchPayloadConfig
+from nomadpy.models.allocations.allocation import Allocation, AllocNetworkStatus
+from nomadpy.models.jobs.task_blocks import DispatchPayloadConfig
 from nomadpy.simulator.real_agents.scripted_tasks import Script
+from tests.support.agent.agent_world import SECOND, World, allocation, kinds, task
+from tests.support.agent.hook_world import RecordingAllocHook, RecordingTaskHook
 
 
 class Hooked:

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from agent_world import SECOND, World, allocation, task
-
-from nomadpy.models.allocation import TaskState
+from nomadpy.models.allocations.allocation import TaskState
+from tests.support.agent.agent_world import SECOND, World, allocation, task
 
 
 def started(state: TaskState) -> bool:

@@ -6,19 +6,19 @@ import re
 
 import msgspec
 import pytest
-from agent_world import LoopClock, World, allocation, task
 
 from nomadpy.acl.policy import check_rules, parse_rules
-from nomadpy.agent.drivers.docker.auth import find_header
+from nomadpy.agent.drivers.docker.image.auth import find_header
 from nomadpy.agent.drivers.docker.policy import AuthPolicy, DockerTaskConfig, TaskAuth
 from nomadpy.agent.services.certificates import NodeProof, ServerCredentials
 from nomadpy.agent.variable_access import explain_denial
-from nomadpy.entropy import SeededEntropy
-from nomadpy.errors import NoLeaderError, PermissionDeniedError
+from nomadpy.models.access.variable import Variable
 from nomadpy.models.calls import SignedIdentity
-from nomadpy.models.task_blocks import RestartPolicy, Secret
-from nomadpy.models.variable import Variable
+from nomadpy.models.jobs.task_blocks import RestartPolicy, Secret
 from nomadpy.rpc.methods import variables
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import NoLeaderError, PermissionDeniedError
+from tests.support.agent.agent_world import LoopClock, World, allocation, task
 
 
 def a_world() -> World:

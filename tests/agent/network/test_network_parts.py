@@ -12,8 +12,8 @@ from nomadpy.agent.network.alloc_networks import AllocNetworks, Record
 from nomadpy.agent.network.firewall import Firewall, belonging
 from nomadpy.agent.network.plugins import Plugins
 from nomadpy.agent.network.settings import NetworkSettings
-from nomadpy.clock import SystemClock
-from nomadpy.models.resources import DNSConfig, PortMapping
+from nomadpy.models.jobs.resources import DNSConfig, PortMapping
+from nomadpy.runtime.clock import SystemClock
 
 PORTS = [
     PortMapping(label="http", value=8080, to=80, host_ip="10.0.0.1"),

@@ -14,8 +14,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from agent_world import allocation
-from network_namespaces import ip, own_network
 
 from nomadpy.agent.fingerprint.parts import FingerprintConfig
 from nomadpy.agent.hooks import network
@@ -27,11 +25,13 @@ from nomadpy.agent.network.fingerprint import REASON, NetworkFingerprint
 from nomadpy.agent.network.firewall import Firewall
 from nomadpy.agent.network.plugins import PluginError, Plugins
 from nomadpy.agent.network.settings import PACKAGED, NetworkSettings
-from nomadpy.agent.pulse import Pulse
-from nomadpy.clock import SystemClock
 from nomadpy.demo.leftovers import remove_folder
-from nomadpy.models.node import Node
-from nomadpy.models.resources import NetworkResource
+from nomadpy.models.jobs.resources import NetworkResource
+from nomadpy.models.nodes.node import Node
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.event_loop.notifier import Pulse
+from tests.support.agent.agent_world import allocation
+from tests.support.network_namespaces import ip, own_network
 
 pytestmark = pytest.mark.real_time
 

@@ -8,7 +8,7 @@ import pytest
 
 from nomadpy.agent.hooks.base import SetupError
 from nomadpy.agent.hooks.network import check_free
-from nomadpy.models.resources import PortMapping
+from nomadpy.models.jobs.resources import PortMapping
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])

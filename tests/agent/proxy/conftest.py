@@ -8,7 +8,8 @@ import tempfile
 from collections.abc import Iterator
 
 import pytest
-from proxy_world import Backend, World
+
+from tests.support.agent.proxy_world import Backend, World
 
 
 @pytest.fixture

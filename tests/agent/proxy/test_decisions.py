@@ -7,8 +7,12 @@ import collections
 import msgspec
 
 from nomadpy.agent.proxy.balance import choose, steady
-from nomadpy.agent.proxy.node_proxy import local_table
-from nomadpy.agent.proxy.residents import guarded_ports, resident_of, upstream_variables
+from nomadpy.agent.proxy.controller.local_allocations import (
+    guarded_ports,
+    resident_of,
+    upstream_variables,
+)
+from nomadpy.agent.proxy.controller.node_proxy import local_table
 from nomadpy.agent.proxy.table import (
     Listener,
     Resident,
@@ -20,10 +24,9 @@ from nomadpy.agent.proxy.table import (
     may_connect,
     port_here,
 )
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.proxy import ProxiedInstance, ProxiedService
-from nomadpy.models.service import (
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.service import (
     ConsulConnect,
     ConsulProxy,
     ConsulSidecarService,
@@ -31,6 +34,7 @@ from nomadpy.models.service import (
     Service,
     ServiceProxy,
 )
+from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 
 
 def instances(names: str) -> list[ProxiedInstance]:

@@ -22,10 +22,10 @@ from nomadpy.agent.proxy.services import dial
 from nomadpy.agent.proxy.stats import ServiceStats
 from nomadpy.agent.proxy.table import Listener, Resident
 from nomadpy.agent.services.certificates import key_and_request
-from nomadpy.clock import SystemClock
 from nomadpy.demo.cluster import free_ports
-from nomadpy.models.proxy import ProxiedInstance, ProxiedService
+from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.pki.workload import create_workload_ca, job_identity, sign_task_certificate, spiffe_id
+from nomadpy.runtime.clock import SystemClock
 
 pytestmark = pytest.mark.real_time
 

@@ -15,14 +15,14 @@ from typing import Any
 
 import msgspec
 import pytest
-from proxy_world import WITHIN_S, Backend, World
 
-from nomadpy.agent.proxy import client as client_module
-from nomadpy.agent.proxy.client import ProxyClient, ProxyError
+from nomadpy.agent.proxy.controller import client as client_module
+from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
 from nomadpy.agent.proxy.messages import Request, Status
 from nomadpy.agent.proxy.relay import reset
 from nomadpy.agent.proxy.table import Table
-from nomadpy.models.proxy import ProxiedInstance, ProxiedService
+from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
+from tests.support.agent.proxy_world import WITHIN_S, Backend, World
 
 pytestmark = pytest.mark.real_time
 

@@ -10,13 +10,13 @@ import dns.query
 import dns.rcode
 import msgspec
 import pytest
-from proxy_world import WITHIN_S
 
 from nomadpy.agent.dns.settings import DnsSettings
 from nomadpy.agent.proxy.lookups import readable
 from nomadpy.agent.proxy.messages import Request
 from nomadpy.agent.proxy.table import Resident, Table, Upstream
-from nomadpy.models.proxy import LookupGrant, ProxiedInstance, ProxiedService
+from nomadpy.models.nodes.proxy import LookupGrant, ProxiedInstance, ProxiedService
+from tests.support.agent.proxy_world import WITHIN_S
 
 pytestmark = pytest.mark.real_time
 

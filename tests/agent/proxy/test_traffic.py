@@ -6,8 +6,8 @@ import asyncio
 import contextlib
 from typing import Any
 
+from nomadpy.agent.proxy.controller.traffic import TrafficReports, rates, traffic
 from nomadpy.agent.proxy.stats import ServiceFigures
-from nomadpy.agent.proxy.traffic import TrafficReports, rates, traffic
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls import ServiceTraffic, TrafficReport
 

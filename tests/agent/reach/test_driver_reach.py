@@ -6,25 +6,23 @@ import os
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import container_tasks
-import exec_tasks
 import msgspec
-import plain_tasks
 import pytest
-from task_reach import assert_covered, hardened, options_of
 
+from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.config_schema import decode
-from nomadpy.agent.drivers.docker.config import config_faults, container_spec
+from nomadpy.agent.drivers.docker.container_config.bind_sources import BindSources
+from nomadpy.agent.drivers.docker.container_config.request import config_faults, container_spec
+from nomadpy.agent.drivers.docker.container_config.seccomp import with_profiles
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig, VolumesPolicy
-from nomadpy.agent.drivers.docker.seccomp import with_profiles
-from nomadpy.agent.drivers.docker.sources import BindSources
 from nomadpy.agent.drivers.exec_config import ExecTaskConfig
 from nomadpy.agent.drivers.raw_exec_config import RawExecTaskConfig
 from nomadpy.agent.drivers.registry import build
-from nomadpy.agent.private_paths import PrivatePaths
-from nomadpy.clock import SystemClock
-from nomadpy.models.resources import PortMapping
+from nomadpy.models.jobs.resources import PortMapping
+from nomadpy.runtime.clock import SystemClock
+from tests.support.agent import container_tasks, exec_tasks, plain_tasks
+from tests.support.agent.task_reach import assert_covered, hardened, options_of
 
 
 class Denied(NamedTuple):

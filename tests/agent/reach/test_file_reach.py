@@ -8,27 +8,26 @@ import stat
 import tarfile
 from pathlib import Path
 
-import exec_tasks
 import msgspec
-import plain_tasks
 import pytest
-from agent_world import allocation, task
-from task_reach import assert_covered, hardened, options_of
-from web_files import serving
 
 from nomadpy.acl.policy import NAMESPACE_POLICIES
+from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
 from nomadpy.agent.artifact import source
 from nomadpy.agent.artifact.fetch import Fetcher
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.hooks.base import SetupError
-from nomadpy.agent.private_paths import PrivatePaths
-from nomadpy.agent.volume_mounts import task_volumes
-from nomadpy.clock import SystemClock
+from nomadpy.agent.volumes.volume_mounts import task_volumes
 from nomadpy.daemon.settings import agent_config
-from nomadpy.models.job import VolumeRequest
-from nomadpy.models.node import HostVolumeInfo
-from nomadpy.models.task_blocks import TaskArtifact, VolumeMount
+from nomadpy.models.jobs.job import VolumeRequest
+from nomadpy.models.jobs.task_blocks import TaskArtifact, VolumeMount
+from nomadpy.models.nodes.node import HostVolumeInfo
+from nomadpy.runtime.clock import SystemClock
+from tests.support.agent import exec_tasks, plain_tasks
+from tests.support.agent.agent_world import allocation, task
+from tests.support.agent.task_reach import assert_covered, hardened, options_of
+from tests.support.web_files import serving
 
 pytestmark = pytest.mark.real_time
 SAFE = "the hardened settings"

@@ -6,16 +6,16 @@ import os
 
 import msgspec
 import pytest
-from task_reach import assert_covered
-from template_world import PATH, TemplateWorld, said, template, templated
 
-from nomadpy.agent.private_paths import PrivatePaths
-from nomadpy.agent.task_dir import HostDirectories
+from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
+from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.template.messages import RenderRequest, Source
 from nomadpy.agent.template.rendering import render
 from nomadpy.jobspec.template.functions.library import functions
 from nomadpy.jobspec.template.functions.lookups import Lookups
-from nomadpy.models.task_blocks import ChangeScript, Template, WaitConfig
+from nomadpy.models.jobs.task_blocks import ChangeScript, Template, WaitConfig
+from tests.support.agent.task_reach import assert_covered
+from tests.support.agent.template_world import PATH, TemplateWorld, said, template, templated
 
 SECRET = "the-agents-secret"
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from agent_world import SECOND, World, allocation, kinds, task
 
 from nomadpy.agent.drivers.base import ExitResult, TaskConfig, TaskPaths
 from nomadpy.agent.runner.alloc_runner import UnknownTaskError
 from nomadpy.agent.runner.task_runner import TaskNotRunningError
-from nomadpy.errors import NomadError
-from nomadpy.models.task_blocks import DispatchPayloadConfig, Vault
+from nomadpy.models.jobs.task_blocks import DispatchPayloadConfig, Vault
+from nomadpy.runtime.errors import NomadError
 from nomadpy.simulator.real_agents.scripted_tasks import Script
+from tests.support.agent.agent_world import SECOND, World, allocation, kinds, task
 
 
 async def test_tasks_start_in_the_order_of_their_hooks_and_end_in_theirs() -> None:

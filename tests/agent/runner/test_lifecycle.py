@@ -11,9 +11,9 @@ from nomadpy.agent.runner.lifecycle import (
     kill_waves,
     may_start,
 )
-from nomadpy.models.allocation import TaskState
-from nomadpy.models.lifecycle import TaskLifecycle
-from nomadpy.models.task import Task
+from nomadpy.models.allocations.allocation import TaskState
+from nomadpy.models.jobs.lifecycle import TaskLifecycle
+from nomadpy.models.jobs.task import Task
 
 STARTED = "2026-11-23T00:22:04Z"
 PENDING = TaskState(state="pending")

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 
 import msgspec
-from agent_world import SECOND, World, allocation, kinds, task
 
 from nomadpy.agent.drivers.base import DriverError, Preparing, TaskConfig
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, TaskHook
 from nomadpy.agent.hooks.order import HookOrder
-from nomadpy.models.job import UpdateStrategy
+from nomadpy.models.jobs.job import UpdateStrategy
 from nomadpy.simulator.real_agents.scripted_tasks import ScriptedDriver
+from tests.support.agent.agent_world import SECOND, World, allocation, kinds, task
 
 UPDATE = UpdateStrategy(
     health_check="task_states", min_healthy_time=10 * SECOND, healthy_deadline=60 * SECOND

@@ -8,10 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nomadpy.agent.runner.restarts import RestartHistory, Verdict, decide, restarts_on_success
-from nomadpy.entropy import SeededEntropy
-from nomadpy.models.lifecycle import TaskLifecycle
-from nomadpy.models.task import Task
-from nomadpy.models.task_blocks import RestartPolicy
+from nomadpy.models.jobs.lifecycle import TaskLifecycle
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.jobs.task_blocks import RestartPolicy
+from nomadpy.runtime.entropy import SeededEntropy
 
 SECOND = 1_000_000_000
 NOW = 1_795_000_000 * SECOND

@@ -5,16 +5,16 @@ from __future__ import annotations
 import json
 
 import msgspec
-from agent_world import LoopClock, World, allocation, kinds, task
-from device_world import Scripted, given
 
 from nomadpy.agent.devices.base import DeviceError
 from nomadpy.agent.devices.manager import Devices
-from nomadpy.models.allocation import Allocation
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import NodeRead
-from nomadpy.models.node import NodeDevice
-from nomadpy.models.resources import AllocatedDeviceResource
+from nomadpy.models.jobs.resources import AllocatedDeviceResource
+from nomadpy.models.nodes.node import NodeDevice
 from nomadpy.simulator.real_agents.scripted_tasks import Script
+from tests.support.agent.agent_world import LoopClock, World, allocation, kinds, task
+from tests.support.agent.device_world import Scripted, given
 
 
 def with_devices(alloc: Allocation, *devices: AllocatedDeviceResource) -> Allocation:

@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from agent_world import SECOND, World, allocation, task
 
-from nomadpy.models.job import UpdateStrategy
+from nomadpy.models.jobs.job import UpdateStrategy
 from nomadpy.simulator.real_agents.scripted_tasks import ScriptedDriver
+from tests.support.agent.agent_world import SECOND, World, allocation, task
 
 
 class Checked(ScriptedDriver):

@@ -12,9 +12,9 @@ from nomadpy.agent.drivers.base import DriverNetwork, ExitResult, TaskHandle
 from nomadpy.agent.runner import events
 from nomadpy.agent.runner import task_messages as messages
 from nomadpy.agent.runner.task_machine import LIVE, Phase, TaskMachine, TaskSpec
-from nomadpy.entropy import SeededEntropy
-from nomadpy.models.allocation import TaskEvent, TaskState
-from nomadpy.models.task_blocks import RestartPolicy
+from nomadpy.models.allocations.allocation import TaskEvent, TaskState
+from nomadpy.models.jobs.task_blocks import RestartPolicy
+from nomadpy.runtime.entropy import SeededEntropy
 
 SECOND = 1_000_000_000
 NOW = 1_795_393_324_245_142_842

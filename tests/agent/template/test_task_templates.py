@@ -7,16 +7,16 @@ from typing import Any
 
 import msgspec
 import pytest
-from agent_world import SECOND, kinds
-from template_world import PATH, TemplateWorld, said, template, templated
 
 from nomadpy.agent.drivers.base import ExecOutput
 from nomadpy.agent.template.settings import TemplateSettings, Wait
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.task_blocks import ChangeScript, WaitConfig
-from nomadpy.models.template_inputs import KIND, outdated_since
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.template_inputs import KIND, outdated_since
+from nomadpy.models.jobs.task_blocks import ChangeScript, WaitConfig
 from nomadpy.rpc.methods import variables
 from nomadpy.simulator.real_agents.scripted_tasks import Script
+from tests.support.agent.agent_world import SECOND, kinds
+from tests.support.agent.template_world import PATH, TemplateWorld, said, template, templated
 
 COLOR = '{{ with nomadVar "nomad/jobs/web" }}{{ .color }}{{ end }}'
 

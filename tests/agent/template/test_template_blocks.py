@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.drivers.base import TaskPaths
-from nomadpy.agent.task_dir import HostDirectories
 from nomadpy.agent.template.changes import Reaction, reaction
 from nomadpy.agent.template.definitions import Definition, owner, wait_of
 from nomadpy.agent.template.messages import Source
-from nomadpy.agent.template.places import Place, place
+from nomadpy.agent.template.paths import Place, place
 from nomadpy.agent.template.settings import TemplateSettings, Wait
-from nomadpy.models.task_blocks import ChangeScript, Template, WaitConfig
+from nomadpy.models.jobs.task_blocks import ChangeScript, Template, WaitConfig
 
 SECOND = 1_000_000_000
 TOP = "/var/allocs/1"

@@ -6,13 +6,13 @@ import copy
 import itertools
 import json
 
-from compare.agent import ApiError
-from compare.cases import cases, in_parallel, multiline
-from compare.job_reading import parse
-from compare.management import management
-from compare.probes.agent_files import EFFECTIVE
-from compare.probes.job_files import fields, job_file
-from compare.registry import probe
+from tests.compare.agent import ApiError
+from tests.compare.cases import cases, in_parallel, multiline
+from tests.compare.job_reading import parse
+from tests.compare.management import management
+from tests.compare.probes.agent_files import EFFECTIVE
+from tests.compare.probes.job_files import fields, job_file
+from tests.compare.registry import probe
 
 _NUMBERS = itertools.count()
 

@@ -7,13 +7,13 @@ import re
 import tempfile
 from pathlib import Path
 
-from compare.cases import cases, in_parallel, multiline
-from compare.job_reading import IN_PROCESS
-from compare.management import management
-from compare.programs import NOMADPY
-from compare.registry import flattened, probe
 from nomadpy.config.load import check_tls, load
-from nomadpy.errors import ConfigError
+from nomadpy.runtime.errors import ConfigError
+from tests.compare.cases import cases, in_parallel, multiline
+from tests.compare.job_reading import IN_PROCESS
+from tests.compare.management import management
+from tests.compare.programs import NOMADPY
+from tests.compare.registry import flattened, probe
 
 _BASE = """
 data_dir  = "/var/lib/agent"

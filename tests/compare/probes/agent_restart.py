@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from compare.agent import until
-from compare.jobs import SECOND, check, daemon, group, ports, run, service, task, template
-from compare.probes.environment import run_in_scope
-from compare.probes.services import SERVE, registered
-from compare.registry import probe
+from tests.compare.agent import until
+from tests.compare.jobs import SECOND, check, daemon, group, ports, run, service, task, template
+from tests.compare.probes.environment import run_in_scope
+from tests.compare.probes.services import SERVE, registered
+from tests.compare.registry import probe
 
 
 def until_client_works(agent, job_id):

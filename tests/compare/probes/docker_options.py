@@ -1,7 +1,7 @@
 """Docker options that interact with the group's network or with defaults."""
 
-from compare.jobs import group, run, task
-from compare.registry import probe
+from tests.compare.jobs import group, run, task
+from tests.compare.registry import probe
 
 BRIDGE = [{"Mode": "bridge", "DNS": {"Servers": ["192.0.2.53"]}}]
 

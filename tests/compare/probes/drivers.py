@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from compare.jobs import daemon, group, pairs, run, sections, task, template
-from compare.registry import probe
+from tests.compare.jobs import daemon, group, pairs, run, sections, task, template
+from tests.compare.registry import probe
 
 DRIVERS = ("raw_exec", "exec", "docker")
 LOOK_AROUND = r"""

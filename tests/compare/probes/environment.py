@@ -4,8 +4,18 @@ from __future__ import annotations
 
 import base64
 
-from compare.jobs import allocations, group, pairs, ports, register, run, sections, task, template
-from compare.registry import probe
+from tests.compare.jobs import (
+    allocations,
+    group,
+    pairs,
+    ports,
+    register,
+    run,
+    sections,
+    task,
+    template,
+)
+from tests.compare.registry import probe
 
 ENV = r"tr '\0' '\n' </proc/$$/environ"
 REFERENCES = {

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from compare.cases import cases, lines
-from compare.job_reading import parse
-from compare.registry import probe
+from tests.compare.cases import cases, lines
+from tests.compare.job_reading import parse
+from tests.compare.registry import probe
 
 VALUES = ("null", '""', "0", "-1", "1.5", '"2"', '"x"', "true", "[]", "{}")
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import base64
 import json
 
-from compare.jobs import SECOND, allocations, group, pairs, register, run, task
-from compare.registry import probe
+from tests.compare.jobs import SECOND, allocations, group, pairs, register, run, task
+from tests.compare.registry import probe
 
 SCRIPT = """
 echo default=$(cat secrets/nomad_token); echo named=$(cat secrets/nomad_aws.jwt)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 import re
 
-from compare.cases import cases, multiline
-from compare.job_reading import parse, stored
-from compare.registry import probe
+from tests.compare.cases import cases, multiline
+from tests.compare.job_reading import parse, stored
+from tests.compare.registry import probe
 
 REJECTED = "rejected"
 _JOB = """{top}

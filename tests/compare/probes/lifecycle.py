@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from compare.agent import until
-from compare.jobs import SECOND, daemon, group, run, task, template
-from compare.registry import probe
+from tests.compare.agent import until
+from tests.compare.jobs import SECOND, daemon, group, run, task, template
+from tests.compare.registry import probe
 
 QUICK = {"Attempts": 1, "Mode": "fail", "Delay": SECOND, "Interval": 600 * SECOND}
 SIGNALS = 'for s in INT TERM HUP USR1; do trap "echo $s; [ $s = HUP ] || exit 0" $s; done; echo "end of output"; while :; do sleep 0.1; done'

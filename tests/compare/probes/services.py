@@ -2,10 +2,21 @@
 
 from __future__ import annotations
 
-from compare.agent import until
-from compare.jobs import SECOND, check, daemon, group, pairs, ports, run, service, task, template
-from compare.probes.environment import REFERENCES, run_in_scope
-from compare.registry import probe
+from tests.compare.agent import until
+from tests.compare.jobs import (
+    SECOND,
+    check,
+    daemon,
+    group,
+    pairs,
+    ports,
+    run,
+    service,
+    task,
+    template,
+)
+from tests.compare.probes.environment import REFERENCES, run_in_scope
+from tests.compare.registry import probe
 
 SERVE = "mkdir -p $NOMAD_TASK_DIR/www; echo ok >$NOMAD_TASK_DIR/www/dc1; httpd -p $NOMAD_PORT_web -h $NOMAD_TASK_DIR/www"
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import itertools
 from pathlib import Path
 
-from compare.agent import until
-from compare.jobs import (
+from tests.compare.agent import until
+from tests.compare.jobs import (
     allocations,
     daemon,
     group,
@@ -17,7 +17,7 @@ from compare.jobs import (
     task,
     template,
 )
-from compare.registry import probe
+from tests.compare.registry import probe
 
 FAILS = "<the task fails>"
 SEPARATOR = "\n-- next case --\n"

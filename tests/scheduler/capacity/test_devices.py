@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 import pytest
-from gpu_nodes import gpus, node_with
-from scheduling_world import World, constraint, make_group, make_job, make_node, make_task
 
-from nomadpy.models.constraint import Affinity
-from nomadpy.models.quantities import attribute_text, parse_attribute
-from nomadpy.models.resources import RequestedDevice, Resources
+from nomadpy.models.jobs.constraint import Affinity
+from nomadpy.models.jobs.resources import RequestedDevice, Resources
+from nomadpy.models.nodes.device_attributes import attribute_text, parse_attribute
 from nomadpy.scheduler.capacity import cores
 from nomadpy.scheduler.capacity.cores import CoreRequest
 from nomadpy.scheduler.capacity.devices import DeviceRequest, accepts, assign, device_groups
 from nomadpy.scheduler.capacity.fit import allocs_fit
 from nomadpy.scheduler.capacity.plan_fit import plan_fits_node
 from nomadpy.scheduler.operators import amounts_hold
+from tests.support.scheduler.gpu_nodes import gpus, node_with
+from tests.support.scheduler.scheduling_world import (
+    World,
+    constraint,
+    make_group,
+    make_job,
+    make_node,
+    make_task,
+)
 
 
 def asking(name: str, count: int = 1, *asked: RequestedDevice) -> object:

@@ -2,20 +2,10 @@
 
 import msgspec
 import pytest
-from scheduling_world import World, make_group, make_job, make_node, make_task, static_port
 
-from nomadpy.entropy import SeededEntropy
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.lifecycle import TaskLifecycle
-from nomadpy.models.node import (
-    NodeNetworkAddress,
-    NodeNetworkResource,
-    NodeReservedCpuResources,
-    NodeReservedNetworkResources,
-    NodeReservedResources,
-)
-from nomadpy.models.plan import AllocStop, Plan
-from nomadpy.models.resources import (
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.lifecycle import TaskLifecycle
+from nomadpy.models.jobs.resources import (
     AllocatedCpuResources,
     AllocatedMemoryResources,
     AllocatedResources,
@@ -26,12 +16,29 @@ from nomadpy.models.resources import (
     PortMapping,
     Resources,
 )
+from nomadpy.models.nodes.node import (
+    NodeNetworkAddress,
+    NodeNetworkResource,
+    NodeReservedCpuResources,
+    NodeReservedNetworkResources,
+    NodeReservedResources,
+)
+from nomadpy.models.scheduling.plan import AllocStop, Plan
+from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.scheduler.capacity.fit import (
     allocs_fit,
     usage,
 )
 from nomadpy.scheduler.capacity.plan_fit import node_plan_fits, plan_by_node, plan_fits_node
 from nomadpy.scheduler.capacity.ports import NodePorts, NoPortError, parse_ports
+from tests.support.scheduler.scheduling_world import (
+    World,
+    make_group,
+    make_job,
+    make_node,
+    make_task,
+    static_port,
+)
 
 
 def given_alloc(

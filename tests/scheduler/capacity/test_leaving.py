@@ -5,9 +5,15 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from gpu_nodes import gpus, node_with
-from preemption_world import a_world, evicted
-from scheduling_world import (
+
+from nomadpy.models.allocations.terminal_status import stopping
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.resources import NetworkResource, Port, RequestedDevice, Resources
+from nomadpy.scheduler.capacity.plan_fit import plan_fits_node
+from nomadpy.scheduler.explain.obstacles import explain_job
+from tests.support.scheduler.gpu_nodes import gpus, node_with
+from tests.support.scheduler.preemption_world import a_world, evicted
+from tests.support.scheduler.scheduling_world import (
     World,
     make_group,
     make_job,
@@ -16,12 +22,6 @@ from scheduling_world import (
     rolling,
     static_port,
 )
-
-from nomadpy.models.job import Job
-from nomadpy.models.resources import NetworkResource, Port, RequestedDevice, Resources
-from nomadpy.models.terminal import stopping
-from nomadpy.scheduler.capacity.plan_fit import plan_fits_node
-from nomadpy.scheduler.explain.obstacles import explain_job
 
 
 def holding(name: str, what: str, **fields: Any) -> Job:

@@ -9,11 +9,18 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from scheduling_world import World, make_group, make_job, make_node, make_task
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.job import Job
-from nomadpy.models.node import (
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.resources import (
+    AllocatedDeviceResource,
+    AllocatedResources,
+    AllocatedTaskResources,
+    NUMAResource,
+    RequestedDevice,
+    Resources,
+)
+from nomadpy.models.nodes.node import (
     Node,
     NodeCore,
     NodeDevice,
@@ -22,18 +29,17 @@ from nomadpy.models.node import (
     NodeProcessors,
     NodeTopology,
 )
-from nomadpy.models.resources import (
-    AllocatedDeviceResource,
-    AllocatedResources,
-    AllocatedTaskResources,
-    NUMAResource,
-    RequestedDevice,
-    Resources,
-)
 from nomadpy.scheduler.capacity import numa
 from nomadpy.scheduler.capacity.cores import CoreRequest
 from nomadpy.scheduler.capacity.devices import DeviceGroup, DeviceRequest, bus_key
 from nomadpy.scheduler.capacity.fit import allocs_fit
+from tests.support.scheduler.scheduling_world import (
+    World,
+    make_group,
+    make_job,
+    make_node,
+    make_task,
+)
 
 BUSES = {"0000:3b:00.0": 0, "0000:5e:00.0": 0, "0000:af:00.0": 1, "0000:d8:00.0": 1}
 

@@ -6,8 +6,16 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from preemption_world import NONE, a_world, sized
-from scheduling_world import (
+
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.resources import RequestedDevice, Resources
+from nomadpy.models.nodes.node import NodeDevice, NodeDeviceResource, NodePool
+from nomadpy.models.scheduling.explanation import GroupExplanation, JobExplanation
+from nomadpy.scheduler.explain.obstacles import explain_job
+from nomadpy.scheduler.explain.suggestions import in_namespace
+from nomadpy.state.tables import nodes
+from tests.support.scheduler.preemption_world import NONE, a_world, sized
+from tests.support.scheduler.scheduling_world import (
     World,
     constraint,
     make_group,
@@ -16,14 +24,6 @@ from scheduling_world import (
     make_task,
     static_port,
 )
-
-from nomadpy.models.explanation import GroupExplanation, JobExplanation
-from nomadpy.models.job import Job
-from nomadpy.models.node import NodeDevice, NodeDeviceResource, NodePool
-from nomadpy.models.resources import RequestedDevice, Resources
-from nomadpy.scheduler.explain.obstacles import explain_job
-from nomadpy.scheduler.explain.suggestions import in_namespace
-from nomadpy.state import nodes
 
 
 def explain(world: World, job: Job, **options) -> JobExplanation:

@@ -5,7 +5,11 @@ from __future__ import annotations
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from scheduling_world import (
+
+from nomadpy.models.jobs.job import Availability, EphemeralDisk, Job
+from nomadpy.models.scheduling.what_if import RebalanceRequest, RebalanceResponse
+from nomadpy.scheduler.explain.rebalance import rebalance
+from tests.support.scheduler.scheduling_world import (
     World,
     make_group,
     make_job,
@@ -13,10 +17,6 @@ from scheduling_world import (
     make_task,
     rolling,
 )
-
-from nomadpy.models.job import Availability, EphemeralDisk, Job
-from nomadpy.models.what_if import RebalanceRequest, RebalanceResponse
-from nomadpy.scheduler.explain.rebalance import rebalance
 
 
 def service(name: str, cpu: int, count: int = 1, **fields) -> Job:

@@ -5,13 +5,21 @@ from __future__ import annotations
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from preemption_world import a_world, sized
-from scheduling_world import World, make_group, make_job, make_node, make_task, rolling, static_port
 
-from nomadpy.errors import InvalidRequestError, NotFoundError
-from nomadpy.models.job import Job
-from nomadpy.models.what_if import AddedNodes, WhatIfRequest, WhatIfResponse
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.scheduling.what_if import AddedNodes, WhatIfRequest, WhatIfResponse
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.scheduler.explain.what_if import what_if
+from tests.support.scheduler.preemption_world import a_world, sized
+from tests.support.scheduler.scheduling_world import (
+    World,
+    make_group,
+    make_job,
+    make_node,
+    make_task,
+    rolling,
+    static_port,
+)
 
 
 def a_cluster(*names: str, **fields) -> World:

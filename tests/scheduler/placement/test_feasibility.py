@@ -6,7 +6,14 @@ from typing import Any
 
 import msgspec
 import pytest
-from scheduling_world import (
+
+from nomadpy.models.jobs.constraint import Affinity, Spread, SpreadTarget
+from nomadpy.models.jobs.job import TaskGroup, VolumeRequest
+from nomadpy.models.jobs.resources import NetworkResource, RequestedDevice, Resources
+from nomadpy.models.jobs.service import Service, ServiceProxy
+from nomadpy.models.nodes.node import DriverInfo, HostVolumeInfo
+from nomadpy.scheduler.job_nodes import in_datacenters
+from tests.support.scheduler.scheduling_world import (
     SECOND,
     World,
     constraint,
@@ -17,13 +24,6 @@ from scheduling_world import (
     make_task,
     static_port,
 )
-
-from nomadpy.models.constraint import Affinity, Spread, SpreadTarget
-from nomadpy.models.job import TaskGroup, VolumeRequest
-from nomadpy.models.node import DriverInfo, HostVolumeInfo
-from nomadpy.models.resources import NetworkResource, RequestedDevice, Resources
-from nomadpy.models.service import Service, ServiceProxy
-from nomadpy.scheduler.job_nodes import in_datacenters
 
 RECORDINGS = Path(__file__).parents[2] / "wire" / "reference"
 

@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from gpu_nodes import gpus, node_with, with_gpus
 from hypothesis import given
 from hypothesis import strategies as st
-from scheduling_world import World, make_group, make_job, make_node, make_task
 
-from nomadpy.models.job import Job
-from nomadpy.models.node import Node
-from nomadpy.models.resources import RequestedDevice, Resources
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.resources import RequestedDevice, Resources
+from nomadpy.models.nodes.node import Node
 from nomadpy.scheduler.placement.gpu_aware import Beside, PerDevice, score, stranded, usual
 from nomadpy.scheduler.placement.gpu_aware import Node as There
+from tests.support.scheduler.gpu_nodes import gpus, node_with, with_gpus
+from tests.support.scheduler.scheduling_world import (
+    World,
+    make_group,
+    make_job,
+    make_node,
+    make_task,
+)
 
 USUAL = PerDevice(1000.0, 1000.0)
 

@@ -3,7 +3,7 @@
 from collections import Counter
 
 from bench.in_process import START_NS, Cluster, one_group
-from nomadpy.entropy import SeededEntropy
+from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.scheduler.placement.lane import Lane
 from nomadpy.scheduler.schedule import schedule
 from nomadpy.simulator.nodes import simulated

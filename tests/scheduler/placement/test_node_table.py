@@ -6,10 +6,22 @@ import weakref
 from typing import Any
 
 import msgspec
-from gpu_nodes import with_gpus
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from scheduling_world import (
+
+from nomadpy.models.jobs.constraint import Affinity
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.resources import RequestedDevice, Resources
+from nomadpy.models.nodes.node import Node
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.scheduler.capacity.plan_fit import node_plan_fits, plan_by_node
+from nomadpy.scheduler.decision import Decision
+from nomadpy.scheduler.placement import node_table
+from nomadpy.scheduler.placement.node_table import NodeTable
+from nomadpy.scheduler.schedule import schedule, schedule_batch
+from tests.scheduler.test_schedule_properties import clusters, groups
+from tests.support.scheduler.gpu_nodes import with_gpus
+from tests.support.scheduler.scheduling_world import (
     NAMESPACE,
     World,
     constraint,
@@ -18,18 +30,6 @@ from scheduling_world import (
     make_node,
     make_task,
 )
-from test_schedule_properties import clusters, groups
-
-from nomadpy.entropy import SeededEntropy
-from nomadpy.models.constraint import Affinity
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.node import Node
-from nomadpy.models.resources import RequestedDevice, Resources
-from nomadpy.scheduler.capacity.plan_fit import node_plan_fits, plan_by_node
-from nomadpy.scheduler.decision import Decision
-from nomadpy.scheduler.placement import node_table
-from nomadpy.scheduler.placement.node_table import NodeTable
-from nomadpy.scheduler.schedule import schedule, schedule_batch
 
 ALGORITHMS = ("spread", "binpack", "gpu-aware")
 STEPS = ("deploy", "stop", "fail", "node", "drop node", "new node", "scale", *ALGORITHMS)

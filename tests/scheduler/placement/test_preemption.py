@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from preemption_world import ALL, NONE, a_world, evicted, sized
-from scheduling_world import (
+
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import EphemeralDisk, MigrateStrategy
+from nomadpy.models.jobs.resources import Resources
+from tests.support.scheduler.preemption_world import ALL, NONE, a_world, evicted, sized
+from tests.support.scheduler.scheduling_world import (
     constraint,
     dynamic_ports,
     make_group,
@@ -14,10 +18,6 @@ from scheduling_world import (
     make_task,
     static_port,
 )
-
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.job import EphemeralDisk, MigrateStrategy
-from nomadpy.models.resources import Resources
 
 
 @pytest.mark.parametrize("kind", ["service", "batch", "system", "sysbatch"])

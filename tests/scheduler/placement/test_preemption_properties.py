@@ -8,11 +8,9 @@ from itertools import combinations
 
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from preemption_world import a_world, sized
-from scheduling_world import static_port
 
-from nomadpy.models.allocation import Allocation
-from nomadpy.models.terminal import terminal
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.scheduler.capacity.fit import Amount, allocs_fit
 from nomadpy.scheduler.placement.preemption import (
     PRIORITY_GAP,
@@ -21,6 +19,8 @@ from nomadpy.scheduler.placement.preemption import (
     least_harm,
     net_priority,
 )
+from tests.support.scheduler.preemption_world import a_world, sized
+from tests.support.scheduler.scheduling_world import static_port
 
 amounts = st.builds(
     Amount,

@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import pytest
-from scheduling_world import World, make_group, make_job, make_node, make_task
 
-from nomadpy.models.job import Job
-from nomadpy.models.node import NodePool, NodePoolSchedulerConfiguration
-from nomadpy.models.operator import GPU_AWARE, SCHEDULER_ALGORITHMS
-from nomadpy.models.resources import Resources
+from nomadpy.models.cluster.operator import GPU_AWARE, SCHEDULER_ALGORITHMS
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.resources import Resources
+from nomadpy.models.nodes.node import NodePool, NodePoolSchedulerConfiguration
 from nomadpy.scheduler.placement.ranking import PACK_SCORES, balanced_score, empty_score, pack_score
-from nomadpy.state import nodes
+from nomadpy.state.tables import nodes
+from tests.support.scheduler.scheduling_world import (
+    World,
+    make_group,
+    make_job,
+    make_node,
+    make_task,
+)
 
 
 def add_pool(world: World, **fields: object) -> None:

@@ -8,7 +8,17 @@ import msgspec
 import pytest
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
-from scheduling_world import (
+
+from nomadpy.models.jobs.job import EphemeralDisk, Job, VolumeRequest
+from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeCapability
+from nomadpy.models.nodes.node import HostVolumeInfo, Node
+from nomadpy.models.scheduling.explanation import GroupExplanation
+from nomadpy.models.scheduling.what_if import RebalanceRequest
+from nomadpy.scheduler.explain.obstacles import explain_job
+from nomadpy.scheduler.explain.rebalance import rebalance
+from nomadpy.server.leader.plans.plan_applier import check_plan
+from nomadpy.state.tables import plan_results
+from tests.support.scheduler.scheduling_world import (
     NAMESPACE,
     SECOND,
     World,
@@ -18,16 +28,6 @@ from scheduling_world import (
     make_node,
     rolling,
 )
-
-from nomadpy.models.explanation import GroupExplanation
-from nomadpy.models.host_volume import HostVolume, HostVolumeCapability
-from nomadpy.models.job import EphemeralDisk, Job, VolumeRequest
-from nomadpy.models.node import HostVolumeInfo, Node
-from nomadpy.models.what_if import RebalanceRequest
-from nomadpy.scheduler.explain.obstacles import explain_job
-from nomadpy.scheduler.explain.rebalance import rebalance
-from nomadpy.server.leader.plan_applier import check_plan
-from nomadpy.state import plan_results
 
 ALL = (
     "single-node-reader-only",

@@ -5,7 +5,12 @@ from __future__ import annotations
 import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from scheduling_world import (
+
+from nomadpy.models.allocations.allocation import alloc_index
+from nomadpy.models.jobs.job import Job, UpdateStrategy
+from nomadpy.state import schema
+from nomadpy.state.tables import deployments
+from tests.support.scheduler.scheduling_world import (
     SECOND,
     World,
     make_group,
@@ -15,10 +20,6 @@ from scheduling_world import (
     rolling,
     versions,
 )
-
-from nomadpy.models.allocation import alloc_index
-from nomadpy.models.job import Job, UpdateStrategy
-from nomadpy.state import deployments, schema
 
 NODES = ("n1", "n2", "n3", "n4")
 

@@ -3,14 +3,22 @@
 from typing import Any
 
 import pytest
-from scheduling_world import SECOND, World, make_group, make_job, make_node, make_task, rolling
 
-from nomadpy.models.annotations import DesiredUpdates
-from nomadpy.models.deployment import Deployment
 from nomadpy.models.gotime import from_ns
-from nomadpy.models.job import Job, ReschedulePolicy
+from nomadpy.models.jobs.job import Job, ReschedulePolicy
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.models.scheduling.plan_annotations import DesiredUpdates
 from nomadpy.scheduler.explain.obstacles import explain_job
-from nomadpy.state import deployments
+from nomadpy.state.tables import deployments
+from tests.support.scheduler.scheduling_world import (
+    SECOND,
+    World,
+    make_group,
+    make_job,
+    make_node,
+    make_task,
+    rolling,
+)
 
 
 def rolled(version: str = "", count: int = 3, max_parallel: int = 1, **fields: Any) -> Job:

@@ -1,9 +1,9 @@
 """An allocation on a disconnected node is replaced only as its group's reschedule policy allows."""
 
 import pytest
-from scheduling_world import SECOND, cluster, make_group, make_job
 
-from nomadpy.models.job import DisconnectStrategy, ReschedulePolicy
+from nomadpy.models.jobs.job import DisconnectStrategy, ReschedulePolicy
+from tests.support.scheduler.scheduling_world import SECOND, cluster, make_group, make_job
 
 
 @pytest.mark.parametrize(("attempts", "expected"), [(0, ["unknown"]), (1, ["pending", "unknown"])])

@@ -6,13 +6,20 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from scheduling_world import SECOND, START, World, make_group, make_job, make_node
 
-from nomadpy.models.allocation import Allocation, RescheduleEvent, RescheduleTracker
-from nomadpy.models.annotations import DesiredUpdates
+from nomadpy.models.allocations.allocation import Allocation, RescheduleEvent, RescheduleTracker
 from nomadpy.models.gotime import from_ns, to_ns
-from nomadpy.models.job import Job, ReschedulePolicy
+from nomadpy.models.jobs.job import Job, ReschedulePolicy
+from nomadpy.models.scheduling.plan_annotations import DesiredUpdates
 from nomadpy.scheduler.reconcile.reschedule import next_reschedule
+from tests.support.scheduler.scheduling_world import (
+    SECOND,
+    START,
+    World,
+    make_group,
+    make_job,
+    make_node,
+)
 
 DAY = 86_400 * SECOND
 

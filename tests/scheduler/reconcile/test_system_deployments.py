@@ -5,7 +5,10 @@ from __future__ import annotations
 import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from scheduling_world import (
+
+from nomadpy.models.jobs.job import Job
+from nomadpy.state.tables import deployments
+from tests.support.scheduler.scheduling_world import (
     SECOND,
     World,
     make_group,
@@ -15,9 +18,6 @@ from scheduling_world import (
     rolling,
     versions,
 )
-
-from nomadpy.models.job import Job
-from nomadpy.state import deployments
 
 
 def version(number: int, canary: int = 0, max_parallel: int = 1, **fields) -> Job:

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from nomadpy.models.job import Job, TaskGroup
-from nomadpy.models.scaling import ScalingEvent, ScalingPolicy
+from nomadpy.models.autoscaling.scaling import ScalingEvent, ScalingPolicy
+from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.scheduler.scaling.registered_counts import Counted, Wishes, scaled_to, settle
 
 

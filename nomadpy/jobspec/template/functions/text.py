@@ -14,8 +14,8 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from nomadpy import regexp
 from nomadpy.jobspec.template.inputs import TemplateFaultError
+from nomadpy.runtime import regexp
 
 _WORD = re.compile(r"([^\W\d_])([\w']*)")
 MAX_INDENT = 1000

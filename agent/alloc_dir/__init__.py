@@ -1,0 +1,1 @@
+"""Allocation directories: their layout, mounts, file access and migration."""

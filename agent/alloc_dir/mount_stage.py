@@ -1,0 +1,145 @@
+"""Prepare the sources of a task's mounts where no task can change them.
+
+A container runtime resolves the path of a source some time after the agent has checked it, and a running task can put a
+symlink there in between. So the agent opens the source without following symlinks, bind-mounts that descriptor into
+the task's stage, and hands the runtime the path in the stage.
+
+The stage is a tmpfs in the agent's part of the allocation directory. Its path follows from the task's, so any later agent
+process can release it. Everything here blocks and raises OSError.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import stat
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from nomadpy.agent.alloc_dir import mounts
+from nomadpy.models.allocations.reserved_directories import STATE_DIR
+
+_SUFFIX = ".mounts"
+_TMPFS = "mode=0700,size=16m,nr_inodes=65536"
+
+
+class MountStage:
+    """The stage of one task. Nothing is mounted until it is needed."""
+
+    def __init__(self, task_dir: str) -> None:
+        root, task = os.path.split(os.path.normpath(task_dir))
+        self.path = os.path.join(root, STATE_DIR, f"{task}{_SUFFIX}")
+        self._count = 0
+
+    def new_path(self) -> str:
+        """Return an unused path in the stage. Raises PermissionError if the agent cannot mount."""
+        if not self._count:
+            self.release()
+            os.makedirs(os.path.dirname(self.path), mode=0o700, exist_ok=True)
+            os.mkdir(self.path, 0o700)
+            mounts.mount("tmpfs", self.path, "tmpfs", options=_TMPFS)
+        self._count += 1
+        return os.path.join(self.path, str(self._count))
+
+    def pin(self, source: str, *, hide: Sequence[str] = (), recursive: bool = True) -> str:
+        """Bind-mount a path that has no symlinks, and return where. hide: relative paths that appear empty there."""
+        with opened_exactly(source) as descriptor:
+            is_directory = stat.S_ISDIR(os.fstat(descriptor).st_mode)
+            pinned = self._mount_point(is_directory=is_directory)
+            flags = mounts.BIND | (mounts.RECURSIVE if recursive else 0)
+            if not hide:
+                mounts.mount(mounts.path_of(descriptor), pinned, flags=flags)
+                return pinned
+            with self._draft(descriptor, pinned) as draft:
+                for relative in hide:
+                    _cover(os.path.join(draft, relative))
+            return pinned
+
+    def pin_with_fixed(self, source: str, names: Sequence[str]) -> str:
+        """Like `pin`, but a container cannot rename or remove these subdirectories, since they are mount points."""
+        with opened_exactly(source) as descriptor:
+            pinned = self._mount_point(is_directory=True)
+            with self._draft(descriptor, pinned) as draft:
+                for name in names:
+                    with opened_exactly(os.path.join(draft, name), create=True) as below:
+                        path = mounts.path_of(below)
+                        mounts.mount(path, path, flags=mounts.BIND | mounts.RECURSIVE)
+            return pinned
+
+    def release(self) -> None:
+        """Unmount and remove the stage, whichever agent process created it. Containers keep their mounts."""
+        self._count = 0
+        _release(self.path)
+
+    def _mount_point(self, *, is_directory: bool) -> str:
+        path = self.new_path()
+        if is_directory:
+            os.mkdir(path)
+        else:
+            Path(path).touch()
+        return path
+
+    @contextlib.contextmanager
+    def _draft(self, source: int, pinned: str) -> Iterator[str]:
+        """Yield a copy of the source whose new mounts do not propagate to the host, then bind it to `pinned`."""
+        private = self._mount_point(is_directory=True)
+        mounts.mount("tmpfs", private, "tmpfs", options=_TMPFS)
+        mounts.mount("none", private, flags=mounts.PRIVATE)
+        draft = os.path.join(os.path.realpath(private), "draft")
+        os.mkdir(draft)
+        mounts.mount(mounts.path_of(source), draft, flags=mounts.BIND | mounts.RECURSIVE)
+        mounts.mount("none", draft, flags=mounts.SLAVE | mounts.RECURSIVE)
+        yield draft
+        mounts.mount(draft, pinned, flags=mounts.BIND | mounts.RECURSIVE)
+        mounts.unmount_binds(private)
+
+
+def release_stages(alloc_root: Path) -> None:
+    """Release the stages of all tasks of an allocation. Removing its directory first would delete through them."""
+    for path in (alloc_root / STATE_DIR).glob(f"*{_SUFFIX}"):
+        _release(str(path))
+
+
+@contextlib.contextmanager
+def opened_exactly(path: str, *, create: bool = False) -> Iterator[int]:
+    """Yield an O_PATH descriptor for an absolute path, failing at any symlink. create: missing parts become directories."""
+    descriptor = os.open("/", os.O_PATH)
+    try:
+        for name in filter(None, path.split("/")):
+            if create:
+                with contextlib.suppress(FileExistsError):
+                    os.mkdir(name, 0o755, dir_fd=descriptor)
+                    _open_to_all(name, descriptor)
+            parent = descriptor
+            descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
+            os.close(parent)
+            if stat.S_ISLNK(os.fstat(descriptor).st_mode):
+                raise OSError(errno.ELOOP, f"{name!r} was replaced by a symlink", path)
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def _open_to_all(name: str, parent: int) -> None:
+    """Set mode 0755 whatever the agent's umask is."""
+    directory = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
+    try:
+        os.fchmod(directory, 0o755)
+    finally:
+        os.close(directory)
+
+
+def _cover(path: str) -> None:
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError), opened_exactly(path) as found:
+        if stat.S_ISDIR(os.fstat(found).st_mode):
+            mounts.mount("tmpfs", mounts.path_of(found), "tmpfs", mounts.READ_ONLY, "mode=0755")
+        else:
+            mounts.mount(os.devnull, mounts.path_of(found), flags=mounts.BIND)
+
+
+def _release(path: str) -> None:
+    while os.path.ismount(path):
+        mounts.unmount_binds(path)
+    with contextlib.suppress(FileNotFoundError):
+        os.rmdir(path)

@@ -1,0 +1,424 @@
+"""Create and remove allocation directories, with the right modes and owners and an in-memory `secrets`.
+
+    <alloc_dir>/<alloc id>/alloc/{data,logs,tmp}      shared by the group's tasks
+    <alloc_dir>/<alloc id>/<task>/{local,secrets,tmp} one task's own
+
+Names and modes match Nomad's. `secrets` is a tmpfs if the agent can mount one, and a directory on disk otherwise.
+Symlinks that a task could have created are never followed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import pwd
+import shutil
+import stat
+from pathlib import Path
+from typing import Protocol
+
+from nomadpy.agent.alloc_dir import mounts
+from nomadpy.agent.alloc_dir.mount_stage import release_stages
+from nomadpy.agent.alloc_dir.safe_directories import open_below, remove_tree
+from nomadpy.agent.drivers.base import TaskPaths
+from nomadpy.agent.drivers.isolation import cgroups
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
+
+log = logs.get(__name__)
+
+SHARED = "alloc"
+SHARED_PARTS = ("data", "logs", "tmp")
+SECRETS_MB = 1
+
+
+class DirectoryError(DefiniteError):
+    """A directory could not be created, written or removed."""
+
+    code = "directory"
+
+
+class TaskDirectories(Protocol):
+    """Storage for allocation files."""
+
+    def root(self, alloc_id: str) -> str:
+        """Absolute path of an allocation's directory."""
+        ...
+
+    def paths(self, alloc_id: str, task: str) -> TaskPaths:
+        """Absolute paths of one task."""
+        ...
+
+    async def build(self, alloc_id: str, task: str, user: str) -> TaskPaths:
+        """Make what is missing of the task's directories. user: owner of `local` and `secrets`, "" the agent's.
+
+        Raises DirectoryError."""
+        ...
+
+    async def write(
+        self, alloc_id: str, task: str, name: str, data: bytes, *, mode: int, user: str
+    ) -> None:
+        """Put a file at `name`, relative to the task's directory, atomically; parents are made.
+
+        Raises DirectoryError, and InvalidRequestError for a name that leaves the directory."""
+        ...
+
+    async def read(self, alloc_id: str, task: str, name: str) -> bytes | None:
+        """What `write` put there; None when there is nothing."""
+        ...
+
+    async def adopt(self, alloc_id: str, previous_id: str, tasks: list[str]) -> bool:
+        """Move shared data and the tasks' `local` of an earlier allocation here (sticky ephemeral disk).
+
+        Returns whether the earlier allocation has a directory on this node. Raises DirectoryError."""
+        ...
+
+    async def remove(self, alloc_id: str) -> None:
+        """Remove all of an allocation; no error when there is nothing. Raises DirectoryError."""
+        ...
+
+    async def known(self) -> list[str]:
+        """Ids of the allocations that have a directory."""
+        ...
+
+    async def disk_used_percent(self) -> float:
+        """How full the disk is that carries the directories, 0 to 100."""
+        ...
+
+    async def disk_used_bytes(self) -> int:
+        """The same in bytes."""
+        ...
+
+    async def used_bytes(self, alloc_id: str) -> int:
+        """What the files of an allocation take on that disk."""
+        ...
+
+
+class MemoryDirectories:
+    """In-memory TaskDirectories for the simulator."""
+
+    def __init__(self, base: str = "/allocations") -> None:
+        self._base = base
+        self._files: dict[str, dict[str, bytes]] = {}
+
+    def root(self, alloc_id: str) -> str:
+        """See TaskDirectories."""
+        return f"{self._base}/{alloc_id}"
+
+    def paths(self, alloc_id: str, task: str) -> TaskPaths:
+        """See TaskDirectories."""
+        return _paths(self.root(alloc_id), task)
+
+    async def build(self, alloc_id: str, task: str, user: str) -> TaskPaths:  # noqa: ARG002
+        """See TaskDirectories."""
+        self._files.setdefault(alloc_id, {})
+        return self.paths(alloc_id, task)
+
+    async def write(
+        self,
+        alloc_id: str,
+        task: str,
+        name: str,
+        data: bytes,
+        *,
+        mode: int,  # noqa: ARG002
+        user: str,  # noqa: ARG002
+    ) -> None:
+        """See TaskDirectories."""
+        self._files.setdefault(alloc_id, {})[f"{task}/{_inside(name)}"] = data
+
+    async def read(self, alloc_id: str, task: str, name: str) -> bytes | None:
+        """See TaskDirectories."""
+        return self._files.get(alloc_id, {}).get(f"{task}/{_inside(name)}")
+
+    async def adopt(self, alloc_id: str, previous_id: str, tasks: list[str]) -> bool:  # noqa: ARG002
+        """See TaskDirectories."""
+        moved = self._files.get(previous_id, {})
+        local = {k: v for k, v in moved.items() if k.split("/")[1] == "local"}
+        self._files.setdefault(alloc_id, {}).update(local)
+        return previous_id in self._files
+
+    async def remove(self, alloc_id: str) -> None:
+        """See TaskDirectories."""
+        self._files.pop(alloc_id, None)
+
+    async def known(self) -> list[str]:
+        """See TaskDirectories."""
+        return sorted(self._files)
+
+    async def disk_used_percent(self) -> float:
+        """See TaskDirectories."""
+        return 0.0
+
+    async def disk_used_bytes(self) -> int:
+        """See TaskDirectories."""
+        return 0
+
+    async def used_bytes(self, alloc_id: str) -> int:  # noqa: ARG002
+        """See TaskDirectories."""
+        return 0
+
+
+class HostDirectories:
+    """TaskDirectories on the host's disk. Blocking work runs in threads. Removing a directory also removes its empty cgroups."""
+
+    def __init__(self, base: Path, *, mount_secrets: bool = True) -> None:
+        """base: the agent's alloc_dir, created immediately. mount_secrets: try to mount a tmpfs (requires root)."""
+        base.mkdir(parents=True, exist_ok=True)
+        base.chmod(0o711)
+        self._base = base.resolve()
+        self._mount_secrets = mount_secrets and os.geteuid() == 0
+        self._hierarchies = cgroups.detect()
+
+    def root(self, alloc_id: str) -> str:
+        """See TaskDirectories."""
+        return str(self._base / _single(alloc_id))
+
+    def paths(self, alloc_id: str, task: str) -> TaskPaths:
+        """See TaskDirectories."""
+        return _paths(self.root(alloc_id), _single(task))
+
+    async def build(self, alloc_id: str, task: str, user: str) -> TaskPaths:
+        """See TaskDirectories."""
+        paths = self.paths(alloc_id, task)
+        await self._do(self._build, paths, user, what=f"building directories of {task}")
+        return paths
+
+    async def write(
+        self, alloc_id: str, task: str, name: str, data: bytes, *, mode: int, user: str
+    ) -> None:
+        """See TaskDirectories."""
+        top = Path(self.paths(alloc_id, task).task)
+        relative = _inside(name)
+        owner = owner_of(user)
+        await self._do(_write_below, top, relative, data, mode, owner, what=f"writing {name}")
+
+    async def read(self, alloc_id: str, task: str, name: str) -> bytes | None:
+        """See TaskDirectories."""
+        top = Path(self.paths(alloc_id, task).task)
+        return await asyncio.to_thread(_read_below, top, _inside(name))
+
+    async def adopt(self, alloc_id: str, previous_id: str, tasks: list[str]) -> bool:
+        """See TaskDirectories."""
+        old, new = Path(self.root(previous_id)), Path(self.root(alloc_id))
+        await self._do(_adopt, old, new, tasks, what="reusing the ephemeral disk")
+        return await asyncio.to_thread(old.is_dir)
+
+    async def remove(self, alloc_id: str) -> None:
+        """See TaskDirectories."""
+        # Do this before removing the directory: while it exists, the next agent process will retry.
+        left = await asyncio.to_thread(
+            cgroups.remove_empty, self._hierarchies, cgroups.DEFAULT_PARENT, _single(alloc_id)
+        )
+        if left:
+            log.info("empty cgroups removed", alloc_id=alloc_id, groups=left)
+        await self._do(self._remove, Path(self.root(alloc_id)), what="removing the directory")
+
+    async def known(self) -> list[str]:
+        """See TaskDirectories."""
+        names = await asyncio.to_thread(os.listdir, self._base)
+        return sorted(name for name in names if len(name) == 36)
+
+    async def disk_used_percent(self) -> float:
+        """See TaskDirectories."""
+        usage = await asyncio.to_thread(shutil.disk_usage, self._base)
+        return 100.0 * usage.used / max(usage.total, 1)
+
+    async def disk_used_bytes(self) -> int:
+        """See TaskDirectories."""
+        return (await asyncio.to_thread(shutil.disk_usage, self._base)).used
+
+    async def used_bytes(self, alloc_id: str) -> int:
+        """See TaskDirectories."""
+        return await asyncio.to_thread(_used_below, self.root(alloc_id))
+
+    def _build(self, paths: TaskPaths, user: str) -> None:
+        owner = owner_of(user)
+        # The allocation's own directory hides its tasks from other users; what is inside is open as in Nomad.
+        _make(Path(paths.alloc).parent, 0o711)
+        _make(Path(paths.alloc), 0o777)
+        for part in SHARED_PARTS:
+            _make(Path(paths.alloc) / part, 0o777)
+        _make(Path(paths.task), 0o777)
+        _make(Path(paths.local), 0o777, owner)
+        _make(Path(paths.task) / "tmp", 0o1777)
+        secrets = Path(paths.secrets)
+        _make(secrets, 0o700, owner)
+        if self._mount_secrets and not secrets.is_mount():
+            try:
+                _mount_tmpfs(secrets, owner)
+            except OSError as cause:
+                log.warning(
+                    "tmpfs is unavailable; storing secrets on disk", path=secrets, error=str(cause)
+                )
+                self._mount_secrets = False
+
+    @staticmethod
+    def _remove(root: Path) -> None:
+        if not root.is_dir() or root.is_symlink():
+            return
+        release_stages(root)
+        for task in root.iterdir():
+            secrets = task / "secrets"
+            if not task.is_symlink() and not secrets.is_symlink() and secrets.is_mount():
+                mounts.unmount(str(secrets))
+        remove_tree(root)
+
+    @staticmethod
+    async def _do(work: object, *arguments: object, what: str) -> None:
+        try:
+            await asyncio.to_thread(work, *arguments)  # type: ignore[arg-type]
+        except (OSError, KeyError) as cause:
+            raise DirectoryError(f"{what}: {cause}") from cause
+
+
+def let_through(folder: Path, below: Path) -> None:
+    """Let tasks of other users traverse `folder` to reach `below`, without listing or reading anything else in it."""
+    mode = stat.S_IMODE(folder.stat().st_mode)
+    if below.resolve().is_relative_to(folder.resolve()) and mode & 0o011 != 0o011:
+        folder.chmod(mode | 0o011)
+
+
+def _paths(root: str, task: str) -> TaskPaths:
+    return TaskPaths(
+        alloc=f"{root}/{SHARED}",
+        task=f"{root}/{task}",
+        local=f"{root}/{task}/local",
+        secrets=f"{root}/{task}/secrets",
+        logs=f"{root}/{SHARED}/logs",
+    )
+
+
+def _single(name: str) -> str:
+    if not name or name in (".", "..") or "/" in name or "\0" in name:
+        raise InvalidRequestError(f"{name!r} is not a file name")
+    return name
+
+
+def _inside(name: str) -> str:
+    parts = [part for part in name.split("/") if part not in ("", ".")]
+    if not parts or ".." in parts or "\0" in name:
+        raise InvalidRequestError(f"{name!r} is outside the task directory")
+    return "/".join(parts)
+
+
+def owner_of(user: str) -> tuple[int, int] | None:
+    """uid and gid of a user by name or `uid[:gid]`; None keeps the agent's. Raises KeyError for an unknown one."""
+    if not user or os.geteuid() != 0:
+        return None
+    name, _, group = user.partition(":")
+    if name.isdigit():
+        return int(name), int(group) if group.isdigit() else int(name)
+    try:
+        entry = pwd.getpwnam(name)
+    except KeyError:
+        # A container image may have users that the host does not know; the driver decides whether that is an error.
+        return None
+    return entry.pw_uid, int(group) if group.isdigit() else entry.pw_gid
+
+
+def _make(path: Path, mode: int, owner: tuple[int, int] | None = None) -> None:
+    with contextlib.suppress(FileExistsError):
+        path.mkdir(mode=mode)
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        os.fchmod(descriptor, mode)
+        if owner is not None:
+            os.fchown(descriptor, *owner)
+    finally:
+        os.close(descriptor)
+
+
+def _write_below(
+    top: Path, relative: str, data: bytes, mode: int, owner: tuple[int, int] | None
+) -> None:
+    """Write a temporary file and rename it, walking by file descriptor so that no symlink is followed."""
+    *parents, name = relative.split("/")
+    folder = open_below(top, parents, owner)
+    try:
+        beside = f".{name}.new"
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(beside, dir_fd=folder)
+        file = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode, dir_fd=folder)
+        try:
+            os.fchmod(file, mode)
+            if owner is not None:
+                os.fchown(file, *owner)
+            view = memoryview(data)
+            while view:
+                view = view[os.write(file, view) :]
+            os.fsync(file)
+        finally:
+            os.close(file)
+        os.replace(beside, name, src_dir_fd=folder, dst_dir_fd=folder)
+    finally:
+        os.close(folder)
+
+
+def _read_below(top: Path, relative: str) -> bytes | None:
+    *parents, name = relative.split("/")
+    try:
+        folder = os.open(top, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    except FileNotFoundError:
+        return None
+    try:
+        for part in parents:
+            below = os.open(part, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
+            os.close(folder)
+            folder = below
+        file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=folder)
+    except OSError:
+        # Missing, or replaced by a link or something else that we did not write.
+        return None
+    finally:
+        os.close(folder)
+    with os.fdopen(file, "rb") as handle:
+        if not stat.S_ISREG(os.fstat(handle.fileno()).st_mode):
+            return None
+        return handle.read(1 << 20)
+
+
+def _adopt(old: Path, new: Path, tasks: list[str]) -> None:
+    moves = [(old / SHARED / "data", new / SHARED / "data")]
+    moves += [(old / task / "local", new / task / "local") for task in tasks]
+    for source, target in moves:
+        if not source.is_dir() or source.is_symlink():
+            continue
+        _make(new, 0o711)
+        _make(target.parent, 0o777)
+        if target.is_dir() and not any(target.iterdir()):
+            target.rmdir()
+        if not target.exists():
+            os.rename(source, target)
+
+
+def _used_below(root: str) -> int:
+    """Return disk usage in bytes, counting hard links once. Skips symlink targets and other mounts."""
+    try:
+        device = os.lstat(root).st_dev
+    except FileNotFoundError:
+        return 0
+    total, linked, folders = 0, set(), [root]
+    while folders:
+        try:
+            with os.scandir(folders.pop()) as entries:
+                for entry in entries:
+                    facts = entry.stat(follow_symlinks=False)
+                    if facts.st_dev != device or facts.st_ino in linked:
+                        continue
+                    if stat.S_ISDIR(facts.st_mode):
+                        folders.append(entry.path)
+                    elif facts.st_nlink > 1:
+                        linked.add(facts.st_ino)
+                    total += facts.st_blocks * 512
+        except OSError:
+            # It was removed during the scan, or is not readable.
+            continue
+    return total
+
+
+def _mount_tmpfs(path: Path, owner: tuple[int, int] | None) -> None:
+    uid, gid = owner or (os.geteuid(), os.getegid())
+    options = f"size={SECRETS_MB}m,mode=0700,uid={uid},gid={gid}"
+    mounts.mount("tmpfs", str(path), "tmpfs", mounts.NO_PROGRAMS, options)

@@ -1,0 +1,1 @@
+"""Translate a task into the configuration of its container."""

@@ -1,0 +1,98 @@
+"""Replace the bind sources in a "create container" request with ones that are safe to mount. All functions block."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+from nomadpy.agent.alloc_dir import mounts
+from nomadpy.agent.alloc_dir.mount_stage import MountStage, opened_exactly
+from nomadpy.agent.alloc_dir.private_paths import PrivatePaths, is_within
+from nomadpy.agent.drivers.base import DriverError, TaskConfig
+from nomadpy.agent.drivers.isolation.host_sources import host_source
+from nomadpy.models.allocations.reserved_directories import AGENT_FOLDERS
+
+_SHARED = frozenset(("shared", "rshared"))
+
+
+class BindSources:
+    """The bind sources of one container start.
+
+    Pins inside the allocation last until `release_sources`, because `docker cp` mounts them again.
+    """
+
+    def __init__(self, task: TaskConfig, private: PrivatePaths) -> None:
+        self._task = task
+        self._private = private
+        self._stage = MountStage(task.paths.task)
+        self._host_pins: list[str] = []
+
+    def secure(self, body: dict[str, Any]) -> dict[str, Any]:
+        """Return the body with safe sources. Raises DriverError."""
+        host = dict(body["HostConfig"])
+        try:
+            host["Binds"] = [self._bind(bind) for bind in host["Binds"]]
+            host["Mounts"] = [self._mount(mount) for mount in host.get("Mounts", [])]
+        except OSError as cause:
+            raise DriverError(f"failed to prepare a mount: {cause}", recoverable=True) from cause
+        return {**body, "HostConfig": host}
+
+    def started(self) -> None:
+        """Unpin host paths: someone who deletes the data directory must not delete a volume's data with it."""
+        for path in self._host_pins:
+            mounts.unmount_binds(path)
+
+    def _bind(self, bind: str) -> str:
+        source, _, rest = bind.partition(":")
+        if not source.startswith("/"):
+            return bind
+        shared = not _SHARED.isdisjoint(rest.partition(":")[2].split(","))
+        return f"{self._source(source, shared=shared, create=True)}:{rest}"
+
+    def _mount(self, mount: dict[str, Any]) -> dict[str, Any]:
+        if mount["Type"] == "bind":
+            shared = mount.get("BindOptions", {}).get("Propagation") in _SHARED
+            return {**mount, "Source": self._source(mount["Source"], shared=shared, create=False)}
+        driver = mount.get("VolumeOptions", {}).get("DriverConfig", {})
+        device = driver.get("Options", {}).get("device", "")
+        if device and "bind" in driver["Options"].get("o", ""):
+            # Docker's local volume driver binds the path itself, so nothing in it can be hidden.
+            path = os.path.join("/", device)
+            host_source(path, self._stage, self._private.resolved(), shared=True)
+        return mount
+
+    def _source(self, path: str, *, shared: bool, create: bool) -> str:
+        """create: a missing source becomes a directory, as Docker does for `volumes`."""
+        task, paths = self._task, self._task.paths
+        # No container can replace these: `_own_source` fixes them wherever their parent is mounted.
+        if path in (paths.alloc, paths.local, paths.secrets, *(m.host_path for m in task.mounts)):
+            return path
+        root = os.path.realpath(os.path.dirname(paths.task))
+        volume = next((volume for volume in task.volumes if volume.path == path), None)
+        if volume is None and is_within(path, root):
+            return self._own_source(path, root, create=create)
+        enclosing = volume.enclosing if volume else ""
+        private = self._private.resolved()
+        found = host_source(path, self._stage, private, shared=shared, enclosing=enclosing)
+        if is_within(found, self._stage.path):
+            self._host_pins.append(found)
+        return found
+
+    def _own_source(self, path: str, root: str, *, create: bool) -> str:
+        first, _, rest = os.path.relpath(path, root).partition("/")
+        if first in AGENT_FOLDERS:
+            raise DriverError(f"cannot mount {path}: it contains the agent's files")
+        with opened_exactly(path, create=create):
+            pass
+        if os.geteuid() != 0:
+            return path
+        if first == ".":
+            return self._stage.pin(path, hide=AGENT_FOLDERS)
+        if not rest and first != os.path.basename(self._task.paths.alloc):
+            return self._stage.pin_with_fixed(path, ("local", "secrets"))
+        return self._stage.pin(path)
+
+
+def release_sources(task: TaskConfig) -> None:
+    """Remove the pins of a task, whichever agent process created them. Raises OSError."""
+    MountStage(task.paths.task).release()

@@ -1,0 +1,155 @@
+"""Determine how a container exited, even if Docker stopped, restarted or was unreachable at the time."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Protocol
+
+import msgspec
+import psutil
+
+from nomadpy.agent.drivers import shutdown
+from nomadpy.agent.drivers.base import ExitResult, TaskConfig
+from nomadpy.agent.drivers.docker import host
+from nomadpy.agent.drivers.docker.engine import (
+    DockerEngine,
+    EngineError,
+    EngineUnreachableError,
+    parse_timestamp,
+)
+from nomadpy.agent.drivers.docker.image.progress import size_text
+from nomadpy.agent.drivers.supervised import notes_of
+from nomadpy.agent.drivers.supervisor import process
+from nomadpy.runtime import logs
+
+log = logs.get(__name__)
+
+RETRY_FIRST_S = 0.2
+RETRY_MOST_S = 5.0
+STOP_SIGNALS = frozenset(("2", "3", "9", "15"))
+_STOP_SIGNAL_NAMES = frozenset(("INT", "QUIT", "KILL", "TERM"))
+INTERRUPTED_WITHIN_S = 60
+_EXIT_KILLED = 137
+# What Docker reports for a container that was running when the host crashed.
+_EXIT_UNKNOWN = 255
+INTERRUPTED = (
+    "The container was stopped by Docker or a Docker user, so it may not have finished its work"
+)
+
+
+class Ending(Protocol):
+    """A managed container. signalled: whether the driver told it to stop, so an exit is expected.
+
+    seen_running: whether this agent process has seen it running.
+    """
+
+    container: str
+    config: TaskConfig
+    signalled: bool
+    seen_running: bool
+
+
+def is_stop_signal(signal: str) -> bool:
+    """Whether a signal, by number or name as the daemon takes it, asks a program to end."""
+    return signal in STOP_SIGNALS or signal.upper().removeprefix("SIG") in _STOP_SIGNAL_NAMES
+
+
+async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
+    """Wait for the container's final exit, however long the daemon is down."""
+    delay_s = RETRY_FIRST_S
+    away = False
+    while True:
+        try:
+            if away and (await engine.inspect(task.container))["State"].get("Running"):
+                # It survived the outage, so a later exit has another cause.
+                away = False
+            code = await engine.wait(task.container)
+            facts = await engine.inspect(task.container)
+            state = facts["State"]
+            if not state.get("Running") and not state.get("Restarting"):
+                limit = int((facts.get("HostConfig") or {}).get("Memory") or 0)
+                if code == _EXIT_KILLED and not state.get("OOMKilled") and not task.signalled:
+                    state["OOMKilled"] = await asyncio.to_thread(
+                        host.was_oom_killed, task.container
+                    )
+                result = _exit_result(code, state, limit)
+                return await _explained(engine, task, result, state, away=away)
+            delay_s = RETRY_FIRST_S
+            away = False
+        except EngineUnreachableError as error:
+            # A slow daemon has not stopped, and a container that no agent watched may have finished long before.
+            is_slow = isinstance(error.__cause__, TimeoutError)
+            away = away or (task.seen_running and not is_slow)
+            log.info("waiting for docker", task=task.config.id, reason=error.message)
+        except EngineError as error:
+            if error.answer_status == 404:
+                return ExitResult(exit_code=1, error="the container was removed externally")
+            log.warning("waiting for container", task=task.config.id, reason=error.message)
+        await asyncio.sleep(delay_s)
+        delay_s = min(delay_s * 2, RETRY_MOST_S)
+
+
+async def _explained(
+    engine: DockerEngine, task: Ending, result: ExitResult, state: dict[str, Any], *, away: bool
+) -> ExitResult:
+    """The result, corrected if the container did not exit on its own. away: the daemon was unreachable as it ran."""
+    if notes_of(task.config).was_interrupted():
+        return msgspec.structs.replace(result, interrupted=True, error=shutdown.INTERRUPTED)
+    if task.signalled or result.oom_killed:
+        return result
+    try:
+        ended_ns = parse_timestamp(str(state.get("FinishedAt")))
+    except ValueError:
+        return result
+    if await _ended_with_daemon(engine, task, result, ended_ns, away=away):
+        return msgspec.structs.replace(result, interrupted=True, error=INTERRUPTED)
+    if result.successful and await _was_stopped(engine, task, ended_ns):
+        return msgspec.structs.replace(result, error=INTERRUPTED)
+    return result
+
+
+async def _ended_with_daemon(
+    engine: DockerEngine, task: Ending, result: ExitResult, ended_ns: int, *, away: bool
+) -> bool:
+    """Whether a shutdown of the daemon, or a crash of the host, stopped the container."""
+    if result.exit_code == _EXIT_UNKNOWN and ended_ns >= psutil.boot_time() * 10**9:
+        note = notes_of(task.config).read()
+        if note is not None and note.boot_id != process.boot_id():
+            return True
+    if away or (engine.is_local() and await host.daemon_was_stopping(ended_ns)):
+        return not (await engine.info()).get("LiveRestoreEnabled")
+    return False
+
+
+async def _was_stopped(engine: DockerEngine, task: Ending, ended_ns: int) -> bool:
+    """Whether the daemon remembers sending the container a stop signal, as for `docker stop`."""
+    try:
+        sent = await engine.signals_sent(
+            task.container, ended_ns - INTERRUPTED_WITHIN_S * 10**9, ended_ns
+        )
+    except (ValueError, EngineError) as error:
+        log.debug(
+            "cannot determine what stopped the container", task=task.config.id, reason=str(error)
+        )
+        return False
+    return bool(sent & STOP_SIGNALS)
+
+
+def _exit_result(code: int, state: dict[str, Any], memory_limit: int) -> ExitResult:
+    """memory_limit: in bytes, 0 for none."""
+    code = int(state.get("ExitCode", code))
+    # The daemon does not report the signal, so rely on the shell's exit code convention.
+    signal = code - 128 if 128 < code <= 128 + 64 else 0
+    return ExitResult(
+        exit_code=code,
+        signal=signal,
+        # The daemon also sets this when a child is killed, which the task itself may have survived.
+        oom_killed=bool(state.get("OOMKilled")) and code != 0,
+        error=str(state.get("Error") or ""),
+        limits_met=(
+            f"A process in the container ran out of memory (limit: {size_text(memory_limit)}): raise "
+            "memory or memory_max in the task's resources."
+        )
+        if state.get("OOMKilled") and memory_limit
+        else "",
+    )

@@ -1,0 +1,1 @@
+"""Pull images, authenticate to registries, and remove unused images."""

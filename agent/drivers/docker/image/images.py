@@ -1,0 +1,360 @@
+"""Pull images before tasks start, and garbage collect unused ones.
+
+Only images that this client pulled are removed, so they are recorded in a file that survives restarts. An image is
+kept if any container uses it or if it has since been given another tag.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import contextlib
+import os
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from nomadpy.agent.alloc_dir.safe_directories import OutsideError, pinned_file
+from nomadpy.agent.drivers.base import DriverError, Preparing, TaskConfig
+from nomadpy.agent.drivers.config_schema import seconds
+from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
+from nomadpy.agent.drivers.docker.image.auth import find_header
+from nomadpy.agent.drivers.docker.image.pulls import Pulls
+from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+
+log = logs.get(__name__)
+
+START_WITHIN_S = 60.0
+"""How long an image is kept for a task that is about to start."""
+LEDGER = "docker-images.json"
+_SECOND = 1_000_000_000
+
+
+class Found(msgspec.Struct, frozen=True):
+    """An image for a task. warning: why it may be outdated, or ""."""
+
+    id: str
+    warning: str = ""
+
+
+class Pulled(msgspec.Struct, frozen=True, kw_only=True):
+    """An image that this client pulled. unused_since_ns: wall-clock time, or 0 while in use.
+
+    namespaces: if it was pulled with a job's credentials, the namespaces that have pulled it; otherwise empty.
+    """
+
+    names: list[str]
+    unused_since_ns: int = 0
+    namespaces: list[str] = []
+
+
+class Images:
+    """Reference-counts images: a task uses one from `have` or `hold` until `release`."""
+
+    def __init__(
+        self, engine: DockerEngine, policy: DockerPolicy, clock: Clock, folder: str = ""
+    ) -> None:
+        """folder: where to persist the list of pulled images; "" for nowhere. Raises ValueError for an invalid duration."""
+        self._engine = engine
+        self._policy = policy
+        self._clock = clock
+        self._delay_ns = int(seconds(policy.gc.image_delay, "gc.image_delay") * _SECOND)
+        self._path = Path(folder) / LEDGER if folder else None
+        self._pulled: dict[str, Pulled] | None = None
+        self._uses: collections.Counter[str] = collections.Counter()
+        idle_s = seconds(policy.pull_activity_timeout, "pull_activity_timeout")
+        self._pulls = Pulls(self._fetch, idle_s)
+        # By image name and credentials, the namespaces that wait for a pull with a job's credentials.
+        self._private_pulls: list[tuple[str, str, str]] = []
+        self._kept: set[asyncio.TimerHandle] = set()
+        # Held while an image is looked up for a task, and while one is removed.
+        self._guard = asyncio.Lock()
+        self._changed = asyncio.Event()
+        self._collector: asyncio.Task[None] | None = None
+
+    async def have(self, task: TaskConfig, config: DockerTaskConfig, preparing: Preparing) -> Found:
+        """Return the image, loading or pulling it if it is missing or may be outdated. Raises DriverError.
+
+        The caller must `release` it.
+        """
+        await self.watch()
+        name = image_name(config.image)
+        if config.load:
+            await self._load(task, config.load)
+        warning = ""
+        here = await self._engine.image(name)
+        if here is None or config.force_pull or self._is_foreign(str(here["Id"]), task):
+            await self._pull(name, task, config, preparing)
+        elif is_latest(name) and not config.load:
+            warning = await self._refresh(name, task, config, preparing)
+        image = await self.take(name)
+        if not image:
+            # It was unused until now, and was removed since we looked.
+            await self._pull(name, task, config, preparing)
+            image = await self.take(name)
+        if not image:
+            raise DriverError(
+                f"Failed to pull `{config.image}`: the image is still missing after the pull"
+            )
+        if self._is_foreign(image, task):
+            self.release(image)
+            raise DriverError(
+                f"another namespace has just replaced image {config.image!r}, and private_images in"
+                ' plugin "docker" requires a new pull',
+                recoverable=True,
+            )
+        return Found(image, warning)
+
+    async def take(self, name: str) -> str:
+        """Count the image as used, if it is here, by its name or id; returns its id or ""."""
+        async with self._guard:
+            found = await self._engine.image(name)
+            if found is None:
+                return ""
+            self.hold(str(found["Id"]))
+            return str(found["Id"])
+
+    def keep_for_start(self, image: str) -> None:
+        """Release the image after a delay long enough for its task to start."""
+
+        def end() -> None:
+            self._kept.discard(timer)
+            self.release(image)
+
+        timer = asyncio.get_running_loop().call_later(START_WITHIN_S, end)
+        self._kept.add(timer)
+
+    def hold(self, image: str) -> None:
+        """Add a reference to the image."""
+        self._uses[image] += 1
+        self._note(image, unused=False)
+
+    def release(self, image: str) -> None:
+        """Drop a reference to the image."""
+        self._uses[image] -= 1
+        if self._uses[image] <= 0:
+            del self._uses[image]
+            self._note(image, unused=True)
+
+    async def watch(self) -> None:
+        """Start garbage collecting unused images, if enabled."""
+        if self._pulled is None:
+            self._pulled = await asyncio.to_thread(_load_ledger, self._path)
+        if self._collector is None and self._policy.gc.image:
+            # This task lives as long as the driver, so no call's task group can own it; close() cancels it.
+            self._collector = asyncio.get_running_loop().create_task(
+                self._collect_for_ever(), name="docker-images"
+            )
+
+    async def close(self) -> None:
+        """Stop pulling and removing."""
+        for timer in self._kept:
+            timer.cancel()
+        self._kept.clear()
+        await self._pulls.close()
+        if self._collector is not None:
+            self._collector.cancel()
+            await asyncio.wait([self._collector])
+            self._collector = None
+
+    # -- pulling -------------------------------------------------------------------------------
+
+    async def _load(self, task: TaskConfig, name: str) -> None:
+        file = pinned_file(os.path.join(task.paths.local, name), os.path.dirname(task.paths.alloc))
+        try:
+            with contextlib.ExitStack() as opened:
+                await self._engine.load(await asyncio.to_thread(opened.enter_context, file))
+        except OutsideError as error:
+            raise DriverError(f"load path {name!r} is outside the allocation directory") from error
+        except (OSError, EngineError) as error:
+            raise DriverError(f"Failed to load image {name!r}: {error}") from error
+
+    async def _refresh(
+        self, name: str, task: TaskConfig, config: DockerTaskConfig, preparing: Preparing
+    ) -> str:
+        """Pull an image that is here; a failure is a warning."""
+        try:
+            await self._pull(name, task, config, preparing, quiet=True)
+        except DriverError as error:
+            log.warning("failed to refresh image", image=name, reason=error.message)
+            return f"{error.message}. Using the image already on this node"
+        return ""
+
+    async def _pull(
+        self,
+        name: str,
+        task: TaskConfig,
+        config: DockerTaskConfig,
+        preparing: Preparing,
+        *,
+        quiet: bool = False,
+    ) -> None:
+        limit = config.image_pull_timeout or self._policy.image_pull_timeout
+        header = await find_header(name, config, self._policy.auth, preparing)
+        waiting = [(name, header, task.namespace)] if header and config.auth else []
+        self._private_pulls += waiting
+        try:
+            await self._pulls.pull(
+                name,
+                header,
+                limit_s=seconds(limit, "image_pull_timeout"),
+                tell=preparing.tell,
+                quiet=quiet,
+                own_access=self._policy.private_images,
+            )
+        finally:
+            for entry in waiting:
+                self._private_pulls.remove(entry)
+        if found := await self._engine.image(name):
+            self._note_access(str(found["Id"]), task.namespace)
+
+    async def _fetch(self, name: str, header: str) -> AsyncIterator[dict[str, Any]]:
+        present = {str(image["Id"]) for image in await self._engine.images()}
+        async for message in self._engine.pull(name, header):
+            yield message
+        found = await self._engine.image(name)
+        if found is not None:
+            owners = {one[2] for one in self._private_pulls if one[:2] == (name, header)}
+            self._note_pulled(str(found["Id"]), name, present, sorted(owners))
+
+    # -- what was pulled -----------------------------------------------------------------------
+
+    def _note_pulled(self, image: str, name: str, present: set[str], owners: list[str]) -> None:
+        assert self._pulled is not None
+        known = self._pulled.get(image)
+        if known is None and image in present:
+            # This client did not pull it.
+            return
+        names = known.names if known else []
+        namespaces = known.namespaces if known else owners
+        self._pulled[image] = Pulled(names=sorted({*names, name}), namespaces=namespaces)
+        self._save()
+
+    def _note_access(self, image: str, namespace: str) -> None:
+        """Record that the registry let this namespace pull a private image."""
+        assert self._pulled is not None
+        known = self._pulled.get(image)
+        if known is not None and known.namespaces and namespace not in known.namespaces:
+            namespaces = [*known.namespaces, namespace]
+            self._pulled[image] = msgspec.structs.replace(known, namespaces=namespaces)
+            self._save()
+
+    def _is_foreign(self, image: str, task: TaskConfig) -> bool:
+        """Whether the task must prove its own access to a cached image by pulling it."""
+        known = (self._pulled or {}).get(image)
+        owners = known.namespaces if known and self._policy.private_images else []
+        return bool(owners) and task.namespace not in owners
+
+    def _note(self, image: str, *, unused: bool) -> None:
+        known = (self._pulled or {}).get(image)
+        if known is None or bool(known.unused_since_ns) == unused:
+            return
+        assert self._pulled is not None
+        since_ns = self._clock.now_ns() if unused else 0
+        self._pulled[image] = msgspec.structs.replace(known, unused_since_ns=since_ns)
+        self._save()
+
+    def _save(self) -> None:
+        """Replace the file atomically. It is a few hundred bytes and is not synced."""
+        self._changed.set()
+        if self._path is None:
+            return
+        beside = self._path.with_suffix(".new")
+        try:
+            beside.touch(mode=0o600)
+            beside.write_bytes(msgspec.json.encode(self._pulled))
+            beside.replace(self._path)
+        except OSError as error:
+            log.warning(
+                "failed to save the list of pulled images", path=self._path, error=str(error)
+            )
+
+    # -- removing ------------------------------------------------------------------------------
+
+    async def _collect_for_ever(self) -> None:
+        while True:
+            self._changed.clear()
+            try:
+                async with asyncio.timeout(self._due_in_s()):
+                    await self._changed.wait()
+            except TimeoutError:
+                await self._collect()
+
+    def _due_in_s(self) -> float | None:
+        """Seconds until the next image may go; None while all are used."""
+        assert self._pulled is not None
+        for image in self._pulled:
+            # The recorded state may have changed while no agent was running.
+            self._note(image, unused=image not in self._uses)
+        since_ns = [p.unused_since_ns for p in self._pulled.values() if p.unused_since_ns]
+        if not since_ns:
+            return None
+        return max(0.0, (min(since_ns) + self._delay_ns - self._clock.now_ns()) / _SECOND)
+
+    async def _collect(self) -> None:
+        assert self._pulled is not None
+        now_ns = self._clock.now_ns()
+        for image, pulled in list(self._pulled.items()):
+            if not pulled.unused_since_ns or now_ns < pulled.unused_since_ns + self._delay_ns:
+                continue
+            try:
+                async with self._guard:
+                    if image in self._uses:
+                        continue
+                    gone = await self._remove(image, pulled.names)
+            except DriverError as error:
+                log.info("failed to remove image", image=pulled.names, reason=error.message)
+                gone = False
+            if gone:
+                log.info("unused image removed", image=pulled.names)
+                del self._pulled[image]
+            else:
+                # It is checked again after another delay.
+                later = msgspec.structs.replace(pulled, unused_since_ns=self._clock.now_ns())
+                self._pulled[image] = later
+            self._save()
+
+    async def _remove(self, image: str, names: list[str]) -> bool:
+        """Remove the tags that the client pulled, and the image if it has no others. False if a container uses it."""
+        if await self._engine.containers_of(image):
+            return False
+        for name in names:
+            found = await self._engine.image(name)
+            # The name may have moved on to a newer image.
+            if found is not None and found["Id"] == image:
+                await self._engine.remove_image(name)
+        left = await self._engine.image(image)
+        if left is not None and not left.get("RepoTags"):
+            await self._engine.remove_image(image)
+        return True
+
+
+def image_name(image: str) -> str:
+    """The reference without a scheme; without tag and digest it means `latest`, never every tag."""
+    for scheme in ("docker://", "https://", "http://"):
+        image = image.removeprefix(scheme)
+    if "@" in image or ":" in image.rsplit("/", 1)[-1]:
+        return image
+    return f"{image}:latest"
+
+
+def is_latest(name: str) -> bool:
+    """Whether a name from `image_name` conventionally refers to a moving tag."""
+    return "@" not in name and name.endswith(":latest")
+
+
+def _load_ledger(path: Path | None) -> dict[str, Pulled]:
+    """Load the images that earlier agents pulled. Without the file they are never removed, which only wastes disk space."""
+    if path is None:
+        return {}
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=dict[str, Pulled])
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError) as error:
+        log.warning("failed to read the list of pulled images", path=path, error=str(error))
+        return {}

@@ -1,0 +1,87 @@
+"""Summarize the progress of an image pull from the daemon's messages. Pure.
+
+The daemon reports a layer's size only when its download starts, so the total is a lower bound until all have
+started.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.jobspec.parsing.durations import SECOND, format_duration
+
+_UNITS = ("B", "KiB", "MiB", "GiB")
+# The statuses that the daemon reports for a layer, in order.
+_DOWNLOADED = ("Verifying Checksum", "Download complete", "Extracting", "Pull complete")
+_HERE = ("Already exists", "Pull complete")
+_BEGUN = ("Pulling fs layer", "Waiting", "Downloading", *_DOWNLOADED)
+
+
+class _Layer:
+    """A layer that must be downloaded. total: 0 while its size is unknown."""
+
+    def __init__(self) -> None:
+        self.current = 0
+        self.total = 0
+        self.downloaded = False
+        self.done = False
+
+
+class PullProgress:
+    """One pull. Times are monotonic seconds."""
+
+    def __init__(self, now_s: float) -> None:
+        self._began_s = now_s
+        self._layers: dict[str, _Layer] = {}
+
+    @property
+    def downloads(self) -> bool:
+        """Whether a layer has to be downloaded: a pull of what is here already only compares."""
+        return bool(self._layers)
+
+    @property
+    def total(self) -> int:
+        """Bytes of the layers that are not here, compressed, as far as they are known."""
+        return sum(layer.total for layer in self._layers.values())
+
+    def take(self, message: dict[str, Any]) -> None:
+        """Take one message of the daemon."""
+        status, name = str(message.get("status", "")), str(message.get("id", ""))
+        if status not in _BEGUN or not name:
+            return
+        layer = self._layers.setdefault(name, _Layer())
+        if status == "Downloading":
+            detail = message.get("progressDetail") or {}
+            layer.current = int(detail.get("current") or 0)
+            layer.total = max(int(detail.get("total") or 0), layer.current)
+        elif status in _DOWNLOADED:
+            layer.downloaded, layer.current = True, layer.total
+            layer.done = layer.done or status in _HERE
+
+    def text(self, now_s: float) -> str:
+        """Format the progress, such as `120 MiB of 480 MiB, 9.0 MiB/s, about 40s left`."""
+        layers = list(self._layers.values())
+        if not layers:
+            return "waiting for the registry to list the layers"
+        done = sum(layer.done for layer in layers)
+        if all(layer.downloaded for layer in layers):
+            return f"{size_text(self.total)} downloaded, {done} of {len(layers)} layers unpacked"
+        current = sum(layer.current for layer in layers)
+        bounded = all(layer.total or layer.downloaded for layer in layers)
+        at_least = "" if bounded else "at least "
+        text = f"{size_text(current)} of {at_least}{size_text(self.total)}"
+        elapsed_s = now_s - self._began_s
+        if current and elapsed_s > 0:
+            left_s = max(1, round((self.total - current) * elapsed_s / current))
+            rate = f"{size_text(round(current / elapsed_s))}/s"
+            text += f", {rate}, {at_least or 'about '}{format_duration(left_s * SECOND)} left"
+        return text
+
+
+def size_text(size: int) -> str:
+    """Format a size for display: `512 B`, `1.4 MiB`, `480 MiB`."""
+    value, unit = float(size), 0
+    while value >= 1024 and unit < len(_UNITS) - 1:
+        value, unit = value / 1024, unit + 1
+    digits = 1 if unit and value < 10 else 0
+    return f"{value:.{digits}f} {_UNITS[unit]}"

@@ -1,0 +1,264 @@
+"""Locate a task's cgroup on hosts with cgroup v1, v2 or both.
+
+Returns the cgroup directories that a task joins so that all its processes can be tracked. The supervisor creates,
+joins and kills them (drivers/supervisor/process.py), and cpu_control.py sets CPU limits.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterable
+from pathlib import Path
+
+import msgspec
+
+from nomadpy.agent.drivers.supervisor import process
+from nomadpy.runtime import logs
+
+log = logs.get(__name__)
+
+DEFAULT_PARENT = "nomad.slice"
+RUNTIME_UNITS = "/run/systemd/system"
+"""Where an agent that runs as a systemd service defines its slice; see daemon/systemd.py."""
+_NAMED = "name=systemd"
+
+
+class Hierarchies(msgspec.Struct, frozen=True, kw_only=True):
+    """The mounted cgroup hierarchies.
+
+    unified: the v2 mount point, or "". legacy: maps v1 controllers to mount points. mounts: all mount points of
+    both versions. named: the mount point of systemd's named hierarchy, or "". own: maps each hierarchy to this
+    process's cgroup, with the key "" for v2.
+    """
+
+    unified: str = ""
+    named: str = ""
+    mounts: list[str] = []
+    legacy: dict[str, str] = {}
+    own: dict[str, str] = {}
+
+    @property
+    def version(self) -> str:
+        """ "2" where version 2 has the controllers, "1" where version 1 has, "" without any."""
+        if self.legacy:
+            return "1"
+        return "2" if self.unified else ""
+
+
+def detect(mounts: str = "/proc/self/mounts", membership: str = "/proc/self/cgroup") -> Hierarchies:
+    """Read the mounts of this process; empty when they cannot be read."""
+    unified, named = "", ""
+    legacy: dict[str, str] = {}
+    points: list[str] = []
+    for line in _lines(mounts):
+        _, point, kind, options, *_ = line.split(" ")
+        if kind in ("cgroup", "cgroup2") and point not in points:
+            points.append(point)
+        if kind == "cgroup2":
+            unified = unified or point
+        elif kind == "cgroup":
+            for option in options.split(","):
+                if option in ("freezer", "memory", "pids", "cpu", "cpuset"):
+                    legacy[option] = point
+                elif option == _NAMED:
+                    named = point
+    own = _membership(membership)
+    return Hierarchies(unified=unified, named=named, mounts=points, legacy=legacy, own=own)
+
+
+def task_folders(found: Hierarchies, parent: str, name: str) -> list[str]:
+    """Return the cgroup directories for task `name` under `parent`; [] if this process cannot create any.
+
+    v2 is preferred on hybrid hosts because it can kill a cgroup atomically. A v2 cgroup with processes cannot have
+    children, so `parent` is at the root. On v1, it stays under this process's cgroup, whose limits still apply.
+    """
+    candidates = []
+    if found.unified:
+        candidates.append(os.path.join(found.unified, parent.strip("/"), name))
+    elif "freezer" in found.legacy:
+        candidates.append(_below_own(found, "freezer", parent, name))
+    if "memory" in found.legacy:
+        # This controller counts OOM kills.
+        candidates.append(_below_own(found, "memory", parent, name))
+    for controller in ("cpu", "cpuset"):
+        if candidates and controller in found.legacy:
+            # Next to the other drivers' tasks, because weights only compare between siblings.
+            top = os.path.join(found.legacy[controller], parent.strip("/"))
+            if controller == "cpu" or _prepare_cpuset(found.legacy[controller], parent):
+                candidates.append(os.path.join(top, name))
+    candidates = list(dict.fromkeys(candidates))
+    usable = [folder for folder in candidates if _can_make(os.path.dirname(folder))]
+    tracks = bool(usable) and usable[0] == candidates[0]
+    return usable if tracks else []
+
+
+def _prepare_cpuset(mount: str, parent: str) -> bool:
+    """Have new version 1 cpusets below `parent` inherit its CPUs and memory nodes; an empty one cannot be joined."""
+    above = Path(mount)
+    try:
+        for name in parent.strip("/").split("/"):
+            folder = above / name
+            folder.mkdir(exist_ok=True)
+            for file in ("cpuset.cpus", "cpuset.mems"):
+                if not (folder / file).read_text(encoding="ascii").strip():
+                    (folder / file).write_bytes((above / file).read_bytes())
+            above = folder
+        (above / "cgroup.clone_children").write_text("1", encoding="ascii")
+    except OSError:
+        return False
+    return True
+
+
+def folders_of(found: Hierarchies, pid: int, name: str) -> list[str]:
+    """The cgroups of a process, each cut off after the component that contains `name`; others are left out."""
+    mounts = {"": found.unified, **found.legacy}
+    folders = []
+    for controller, path in _membership(f"/proc/{pid}/cgroup").items():
+        head, matched, tail = path.partition(name)
+        if matched and mounts.get(controller):
+            folders.append(mounts[controller] + head + name + tail.partition("/")[0])
+    return list(dict.fromkeys(folders))
+
+
+def memory_use(folders: list[str]) -> tuple[int, int]:
+    """Current and peak memory use in bytes; 0 where the kernel does not report it. Blocking."""
+
+    def read(*names: str) -> int:
+        lines = (line for one in folders for name in names for line in _lines(f"{one}/{name}"))
+        return max(map(int, lines), default=0)
+
+    return (
+        read("memory.current", "memory.usage_in_bytes"),
+        read("memory.peak", "memory.max_usage_in_bytes"),
+    )
+
+
+def container_folders(found: Hierarchies, path: str) -> list[str]:
+    """Where an OCI runtime makes the groups of a container whose `cgroupsPath` is `path`, an absolute one."""
+    return [os.path.join(mount, path.strip("/")) for mount in found.mounts]
+
+
+def supervisor_folders(found: Hierarchies, parent: str) -> list[str]:
+    """Return the cgroups for supervisors, outside the agent's service. Skips any that cannot be created.
+
+    When a service stops, systemd kills everything in its cgroup: in the unified hierarchy on v2 and hybrid hosts,
+    and in the named hierarchy on hybrid and v1 hosts. Tasks start in their supervisor's cgroups.
+    """
+    folders = [os.path.join(mount, parent.strip("/"), "supervisors") for mount in _tracked(found)]
+    return [folder for folder in folders if _can_make(os.path.dirname(folder))]
+
+
+def is_in_service(found: Hierarchies) -> bool:
+    """Whether this process is in a group of its own that systemd may end as a whole."""
+    return any(found.own.get(name, "/") != "/" for name in _tracked(found).values())
+
+
+def leave_service(found: Hierarchies, parent: str, pids: Iterable[int]) -> None:
+    """Move processes that earlier versions left in this process's cgroups to the supervisors' cgroups. Blocking."""
+    for folder in supervisor_folders(found, parent):
+        name = next(n for mount, n in _tracked(found).items() if folder.startswith(f"{mount}/"))
+        own = found.own.get(name, "/")
+        for pid in pids:
+            if own != "/" and _membership(f"/proc/{pid}/cgroup").get(name) == own:
+                try:
+                    os.makedirs(folder, exist_ok=True)
+                    with open(f"{folder}/cgroup.procs", "w", encoding="ascii") as file:
+                        file.write(str(pid))
+                except OSError as error:
+                    log.warning(
+                        "process remains in the service's cgroup", pid=pid, error=str(error)
+                    )
+
+
+def _tracked(found: Hierarchies) -> dict[str, str]:
+    """Mount point to name, in `own`, of the hierarchies by which systemd knows the processes of a service."""
+    mounts = {found.unified: "", found.named: _NAMED}
+    return {mount: name for mount, name in mounts.items() if mount}
+
+
+def enable_controllers(found: Hierarchies, parent: str) -> None:
+    """On version 2, enable memory, cpu and cpuset for the children of `parent`, as far as the host allows."""
+    if found.version != "2":
+        return
+    folder = found.unified
+    # A group can enable only what its parent has enabled.
+    for name in ("", *parent.strip("/").split("/")):
+        folder = os.path.join(folder, name)
+        # One write each: the kernel rejects a whole write if one controller is unavailable.
+        for controller in ("cpuset", "cpu", "memory"):
+            with contextlib.suppress(OSError):
+                Path(folder, "cgroup.subtree_control").write_text(
+                    f"+{controller}", encoding="ascii"
+                )
+
+
+def overrides(found: Hierarchies, v2: str, v1: Iterable[tuple[str, str]]) -> list[str]:
+    """The folders a job asked for itself: `cgroup_v2_override`, `cgroup_v1_override` (controller, path)."""
+    if v2 and found.unified:
+        return [os.path.join(found.unified, v2.removeprefix(found.unified).strip("/"))]
+    return [
+        os.path.join(
+            found.legacy[controller], path.removeprefix(found.legacy[controller]).strip("/")
+        )
+        for controller, path in v1
+        if controller in found.legacy
+    ]
+
+
+def remove_empty(found: Hierarchies, parent: str, alloc_id: str) -> list[str]:
+    """Remove the groups of an allocation's tasks in which nothing runs; returns them. Blocking.
+
+    A supervisor that is killed while it starts or ends a task leaves them.
+    """
+    tops = {os.path.join(mount, parent.strip("/")) for mount in found.mounts}
+    tops |= {
+        os.path.dirname(_below_own(found, controller, parent, alloc_id))
+        for controller in found.legacy
+    }
+    removed = []
+    for top in sorted(tops):
+        for name in _names(top):
+            if name.startswith(f"{alloc_id}."):
+                folder = os.path.join(top, name)
+                process.remove_cgroups([folder])
+                if not os.path.isdir(folder):
+                    removed.append(folder)
+    return removed
+
+
+def _names(folder: str) -> list[str]:
+    try:
+        return sorted(os.listdir(folder))
+    except OSError:
+        return []
+
+
+def _membership(path: str) -> dict[str, str]:
+    found = {}
+    for line in _lines(path):
+        _, controllers, group = line.rstrip("\n").split(":", 2)
+        for controller in controllers.split(","):
+            found[controller] = group
+    return found
+
+
+def _below_own(found: Hierarchies, controller: str, parent: str, name: str) -> str:
+    own = found.own.get(controller, "/").strip("/")
+    return os.path.join(found.legacy[controller], own, parent.strip("/"), name)
+
+
+def _can_make(folder: str) -> bool:
+    try:
+        os.makedirs(folder, exist_ok=True)
+    except OSError:
+        return False
+    return os.access(folder, os.W_OK)
+
+
+def _lines(path: str) -> list[str]:
+    try:
+        with open(path, encoding="utf-8", errors="replace") as file:
+            return file.readlines()
+    except OSError:
+        return []

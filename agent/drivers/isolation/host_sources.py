@@ -1,0 +1,49 @@
+"""Decide what a container can see when it mounts a host path. All functions block."""
+
+from __future__ import annotations
+
+import os
+
+from nomadpy.agent.alloc_dir.mount_stage import MountStage
+from nomadpy.agent.alloc_dir.private_paths import ResolvedPaths, is_within
+from nomadpy.agent.drivers.base import DriverError, TaskVolume
+
+
+def host_source(
+    path: str,
+    stage: MountStage,
+    private: ResolvedPaths,
+    *,
+    shared: bool,
+    enclosing: str = "",
+) -> str:
+    """Return the path to give to the runtime: `path` itself, or a staged copy with the private paths in it hidden.
+
+    shared: the container's mounts propagate to the host. enclosing: see TaskVolume. Raises DriverError, OSError.
+    """
+    real = os.path.realpath(path)
+    if private.is_private(real):
+        raise DriverError(
+            f"cannot mount {path}: it contains the agent's files, other allocations or the host's "
+            "secrets. Put the files that the task needs in a separate directory"
+        )
+    if enclosing and not is_within(real, os.path.realpath(enclosing)):
+        raise DriverError(
+            f"cannot mount {path}: a symlink points outside the writable host volume {enclosing}"
+        )
+    hidden = [name for name in private.below(real) if os.path.lexists(os.path.join(real, name))]
+    if not (hidden or enclosing):
+        return path
+    if hidden and (shared or os.geteuid() != 0):
+        raise DriverError(
+            f"cannot mount {path}: it contains {os.path.join(real, hidden[0])}, which can only be "
+            "hidden if the agent runs as root and propagation is not bidirectional. Mount a "
+            "subdirectory"
+        )
+    return stage.pin(real, hide=hidden) if os.geteuid() == 0 else real
+
+
+def volume_source(volume: TaskVolume, stage: MountStage, private: ResolvedPaths) -> str:
+    """`host_source` for a host volume."""
+    shared = volume.propagation == "bidirectional"
+    return host_source(volume.path, stage, private, shared=shared, enclosing=volume.enclosing)

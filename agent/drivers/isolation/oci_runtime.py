@@ -1,0 +1,123 @@
+"""Find a working OCI runtime by running a test container."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import shutil
+import tempfile
+
+from nomadpy.agent.drivers.base import DriverError
+from nomadpy.agent.drivers.isolation.capabilities import Granted
+from nomadpy.agent.drivers.isolation.oci import (
+    DEFAULT_CHROOT,
+    Container,
+    Limits,
+    bundle_config,
+    chroot_binds,
+)
+
+RUNTIMES = ("runc", "crun")
+PROBE_TIMEOUT_S = 25.0
+PROBE_ATTEMPTS = 3
+_NAME = "probe"
+
+
+class NoRuntimeError(Exception):
+    """No OCI runtime works on this host. The message gives the reason for each."""
+
+
+async def find_runtime(cgroup_parent: str, *, no_pivot: bool = False) -> str:
+    """Return the path of the first runtime that can run a trivial container with limits. Raises NoRuntimeError.
+
+    A version check is not enough: crun rejects hybrid cgroup hosts, and any runtime may lack permissions. A probe
+    that times out is retried. If every attempt does, this raises a recoverable DriverError instead.
+    """
+    if os.geteuid() != 0:
+        raise NoRuntimeError("the agent is not root")
+    reasons, timed_out = [], False
+    for name in RUNTIMES:
+        path = shutil.which(name)
+        if path is None:
+            reasons.append(f"{name} is not installed")
+            continue
+        for _ in range(PROBE_ATTEMPTS):
+            try:
+                said = await _try_runtime(path, cgroup_parent, no_pivot=no_pivot)
+            except TimeoutError:
+                continue
+            if not said:
+                return path
+            reasons.append(f"{name} cannot run a container: {said}")
+            break
+        else:
+            timed_out = True
+            reasons.append(
+                f"{name} did not run a test container within {PROBE_TIMEOUT_S:g} s"
+                f" in {PROBE_ATTEMPTS} attempts (check the host's load)"
+            )
+    if timed_out:
+        raise DriverError("; ".join(reasons), recoverable=True)
+    raise NoRuntimeError("; ".join(reasons))
+
+
+async def _try_runtime(path: str, cgroup_parent: str, *, no_pivot: bool) -> str:
+    """Run `true` in a container; "" when that works. Raises TimeoutError."""
+    folder = await asyncio.to_thread(tempfile.mkdtemp, prefix="nomadpy-probe-")
+    common = (path, "--root", f"{folder}/state")
+    pivot = ("--no-pivot",) if no_pivot else ()
+    ended_well = False
+    try:
+        await asyncio.to_thread(_write_bundle, folder, cgroup_parent)
+        try:
+            said = await _said_by(*common, "run", *pivot, "--bundle", folder, _NAME)
+            ended_well = not said
+            return said
+        finally:
+            if not ended_well:
+                with contextlib.suppress(TimeoutError):
+                    await _said_by(*common, "delete", "--force", _NAME)
+    except TimeoutError:
+        raise
+    except OSError as error:
+        return str(error)
+    finally:
+        await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
+
+
+def _write_bundle(folder: str, cgroup_parent: str) -> None:
+    root = f"{folder}/root"
+    os.mkdir(root)
+    container = Container(
+        args=[os.path.realpath(shutil.which("true") or "/bin/true")],
+        capabilities=Granted(kept=[], added=[]),
+        root=root,
+        binds=chroot_binds({**DEFAULT_CHROOT, "/nix/store": "/nix/store"}),
+        cgroup=f"/{cgroup_parent.strip('/')}/{os.path.basename(folder)}",
+        limits=Limits(memory_mb=64, cpu_shares=100, pids=32),
+    )
+    with open(f"{folder}/config.json", "w", encoding="utf-8") as file:
+        json.dump(bundle_config(container), file)
+
+
+async def _said_by(*command: str) -> str:
+    """Why a command failed; "" when it did not. Raises TimeoutError."""
+    child = await asyncio.create_subprocess_exec(
+        *command,
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.DEVNULL,
+        stderr=asyncio.subprocess.PIPE,
+        cwd="/",
+    )
+    try:
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
+            _, said = await child.communicate()
+    finally:
+        if child.returncode is None:
+            child.kill()
+            await child.wait()
+    if child.returncode == 0:
+        return ""
+    return said.decode("utf-8", "replace").strip()[-500:] or f"status {child.returncode}"

@@ -1,0 +1,182 @@
+"""Load third-party drivers and isolate the agent from their bugs.
+
+If a package fails to import or rejects its configuration, its driver is reported as undetected, with the reason.
+Exceptions and return values of the wrong type become a DriverError that names the driver.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping
+from importlib import metadata
+from typing import Any
+
+import msgspec
+
+from nomadpy.agent.drivers.base import (
+    Driver,
+    DriverError,
+    DriverFingerprint,
+    ExitResult,
+    Started,
+    TaskConfig,
+    TaskHandle,
+)
+from nomadpy.agent.drivers.former_package import accept_former_name
+from nomadpy.agent.drivers.plugin import TaskDriver
+from nomadpy.models.nodes.stats import ResourceUsage
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError
+
+log = logs.get(__name__)
+
+GROUP = "nomadpy.drivers"
+# Driver methods and their return types; None if the result is ignored.
+_ANSWERS: dict[str, Any] = {
+    "fingerprint": DriverFingerprint,
+    "start": Started,
+    "recover": None,
+    "wait": ExitResult,
+    "stop": None,
+    "signal": None,
+    "destroy": None,
+    "stats": ResourceUsage,
+    "usage": None,
+    "close": None,
+    "end_strays": int,
+    "validate": list,
+    "seen": None,
+    "ports_inside": dict,
+    "inherited": dict,
+}
+_STREAMS = ("exec", "notices")
+# sys.exit() in a driver would end the agent.
+_FAULTS = (Exception, SystemExit)
+
+
+def load(
+    plugins: Mapping[str, Mapping[str, Any]],
+    taken: Container[str],
+    *,
+    offered: Iterable[metadata.EntryPoint] | None = None,
+) -> dict[str, Driver]:
+    """The drivers of installed packages by name. plugins: their configurations. taken: names that they cannot have.
+
+    offered: None for what is installed. Blocks, as it imports the packages.
+    """
+    accept_former_name()
+    found: dict[str, Driver] = {}
+    for entry in metadata.entry_points(group=GROUP) if offered is None else offered:
+        if entry.name in taken or entry.name in found:
+            log.warning("duplicate driver name", driver=entry.name, value=entry.value)
+            continue
+        try:
+            found[entry.name] = _made(entry, dict(plugins.get(entry.name, {})))
+        except _FAULTS as error:
+            log.warning("failed to load driver", driver=entry.name, error=repr(error))
+            found[entry.name] = UnusableDriver(entry.name, f"{entry.value}: {error!r}")
+    return found
+
+
+def _made(entry: metadata.EntryPoint, config: dict[str, Any]) -> Driver:
+    offered = entry.load()
+    if not (inspect.isclass(offered) and issubclass(offered, TaskDriver)):
+        raise TypeError("not a subclass of nomadpy.agent.drivers.plugin.TaskDriver")
+    guards = {
+        name: _guard(getattr(offered, name), name) for name in _ANSWERS if hasattr(offered, name)
+    }
+    guards |= {
+        name: _guard_stream(getattr(offered, name)) for name in _STREAMS if hasattr(offered, name)
+    }
+    # Subclass rather than wrap, so that isinstance still sees the driver's optional interfaces.
+    made: Driver = type(offered.__name__, (offered,), guards)(entry.name, config)
+    return made
+
+
+def _guard(method: Callable[..., Any], name: str) -> Callable[..., Any]:
+    if inspect.iscoroutinefunction(method):
+
+        @functools.wraps(method)
+        async def guarded(self: TaskDriver, *arguments: Any, **more: Any) -> Any:
+            try:
+                return _checked(name, await method(self, *arguments, **more))
+            except NomadError:
+                raise
+            except _FAULTS as error:
+                raise _blamed(self, name, error) from error
+
+        return guarded
+
+    @functools.wraps(method)
+    def guarded_call(self: TaskDriver, *arguments: Any, **more: Any) -> Any:
+        try:
+            return _checked(name, method(self, *arguments, **more))
+        except NomadError:
+            raise
+        except _FAULTS as error:
+            raise _blamed(self, name, error) from error
+
+    return guarded_call
+
+
+def _guard_stream(method: Callable[..., AsyncIterator[Any]]) -> Callable[..., AsyncIterator[Any]]:
+    @functools.wraps(method)
+    async def guarded(self: TaskDriver, *arguments: Any, **more: Any) -> AsyncIterator[Any]:
+        try:
+            async for item in method(self, *arguments, **more):
+                yield item
+        except NomadError:
+            raise
+        except _FAULTS as error:
+            raise _blamed(self, method.__name__, error) from error
+
+    return guarded
+
+
+def _checked(name: str, answer: Any) -> Any:
+    wanted = _ANSWERS[name]
+    if wanted is not None and not isinstance(answer, wanted):
+        raise TypeError(f"returned {answer!r}, expected {wanted.__name__}")
+    if isinstance(answer, Started):
+        # The handle must be serializable, or the task would be lost when the agent restarts.
+        msgspec.json.encode(answer.handle.state)
+    return answer
+
+
+def _blamed(driver: TaskDriver, name: str, error: BaseException) -> DriverError:
+    log.warning(
+        "unexpected error in third-party driver", driver=driver.name, step=name, error=repr(error)
+    )
+    return DriverError(f"driver {driver.name!r} failed unexpectedly in {name}: {error!r}")
+
+
+class UnusableDriver(TaskDriver):
+    """A placeholder for a driver that failed to load, which reports the reason."""
+
+    def __init__(self, name: str, reason: str) -> None:
+        super().__init__(name, {})
+        self._reason = reason
+
+    async def fingerprint(self) -> DriverFingerprint:
+        """Report the driver as undetected."""
+        return DriverFingerprint(detected=False, healthy=False, description=self._reason)
+
+    async def start(self, task: TaskConfig) -> Started:  # noqa: ARG002
+        """Always raises."""
+        raise self._refusal()
+
+    async def recover(self, handle: TaskHandle, task: TaskConfig) -> None:  # noqa: ARG002
+        """Always raises, because the task's state cannot be determined."""
+        raise self._refusal()
+
+    async def wait(self, task_id: str) -> ExitResult:  # noqa: ARG002
+        """Always raises."""
+        raise self._refusal()
+
+    async def stop(self, task_id: str, *, signal: str, timeout_s: float) -> None:  # noqa: ARG002
+        """Always raises."""
+        raise self._refusal()
+
+    def _refusal(self) -> DriverError:
+        return DriverError(f"driver {self.name!r} cannot be loaded on this node: {self._reason}")

@@ -1,0 +1,134 @@
+"""Garbage collect terminal allocations, oldest first, when there are too many, they are too old, or the disk is full.
+
+Failed allocations are collected last, because their logs are the most likely to be needed.
+
+An allocation is collected only after the servers acknowledge its terminal status, so only its files are lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+import msgspec
+
+from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
+from nomadpy.agent.alloc_sync import AllocSync
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+
+log = logs.get(__name__)
+
+_SECOND = 1_000_000_000
+
+
+class GarbageLimits(msgspec.Struct, frozen=True, kw_only=True):
+    """Garbage collection limits.
+
+    interval_s: how often to check. max_allocs: counts all allocations on the node. max_age_s: time since the
+    allocation stopped; 0 for no limit. disk_percent: disk usage above which the oldest are collected.
+    """
+
+    interval_s: float = 60.0
+    max_allocs: int = 50
+    max_age_s: float = 0.0
+    disk_percent: float = 80.0
+
+
+class Ended(msgspec.Struct, frozen=True, kw_only=True):
+    """A terminal allocation that can be collected."""
+
+    alloc_id: str
+    finished_ns: int
+    failed: bool = False
+
+
+def choose(
+    ended: Sequence[Ended], limits: GarbageLimits, *, total: int, disk_percent: float, now_ns: int
+) -> list[str]:
+    """Choose allocations to collect, oldest first and failed ones last. For a full disk, returns one at a time."""
+    oldest = sorted(ended, key=lambda e: (e.failed, e.finished_ns, e.alloc_id))
+    surplus = max(total - limits.max_allocs, 0)
+    chosen = [e.alloc_id for e in oldest[:surplus]]
+    if limits.max_age_s > 0:
+        before_ns = now_ns - int(limits.max_age_s * _SECOND)
+        chosen += [e.alloc_id for e in oldest[surplus:] if e.finished_ns < before_ns]
+    if not chosen and oldest and disk_percent > limits.disk_percent:
+        chosen = [oldest[0].alloc_id]
+    return chosen
+
+
+class GarbageCollector:
+    """Garbage collects a node's terminal allocations."""
+
+    def __init__(
+        self, sync: AllocSync, directories: TaskDirectories, clock: Clock, limits: GarbageLimits
+    ) -> None:
+        self._sync = sync
+        self._directories = directories
+        self._clock = clock
+        self._limits = limits
+
+    async def run(self) -> None:
+        """Collect periodically, forever."""
+        while True:
+            await asyncio.sleep(self._limits.interval_s)
+            await self.collect()
+
+    async def collect(self) -> None:
+        """Remove what is over the limits now."""
+        tried: set[str] = set()
+        while True:
+            chosen = choose(
+                [e for e in self._ended() if e.alloc_id not in tried],
+                self._limits,
+                total=len(self._sync.runners),
+                disk_percent=await self._directories.disk_used_percent(),
+                now_ns=self._clock.now_ns(),
+            )
+            if not chosen:
+                break
+            for alloc_id in chosen:
+                tried.add(alloc_id)
+                log.info("allocation garbage collected", alloc_id=alloc_id)
+                await self._sync.remove(alloc_id)
+        await self._remove_strays()
+        await self._sync.remove_stray_records()
+
+    async def collect_all(self) -> None:
+        """Remove every ended allocation, as an operator asked."""
+        for ended in self._ended():
+            await self._sync.remove(ended.alloc_id)
+
+    async def collect_one(self, alloc_id: str) -> bool:
+        """Remove one ended allocation; False when it still lives."""
+        if not self._sync.runner(alloc_id).is_terminal:
+            return False
+        await self._sync.remove(alloc_id)
+        return True
+
+    def _ended(self) -> list[Ended]:
+        return [
+            Ended(
+                alloc_id=alloc_id,
+                finished_ns=runner.finished_ns,
+                failed=any(state.failed for state in runner.states().values()),
+            )
+            for alloc_id, runner in sorted(self._sync.runners.items())
+            if runner.is_terminal and self._sync.outbox.has_arrived(alloc_id)
+        ]
+
+    async def _remove_strays(self) -> None:
+        """Remove orphaned directories left by an agent that died while deleting an allocation."""
+        if not self._sync.restored.is_set():
+            return
+        for alloc_id in await self._directories.known():
+            if alloc_id not in self._sync.runners:
+                try:
+                    await self._directories.remove(alloc_id)
+                except DirectoryError as cause:
+                    log.warning(
+                        "failed to remove orphaned directory",
+                        alloc_id=alloc_id,
+                        error=cause.message,
+                    )

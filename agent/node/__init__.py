@@ -1,0 +1,1 @@
+"""This host as the scheduler sees it: registration, heartbeats, capacity and pressure."""

@@ -1,0 +1,53 @@
+"""Keep a node's advertised CPU capacity at or above what is already allocated. Pure.
+
+After an upgrade, the client may measure the CPU frequency differently. If capacity dropped below the allocated
+amount, servers would reject in-place updates. Servers never allocate more than a node advertises, so this has no
+effect otherwise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.nodes.node import Node
+
+
+def with_compute_for(node: Node, running: Iterable[Allocation]) -> Node:
+    """Return the node with enough CPU for `running` plus its reservation. An operator's explicit value is kept."""
+    resources = node.node_resources
+    if resources is None or resources.processors.topology is None:
+        return node
+    if resources.processors.topology.override_total_compute:
+        return node
+    kept = node.reserved_resources.cpu.cpu_shares if node.reserved_resources else 0
+    missing = sum(map(held_mhz, running)) + kept - resources.cpu.cpu_shares
+    if missing <= 0:
+        return node
+    attributes = dict(node.attributes or {})
+    for name in ("cpu.totalcompute", "cpu.usablecompute"):
+        if name in attributes:
+            attributes[name] = str(int(attributes[name]) + missing)
+    cpu = msgspec.structs.replace(resources.cpu, cpu_shares=resources.cpu.cpu_shares + missing)
+    return msgspec.structs.replace(
+        node,
+        attributes=attributes,
+        node_resources=msgspec.structs.replace(resources, cpu=cpu),
+    )
+
+
+def held_mhz(alloc: Allocation) -> int:
+    """Return an allocation's peak CPU, given that prestart, main and poststop tasks run in separate phases."""
+    given = alloc.allocated_resources
+    turns = {"prestart": 0, "": 0, "poststop": 0}
+    sidecars = 0
+    for name, task in ((given.tasks if given else None) or {}).items():
+        lifecycle = ((given.task_lifecycles if given else None) or {}).get(name)
+        hook = lifecycle.hook if lifecycle is not None else ""
+        if hook == "prestart" and lifecycle is not None and lifecycle.sidecar:
+            sidecars += task.cpu.cpu_shares
+        else:
+            turns[hook if hook in turns else ""] += task.cpu.cpu_shares
+    return max(turns.values()) + sidecars

@@ -1,0 +1,255 @@
+"""Register this node with the servers, and send its heartbeats."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+import msgspec
+
+from nomadpy.agent.drivers.base import PROBE_TIMED_OUT
+from nomadpy.agent.servers.server_list import Backoff, ServerList
+from nomadpy.agent.state.local_state import LocalState, NodeIdentity
+from nomadpy.models.calls import NodeHeartbeat, NodeRegister, NodeReply
+from nomadpy.models.cluster.joining import REJECTED
+from nomadpy.models.nodes.node import DriverInfo, Node
+from nomadpy.rpc.caller import Caller
+from nomadpy.rpc.methods import nodes
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import (
+    ConflictError,
+    InvalidRequestError,
+    NomadError,
+    NotFoundError,
+    PermissionDeniedError,
+)
+
+log = logs.get(__name__)
+
+INITIALIZING = "initializing"
+READY = "ready"
+
+_SECOND = 1_000_000_000
+_CALL_TIMEOUT_S = 10.0
+_DEFAULT_TTL_S = 10.0
+_PROBE_RETRY_S = 2.0
+_ANSWER_S = 1.0
+_REJECTIONS = (ConflictError, InvalidRequestError, PermissionDeniedError)
+
+Fingerprint = Callable[[], Awaitable[Node]]
+"""Fingerprints the host's attributes, resources, drivers and links. Does not set the node's identity."""
+
+Describe = Callable[[Node], Node]
+"""Adds configured names, addresses and metadata to a fingerprint."""
+
+
+async def load_identity(state: LocalState, entropy: Entropy) -> NodeIdentity:
+    """The node's identity, made on its first start."""
+    identity = await state.node()
+    if identity is None:
+        identity = NodeIdentity(id=entropy.uuid(), secret=entropy.uuid())
+        await state.put_node(identity)
+        log.info("node identity created", node_id=identity.id)
+    return identity
+
+
+class Registration:
+    """Registers the node and keeps it registered."""
+
+    def __init__(
+        self,
+        caller: Caller,
+        fingerprint: Fingerprint,
+        describe: Describe,
+        clock: Clock,
+        entropy: Entropy,
+        *,
+        region: str,
+        servers: ServerList | None = None,
+        fingerprint_interval_s: float = 60.0,
+        heard: Callable[[NodeReply], Awaitable[None]] | None = None,
+        introduction: str = "",
+        home: Callable[[], str] = str,
+        local_addresses: Callable[[], list[str]] = list,
+    ) -> None:
+        """heard: told of every answer of a server. introduction: the token that a new node may need.
+
+        home: the id of the cluster whose tasks run here; "" when none run. local_addresses: lists the host's IP addresses.
+        """
+        self._caller = caller
+        self._identity = NodeIdentity(id="", secret="")
+        self._fingerprint = fingerprint
+        self._describe = describe
+        self._clock = clock
+        self._entropy = entropy
+        self._region = region
+        self._servers = servers
+        self._interval_s = fingerprint_interval_s
+        self._also_heard = heard
+        self._introduction = introduction
+        self._home = home
+        self._local_addresses = local_addresses
+        self._found = Node()
+        self._node = Node()
+        self._registered: Node | None = None
+        self._doubts = 0  # how many times the servers may have lost an acknowledged registration
+        self._status = INITIALIZING
+        self._wake = asyncio.Event()
+        self._contact_s = clock.monotonic()
+        self._next_within_s = 0.0
+        self._ttl_s = 0.0
+        self.registered = asyncio.Event()
+        self.problem = "not registered yet"
+        """Why the last heartbeat or registration failed; "" if it succeeded."""
+
+    @property
+    def node(self) -> Node:
+        """The node as it is now, without its secret."""
+        return self._node
+
+    @property
+    def status(self) -> str:
+        """What the node says of itself: initializing | ready."""
+        return self._status
+
+    @property
+    def heartbeat_ttl_s(self) -> float:
+        """For how long the last heartbeat keeps the node alive; 0 before the first."""
+        return self._ttl_s
+
+    def contact_age_s(self) -> float:
+        """Seconds since a server last answered, or since the agent began."""
+        return self._clock.monotonic() - self._contact_s
+
+    def silence_s(self) -> float:
+        """Seconds since a server last answered (or the agent began), 0 while no answer is overdue."""
+        silence_s = self.contact_age_s()
+        return silence_s if silence_s > self._next_within_s else 0.0
+
+    def identify(self, identity: NodeIdentity) -> None:
+        """Set the node's identity. Must be called first."""
+        self._identity = identity
+
+    async def look(self) -> None:
+        """Take a fingerprint; must have run once before `run`."""
+        self._found = await self._fingerprint()
+        self.refresh()
+
+    def refresh(self) -> None:
+        """Put the node together again, e.g. with new metadata, and register it if that changed it."""
+        self._node = self._describe(self._found)
+        if self._registered is not None and not same(self._node, self._registered):
+            self._wake.set()
+
+    def anew(self) -> None:
+        """Re-register as soon as possible, even if the servers acknowledged the last registration."""
+        self._registered = None
+        self._doubts += 1
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Register, then send heartbeats forever."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._beat(), name="heartbeat")
+            group.create_task(self._look_again(), name="fingerprint")
+
+    async def _look_again(self) -> None:
+        while True:
+            drivers = (self._found.drivers or {}).values()
+            timed_out = any(driver.health_description == PROBE_TIMED_OUT for driver in drivers)
+            interval_s = min(_PROBE_RETRY_S, self._interval_s) if timed_out else self._interval_s
+            await asyncio.sleep(interval_s * self._entropy.uniform(0.9, 1.1))
+            await self.look()
+
+    async def _beat(self) -> None:
+        backoff = Backoff(self._entropy)
+        while True:
+            self._wake.clear()
+            try:
+                wait_s = await self._say()
+                backoff.reset()
+                self.problem = ""
+            except NotFoundError as cause:
+                log.warning("node is unknown to the servers; registering", error=cause.message)
+                self._registered = None
+                self.problem = cause.message
+                wait_s = backoff.next_s()
+            except NomadError as cause:
+                log.warning("heartbeat failed", error=cause.message)
+                self.problem = (REJECTED if isinstance(cause, _REJECTIONS) else "") + cause.message
+                wait_s = backoff.next_s()
+            try:
+                async with asyncio.timeout(wait_s):
+                    await self._wake.wait()
+            except TimeoutError:
+                continue
+
+    async def _say(self) -> float:
+        """Register if needed, or else send a heartbeat. Returns the seconds until the next one."""
+        if self._registered is None or not same(self._node, self._registered):
+            node, doubts = self._node, self._doubts
+            reply = await self._register(node)
+            if doubts == self._doubts:
+                self._registered = node
+            await self._heard(reply)
+            if self._status == READY:
+                return self._pause_s(reply)
+        self._status = READY
+        reply = await self._caller.call(
+            nodes.HEARTBEAT,
+            NodeHeartbeat(node_id=self._identity.id, secret_id=self._identity.secret, status=READY),
+            timeout_s=_CALL_TIMEOUT_S,
+        )
+        await self._heard(reply)
+        if not self.registered.is_set():
+            log.info("node is ready", node_id=self._identity.id)
+            self.registered.set()
+        return self._pause_s(reply)
+
+    async def _register(self, node: Node) -> NodeReply:
+        whole = msgspec.structs.replace(node, secret_id=self._identity.secret, status=self._status)
+        reply: NodeReply = await self._caller.call(
+            nodes.REGISTER,
+            NodeRegister(
+                node=whole,
+                region=self._region,
+                introduction=self._introduction,
+                cluster_id=self._home(),
+                local_addresses=self._local_addresses(),
+            ),
+            timeout_s=_CALL_TIMEOUT_S,
+        )
+        log.info("node registered", node_id=node.id, status=self._status)
+        return reply
+
+    async def _heard(self, reply: NodeReply) -> None:
+        self._contact_s = self._clock.monotonic()
+        self._next_within_s = 0.0
+        if self._servers is not None:
+            self._servers.update(reply.servers)
+        if self._also_heard is not None:
+            await self._also_heard(reply)
+
+    def _pause_s(self, reply: NodeReply) -> float:
+        # Early enough to retry within the TTL, with jitter so that nodes do not heartbeat in lockstep.
+        ttl_s = reply.ttl_ns / _SECOND if reply.ttl_ns > 0 else _DEFAULT_TTL_S
+        self._ttl_s = ttl_s
+        pause_s = ttl_s * self._entropy.uniform(0.5, 0.75)
+        # Silence between heartbeats is normal; only an unanswered heartbeat counts.
+        self._next_within_s = pause_s + _ANSWER_S
+        return pause_s
+
+
+def same(a: Node, b: Node) -> bool:
+    """Whether two nodes are equal, ignoring timestamps."""
+    return _timeless(a) == _timeless(b)
+
+
+def _timeless(node: Node) -> Node:
+    drivers = {
+        name: msgspec.structs.replace(info, update_time=DriverInfo().update_time)
+        for name, info in (node.drivers or {}).items()
+    }
+    return msgspec.structs.replace(node, drivers=drivers, status="", status_updated_at=0)

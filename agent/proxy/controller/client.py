@@ -1,0 +1,123 @@
+"""The agent's client for the proxy process: finds, starts and queries it, and replaces it if its code is outdated."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import subprocess
+import sys
+
+import msgspec
+
+from nomadpy.agent.drivers.isolation import cgroups
+from nomadpy.agent.proxy import control, process
+from nomadpy.agent.proxy.messages import SOCKET, Request, Status, code_version
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import DefiniteError
+
+log = logs.get(__name__)
+
+ANSWER_S = 10.0
+START_S = 20.0
+LOG = "proxy.log"
+"""The tail of a crashed process's output."""
+_SCRIPT = os.path.abspath(process.__file__)
+
+
+class ProxyError(DefiniteError):
+    """The proxy process is not running or not responding."""
+
+    code = "proxy-process"
+
+
+class ProxyClient:
+    """Talks to the process that serves `directory`."""
+
+    def __init__(self, directory: str) -> None:
+        self._directory = directory
+        self._version = code_version()
+        self._moved = 0
+
+    async def ask(self, request: Request) -> Status:
+        """Send a request. Raises ProxyError when nobody answers."""
+        try:
+            async with asyncio.timeout(ANSWER_S + request.wait_s):
+                with self._connect() as sock:
+                    await control.send(sock, msgspec.json.encode(request))
+                    return msgspec.json.decode(await control.receive(sock), type=Status)
+        except (OSError, msgspec.MsgspecError) as error:
+            raise ProxyError(f"the service proxy is not responding: {error}") from error
+
+    async def ensure(self) -> Status:
+        """Ensure that a process with the current code is running. Raises ProxyError if it fails to start."""
+        status = await self._ensure()
+        if status.pid != self._moved:
+            # Like tasks, the proxy outlives the agent's systemd service.
+            await asyncio.to_thread(
+                cgroups.leave_service, cgroups.detect(), cgroups.DEFAULT_PARENT, [status.pid]
+            )
+            self._moved = status.pid
+        return status
+
+    async def _ensure(self) -> Status:
+        try:
+            status = await self.ask(Request(op="status"))
+        except ProxyError:
+            status = None
+        if status is not None and status.version == self._version:
+            return status
+        await asyncio.to_thread(self._start)
+        try:
+            async with asyncio.timeout(START_S):
+                while True:
+                    await asyncio.sleep(0.02)
+                    try:
+                        started = await self.ask(Request(op="status"))
+                    except ProxyError:
+                        continue
+                    if started.version == self._version:
+                        break
+        except TimeoutError as error:
+            raise ProxyError(f"the service proxy failed to start: {self._last_words()}") from error
+        log.info("service proxy started", pid=started.pid, replaces=status.pid if status else 0)
+        return started
+
+    def _start(self) -> None:
+        os.makedirs(self._directory, mode=0o700, exist_ok=True)
+        try:
+            with open(os.path.join(self._directory, LOG), "wb") as output:
+                subprocess.run(
+                    [sys.executable, "-I", _SCRIPT, self._directory],
+                    stdin=subprocess.DEVNULL,
+                    stdout=output,
+                    stderr=output,
+                    env={"PATH": os.defpath},
+                    cwd="/",
+                    start_new_session=True,
+                    timeout=START_S,
+                    check=True,
+                )
+        except (OSError, subprocess.SubprocessError) as error:
+            raise ProxyError(f"the service proxy failed to start: {error}") from error
+
+    def _last_words(self) -> str:
+        try:
+            with open(os.path.join(self._directory, LOG), encoding="utf-8") as file:
+                return file.read()[-500:].strip() or "no output"
+        except OSError as error:
+            return str(error)
+
+    def _connect(self) -> socket.socket:
+        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        try:
+            folder = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            try:
+                # A socket path is limited to 107 bytes, and the data directory's path may be longer.
+                sock.connect(f"/proc/self/fd/{folder}/{SOCKET}")
+            finally:
+                os.close(folder)
+        except BaseException:
+            sock.close()
+            raise
+        return sock

@@ -1,0 +1,283 @@
+"""The agent's side of the service proxy: watches the servers' table and pushes it to the proxy process.
+
+The process keeps serving without the agent. So nothing is pushed until the servers have responded, and only a dev
+agent stops the process on exit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import NoReturn
+
+import msgspec
+
+from nomadpy.agent.dns.feed import NameFeed
+from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
+from nomadpy.agent.proxy.controller.local_allocations import Residents
+from nomadpy.agent.proxy.controller.table_watcher import tables
+from nomadpy.agent.proxy.controller.traffic import TrafficReports
+from nomadpy.agent.proxy.listen_addresses import Names
+from nomadpy.agent.proxy.messages import Fault, Request, Status
+from nomadpy.agent.proxy.stats import ServiceFigures
+from nomadpy.agent.proxy.table import Resident, Table
+from nomadpy.agent.servers.server_list import Backoff
+from nomadpy.agent.services.certificates import NodeProof
+from nomadpy.models.calls import ProxyTable
+from nomadpy.models.nodes.proxy import ProxiedService
+from nomadpy.pki.workload import job_identity
+from nomadpy.rpc.caller import Caller
+from nomadpy.rpc.methods import proxies
+from nomadpy.runtime import logs
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.event_loop.notifier import Pulse
+
+log = logs.get(__name__)
+
+WAIT_S = 300.0
+REPORT_S = 5.0
+"""How often the proxy process is polled for stats."""
+LOOK_S = 5.0
+"""How often to check for added or removed bridges."""
+SETTLE_STEP_S, SETTLE_STEPS = 0.1, 600
+"""How often a new agent is checked for having restored its allocations; until then its tables are partial."""
+
+
+class NodeProxy:
+    """Manages the proxy process from within the agent."""
+
+    def __init__(
+        self,
+        client: ProxyClient,
+        caller: Caller,
+        proof: Callable[[], NodeProof],
+        entropy: Entropy,
+        *,
+        registered: asyncio.Event,
+        settled: Callable[[], bool],
+        addresses: Callable[[], tuple[str, ...]],
+        residents: Residents,
+        names: NameFeed,
+        region: str,
+        settings: Table,
+        faults_changed: Callable[[list[Fault]], None],
+        end_with_agent: bool = False,
+    ) -> None:
+        """registered: set once the node is registered. addresses: where unpublished services listen; may block.
+
+        settled: whether all earlier allocations have been restored; until then, a missing allocation may still have
+        upstreams. settings: the operator's proxy settings. faults_changed: called with the listeners that failed to
+        open. end_with_agent: stop the process when `run` exits.
+        """
+        self._client = client
+        self._caller = caller
+        self._proof = proof
+        self._entropy = entropy
+        self._registered = registered
+        self._settled = settled
+        self._addresses = addresses
+        self._residents = residents
+        self._name_feed = names
+        self._region = region
+        self._settings = settings
+        self._faults_changed = faults_changed
+        self._end_with_agent = end_with_agent
+        self._traffic = TrafficReports(caller, proof)
+        self._known: ProxyTable | None = None
+        self._names = Names()
+        self._pulse = Pulse()
+        self._fed = Pulse()
+        self._faults: list[Fault] = []
+        self._names_at: list[str] = []
+        self._runs = False
+        self._restoring = True
+        self.figures: list[ServiceFigures] = []
+
+    async def run(self) -> None:
+        """Watch the table, update the process and poll its stats, forever."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._follow(), name="proxy-table")
+                group.create_task(self._settle(), name="proxy-settle")
+                group.create_task(self._name_feed.follow(), name="proxy-names")
+                group.create_task(self._feed(), name="proxy-feed")
+                group.create_task(self._watch(), name="proxy-watch")
+                group.create_task(self._traffic.run(), name="proxy-traffic")
+        finally:
+            if self._end_with_agent and self._runs:
+                try:
+                    await self._client.ask(Request(op="stop"))
+                except ProxyError as error:
+                    log.warning("failed to stop service proxy", error=error.message)
+
+    async def refresh(self) -> None:
+        """Fetch the latest stats."""
+        if self._runs:
+            try:
+                self._take(await self._client.ask(Request(op="status")))
+            except ProxyError:
+                # `_feed` reports the error.
+                return
+
+    async def _settle(self) -> None:
+        """Notice when all allocations are restored. Feeding must not wait for that: restoring one waits for the proxy."""
+        await self._registered.wait()
+        for _ in range(SETTLE_STEPS):
+            if self._settled():
+                break
+            await asyncio.sleep(SETTLE_STEP_S)
+        self._restoring = False
+        self._pulse.beat()
+
+    async def _follow(self) -> None:
+        """Ask servers for each new table."""
+        await self._registered.wait()
+        async for table in tables(
+            proxies.TABLE, self._caller, self._proof, self._entropy, wait_s=WAIT_S
+        ):
+            if table is not None and (self._known is None or table.mark != self._known.mark):
+                self._known = table
+                self._pulse.beat()
+
+    async def _feed(self) -> NoReturn:
+        """Give the process each new table, and have a process while there are services."""
+        backoff = Backoff(self._entropy, first_s=0.2, most_s=5.0)
+        sent: tuple[int, Table] | None = None
+        pulses = (self._pulse, self._residents.changes, self._name_feed.changes)
+        while True:
+            changes = [one.upcoming for one in pulses]
+            try:
+                if self._known is not None and self._name_feed.is_ready:
+                    sent = await self._send(self._known, sent)
+                backoff.reset()
+                pause_s = LOOK_S
+            except ProxyError as error:
+                log.error("service proxy is unavailable on this node", error=error.message)
+                pause_s = backoff.next_s()
+            await _any(changes, within_s=pause_s)
+
+    async def _send(
+        self, known: ProxyTable, sent: tuple[int, Table] | None
+    ) -> tuple[int, Table] | None:
+        """Send the table unless the process has it; returns whose process has what."""
+        residents = self._residents.all()
+        settings = msgspec.structs.replace(
+            self._settings, lookups=known.lookups, partial=self._restoring
+        )
+        table = local_table(
+            await self._names.resolved(known.services), residents, self._region, settings
+        )
+        table = msgspec.structs.replace(table, addresses=await asyncio.to_thread(self._addresses))
+        table = await self._name_feed.add_to(table)
+        wanted = bool(table.services or table.dns or any(one.upstreams for one in residents))
+        if not wanted and not self._runs and not await self._is_there():
+            self._residents.served(residents, [])
+            return None
+        status = await self._client.ensure()
+        self._runs = True
+        if sent != (status.pid, table):
+            status = await self._client.ask(Request(op="table", table=table))
+            self._take(status)
+            self._fed.beat()
+        self._residents.served(residents, self._names_at)
+        if not wanted:
+            # The process exits on its own.
+            self._runs = False
+        return status.pid, table
+
+    async def _is_there(self) -> bool:
+        """Whether a process of an earlier agent runs, which may have services that are gone."""
+        try:
+            await self._client.ask(Request(op="status"))
+        except ProxyError:
+            return False
+        return True
+
+    async def _watch(self) -> NoReturn:
+        """Poll stats every few seconds, and return immediately when a connection is waiting for an instance."""
+        alarms = 0
+        while True:
+            upcoming = self._fed.upcoming
+            if not self._runs:
+                self.figures = []
+                await upcoming.wait()
+            try:
+                status = await self._client.ask(
+                    Request(op="status", alarms=alarms, wait_s=REPORT_S)
+                )
+            except ProxyError:
+                # `_feed` restarts it.
+                self._pulse.beat()
+                await asyncio.sleep(1.0)
+                continue
+            alarms = status.alarms
+            self._take(status)
+            self._traffic.put(status.services, asyncio.get_running_loop().time())
+
+    def _take(self, status: Status) -> None:
+        self.figures = status.services
+        self._names_at = status.names_at
+        self._name_feed.take(status)
+        if status.faults != self._faults:
+            for fault in status.faults:
+                if fault not in self._faults:
+                    log.warning(
+                        "cannot listen on a service's proxy port",
+                        listener=str(fault.listener),
+                        reason=fault.reason,
+                    )
+            self._faults = status.faults
+            self._faults_changed(status.faults)
+
+
+async def _any(events: list[asyncio.Event], *, within_s: float) -> None:
+    async with asyncio.TaskGroup() as group:
+        waiting = [group.create_task(one.wait(), name="proxy-change") for one in events]
+        await asyncio.wait(waiting, timeout=within_s, return_when=asyncio.FIRST_COMPLETED)
+        for one in waiting:
+            one.cancel()
+
+
+def local_table(
+    services: list[ProxiedService], residents: list[Resident], region: str, settings: Table
+) -> Table:
+    """The servers' table as this node's process needs it: jobs are written as the certificates of their tasks name them."""
+    meshed = any(one.meshed for one in services)
+    if not meshed and not any(one.upstreams for one in residents):
+        # Restricted lookups need the residents to tell who is calling.
+        callers = residents if settings.lookups is not None else []
+        return msgspec.structs.replace(settings, services=services, peers=None, residents=callers)
+    identities = {
+        instance.alloc_id: job_identity(region, service.namespace, instance.job)
+        for service in services
+        if service.meshed
+        for instance in service.instances
+    }
+    return msgspec.structs.replace(
+        settings,
+        services=[
+            one
+            if one.allow is None
+            else msgspec.structs.replace(
+                one, allow=[_identity(region, one.namespace, rule) for rule in one.allow]
+            )
+            for one in services
+        ],
+        residents=residents,
+        identities=identities,
+        peers=settings.peers if meshed else None,
+    )
+
+
+def _identity(region: str, namespace: str, rule: str) -> str:
+    """`job` or `namespace/job`; a name of a job may have slashes itself, a namespace has none."""
+    before, slash, job = rule.partition("/")
+    return job_identity(region, before, job) if slash else job_identity(region, namespace, rule)
+
+
+def attribute_of(faults: list[Fault]) -> dict[str, str]:
+    """What the node says of listeners that could not be opened; nothing without one."""
+    if not faults:
+        return {}
+    said = "; ".join(f"{fault.listener}: {fault.reason}" for fault in faults[:10])
+    return {"unique.proxy.faults": said}

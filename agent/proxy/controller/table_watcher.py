@@ -1,0 +1,65 @@
+"""Watch a service table on the servers with blocking queries."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from typing import TypeVar
+
+from nomadpy.agent.servers.server_list import Backoff
+from nomadpy.agent.services.certificates import NodeProof
+from nomadpy.models.calls import NameTable, ProxyTable, ProxyTableRequest
+from nomadpy.models.envelope import QueryOptions
+from nomadpy.rpc.caller import Caller
+from nomadpy.rpc.method import Method
+from nomadpy.runtime import logs
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import NomadError, UnsupportedError
+
+log = logs.get(__name__)
+
+OLD_SERVERS_S = 60.0
+"""The retry interval for servers that do not support the table."""
+_CALL_TIMEOUT_S = 15.0
+
+Answer = TypeVar("Answer", ProxyTable, NameTable)
+
+
+async def tables(
+    method: Method[ProxyTableRequest, Answer],
+    caller: Caller,
+    proof: Callable[[], NodeProof],
+    entropy: Entropy,
+    *,
+    wait_s: float,
+) -> AsyncIterator[Answer | None]:
+    """Yield every response, forever; None if the servers are too old to support the table.
+
+    wait_s: the blocking query wait time. A query that times out returns the same mark as the previous one.
+    """
+    backoff = Backoff(entropy)
+    mark = ""
+    while True:
+        node = proof()
+        request = ProxyTableRequest(
+            node_id=node.node_id,
+            secret_id=node.secret_id,
+            mark=mark,
+            options=QueryOptions(
+                min_index=1 if mark else 0, wait_ns=int(wait_s * 1e9), allow_stale=True
+            ),
+        )
+        try:
+            answer = await caller.call(
+                method, request, timeout_s=wait_s * 17 / 16 + _CALL_TIMEOUT_S
+            )
+        except UnsupportedError:
+            yield None
+            await asyncio.sleep(OLD_SERVERS_S)
+        except NomadError as error:
+            log.warning("failed to fetch services", method=method.name, error=error.message)
+            await asyncio.sleep(backoff.next_s())
+        else:
+            backoff.reset()
+            mark = answer.mark
+            yield answer

@@ -1,0 +1,94 @@
+"""Report the proxy's traffic to the servers, for autoscaling."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import NoReturn
+
+from nomadpy.agent.proxy.stats import ServiceFigures
+from nomadpy.agent.proxy.table import ServiceKey
+from nomadpy.agent.services.certificates import NodeProof
+from nomadpy.models.calls import ServiceTraffic, TrafficReport
+from nomadpy.rpc.caller import Caller
+from nomadpy.rpc.methods import scaling
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.notifier import Pulse
+
+log = logs.get(__name__)
+
+LEAST_S = 1.0
+"""The minimum interval for measuring a rate. Until it passes, the previous rate is kept."""
+MOST_SERVICES = 1000
+"""The maximum number of services per report. Services with waiting connections come first."""
+_CALL_TIMEOUT_S = 5.0
+
+Rates = Mapping[ServiceKey, float]
+"""Requests per second."""
+
+
+class TrafficReports:
+    """Sends the latest traffic stats, dropping any that were superseded."""
+
+    def __init__(self, caller: Caller, proof: Callable[[], NodeProof]) -> None:
+        self._caller = caller
+        self._proof = proof
+        self._pulse = Pulse()
+        self._counted: tuple[float, dict[ServiceKey, int]] | None = None
+        self._rates: Rates = {}
+        self._traffic: list[ServiceTraffic] = []
+
+    def put(self, figures: Sequence[ServiceFigures], now_s: float) -> None:
+        """Take what the proxy has counted until `now_s`, a monotonic time."""
+        counts = {(one.namespace, one.name): one.requests for one in figures}
+        if self._counted is None:
+            self._counted = (now_s, counts)
+        before_s, before = self._counted
+        if now_s - before_s >= LEAST_S:
+            self._rates = rates(before, counts, now_s - before_s)
+            self._counted = (now_s, counts)
+        said, self._traffic = self._traffic, traffic(figures, self._rates)
+        # One empty report says that the traffic has ended.
+        if said or self._traffic:
+            self._pulse.beat()
+
+    async def run(self) -> NoReturn:
+        """Report forever."""
+        sent = self._traffic
+        while True:
+            upcoming = self._pulse.upcoming
+            if sent is self._traffic:
+                await upcoming.wait()
+            sent, proof = self._traffic, self._proof()
+            report = TrafficReport(node_id=proof.node_id, secret_id=proof.secret_id, services=sent)
+            try:
+                await self._caller.call(scaling.REPORT_TRAFFIC, report, timeout_s=_CALL_TIMEOUT_S)
+            except NomadError as error:
+                # The next one follows within seconds.
+                log.debug("failed to report traffic", error=error.message)
+
+
+# -- pure -------------------------------------------------------------------------------------------------
+
+
+def rates(
+    before: Mapping[ServiceKey, int], now: Mapping[ServiceKey, int], elapsed_s: float
+) -> Rates:
+    """Compute each service's requests per second. A counter that decreased was reset."""
+    return {key: max(count - before.get(key, count), 0) / elapsed_s for key, count in now.items()}
+
+
+def traffic(figures: Sequence[ServiceFigures], known: Rates) -> list[ServiceTraffic]:
+    """What a report says: the services that have any traffic."""
+    found = [
+        ServiceTraffic(
+            namespace=one.namespace,
+            service=one.name,
+            requests_per_s=known.get((one.namespace, one.name), 0.0),
+            connections=one.open + one.waiting,
+            waiting=one.waiting,
+        )
+        for one in figures
+    ]
+    busy = [one for one in found if one.requests_per_s or one.connections]
+    return sorted(busy, key=lambda one: -one.waiting)[:MOST_SERVICES]

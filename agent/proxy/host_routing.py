@@ -1,0 +1,158 @@
+"""Route connections on one shared port to services by hostname.
+
+The proxy peeks at the first bytes without consuming them. By default, TLS passes through to the instance, which has
+the certificate. If the operator configures a certificate, the proxy terminates TLS and instances receive plain
+HTTP.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+import ssl
+from collections.abc import Callable
+
+from nomadpy.agent.proxy import peers
+from nomadpy.agent.proxy.hostnames import HANDSHAKE, MOST_BYTES, NoNameError, host_of
+from nomadpy.agent.proxy.loop import READ
+from nomadpy.agent.proxy.relay import prepare
+from nomadpy.agent.proxy.services import Service, Surroundings
+from nomadpy.agent.proxy.table import Resident
+from nomadpy.pki.pem import load_certificate
+
+FIRST_BYTES_S = 10.0
+"""How long a client has to send a hostname."""
+CHUNK_BYTES = 64 * 1024
+_UNKNOWN_TLS = b"\x15\x03\x03\x00\x02\x02\x70"
+"""The fatal alert unrecognized_name."""
+_TEXT = b"No service has this host name.\n"
+_UNKNOWN_HTTP = (
+    b"HTTP/1.1 404 Not Found\r\nContent-Type: text/plain\r\nConnection: close\r\n"
+    b"Content-Length: %d\r\n\r\n%s" % (len(_TEXT), _TEXT)
+)
+
+Find = Callable[[str, str], Service | None]
+"""Finds the service for a hostname at a node address."""
+Permits = Callable[[Service, Resident | None], bool]
+"""Whether a caller may find a service by its host name. If not, it is told that the name is unknown."""
+
+
+_Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+class WebPort:
+    """Accepts connections on the shared web port."""
+
+    def __init__(
+        self, around: Surroundings, find: Find, permits: Permits = lambda _service, _caller: True
+    ) -> None:
+        self._around = around
+        self._find = find
+        self._permits = permits
+        self._certificate: tuple[tuple[str, int], ssl.SSLContext] | None = None
+        self.certificate = ""
+        """Path of a PEM file with a certificate and its key; "" lets TLS through."""
+
+    def accept(self, client: socket.socket, caller: Resident | None) -> None:
+        """Take a connection, and wait until it names its host."""
+        prepare(client)
+        selector = self._around.selector
+        late = self._around.loop.call_later(FIRST_BYTES_S, self._refuse, client, b"")
+
+        def look(_: int) -> None:
+            data, name = b"", None
+            try:
+                data = client.recv(MOST_BYTES, socket.MSG_PEEK)
+                name = host_of(data)
+            except BlockingIOError:
+                return
+            except (OSError, NoNameError):
+                name = ""
+            # Fewer bytes than were waited for mean that the client has closed its side.
+            if name is None and len(data) >= client.getsockopt(
+                socket.SOL_SOCKET, socket.SO_RCVLOWAT
+            ):
+                # Wake up when there is more than that.
+                client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, len(data) + 1)
+                return
+            late.cancel()
+            selector.attend()
+            service = self._find(name, client.getsockname()[0]) if name else None
+            if service is None or not self._permits(service, caller):
+                secure = data[:1] == bytes([HANDSHAKE])
+                self._refuse(client, _UNKNOWN_TLS if secure else _UNKNOWN_HTTP)
+                return
+            selector.drop(client.fileno())
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+            if data[0] == HANDSHAKE and self.certificate:
+                self._around.tasks.create_task(self._end_tls(client, service, caller), name="tls")
+            else:
+                service.accept(client, caller)
+
+        selector.handle(client.fileno(), READ, look)
+
+    def _refuse(self, client: socket.socket, answer: bytes) -> None:
+        self._around.selector.drop(client.fileno())
+        with contextlib.suppress(OSError):
+            # Drain unread data, which would otherwise reset the connection and lose the response.
+            client.recv(MOST_BYTES)
+            client.send(answer)
+        client.close()
+
+    async def _end_tls(
+        self, client: socket.socket, service: Service, caller: Resident | None
+    ) -> None:
+        """Terminate the client's TLS and relay plaintext to the instance through a socket pair."""
+        loop = self._around.loop
+        ours, theirs = socket.socketpair()
+        try:
+            reader = asyncio.StreamReader(limit=CHUNK_BYTES)
+            protocol = asyncio.StreamReaderProtocol(reader)
+            transport, _ = await loop.connect_accepted_socket(
+                lambda: protocol,
+                client,
+                ssl=self._context(),
+                ssl_handshake_timeout=peers.HANDSHAKE_S,
+            )
+            inner = await asyncio.open_connection(sock=ours, limit=CHUNK_BYTES)
+        except (OSError, ValueError):
+            for one in (client, ours, theirs):
+                one.close()
+            return
+        service.accept(theirs, caller)
+        writer = asyncio.StreamWriter(transport, protocol, reader, loop)
+        await _join((reader, writer), inner)
+
+    def _context(self) -> ssl.SSLContext:
+        """Raises OSError for a file that cannot be used. A renewed one counts from the next connection on."""
+        key = (self.certificate, os.stat(self.certificate).st_mtime_ns)
+        if self._certificate is None or self._certificate[0] != key:
+            context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+            load_certificate(context, self.certificate)
+            context.set_alpn_protocols(["http/1.1"])
+            self._certificate = (key, context)
+        return self._certificate[1]
+
+
+async def _join(client: _Streams, instance: _Streams) -> None:
+    """Copy both ways until both sides have ended, or one has broken off."""
+    try:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(_copy(client[0], instance[1]), name="to the instance")
+            group.create_task(_copy(instance[0], client[1]), name="to the client")
+    finally:
+        client[1].close()
+        instance[1].close()
+
+
+async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    with contextlib.suppress(OSError):
+        while data := await reader.read(CHUNK_BYTES):
+            writer.write(data)
+            await writer.drain()
+        if writer.can_write_eof():
+            writer.write_eof()
+            return
+    writer.close()

@@ -1,0 +1,132 @@
+"""Determine the proxy's listen addresses, such as bridge gateways, and resolve instance hostnames."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import os
+import re
+import socket
+from collections.abc import Mapping
+
+import msgspec
+import psutil
+
+from nomadpy.agent.proxy.table import ANYWHERE, LOOPBACK, Listener, Table
+from nomadpy.models.nodes.proxy import PEER_ATTRIBUTE, ProxiedService
+
+ADDRESSES = "proxy.addresses"
+"""The option of the `client` block that replaces `local_addresses`."""
+PORT = "proxy.port"
+"""The client option that sets where other nodes' proxies connect."""
+WEB_PORT = "proxy.web_port"
+"""The client option that sets where services with hostnames are served."""
+WEB_CERTIFICATE = "proxy.web_certificate"
+"""The client option that sets the certificate and key for terminating TLS on that port."""
+UNATTRIBUTED = "services.unattributed_namespaces"
+"""The option with the namespaces that callers outside an allocation's own network may look up, when lookups are restricted."""
+_PORTS = {PORT: 4649, WEB_PORT: 443}
+RESOLVED_S = 30.0
+"""How long a resolved address is cached."""
+_LOOKUP_S = 5.0
+_DOCKER = re.compile(r"docker0|br-[0-9a-f]{12}")
+"""The names of Docker's bridges. Other bridges may be reachable from outside the host."""
+
+
+def addresses_of(options: Mapping[str, str]) -> tuple[str, ...]:
+    """The addresses that an operator has chosen, with commas between them; none without the option. Raises ValueError."""
+    parts = [part.strip() for part in options.get(ADDRESSES, "").split(",")]
+    return tuple(str(ipaddress.ip_address(part)) for part in parts if part)
+
+
+def settings_of(options: Mapping[str, str], kept: tuple[int, ...]) -> Table:
+    """What else an operator says of the proxy, as a table without services. kept: the agent's ports. Raises ValueError."""
+    certificate = options.get(WEB_CERTIFICATE, "")
+    if certificate and not os.path.isabs(certificate):
+        raise ValueError(f'"{WEB_CERTIFICATE}" must be an absolute path, not {certificate!r}')
+    namespaces = [part.strip() for part in options.get(UNATTRIBUTED, "default").split(",")]
+    for name in namespaces:
+        if not re.fullmatch(r"\*|[A-Za-z0-9-]*", name):
+            raise ValueError(
+                f'"{UNATTRIBUTED}" contains {name!r}: list namespace names, or use "*"'
+            )
+    return Table(
+        unattributed=tuple(name for name in namespaces if name),
+        # Both sides show certificates there.
+        peers=Listener("tcp", ANYWHERE[0], port_of(options)),
+        kept=(*kept, port_of(options)),
+        web_port=port_of(options, WEB_PORT),
+        web_certificate=certificate,
+    )
+
+
+def port_of(options: Mapping[str, str], name: str = PORT) -> int:
+    """The port that an option names, or its default. Raises ValueError."""
+    text = options.get(name, "").strip() or str(_PORTS[name])
+    if not text.isascii() or not text.isdigit() or not 0 < int(text) < 65536:
+        raise ValueError(f'"{name}" must be a port between 1 and 65535, not {text!r}')
+    return int(text)
+
+
+def peer_attribute(options: Mapping[str, str], address: str) -> dict[str, str]:
+    """What a node says of where its proxy lets others in; nothing before its address is known."""
+    host = f"[{address}]" if ":" in address else address
+    return {PEER_ATTRIBUTE: f"{host}:{port_of(options)}"} if address else {}
+
+
+def local_addresses(bridge: str) -> tuple[str, ...]:
+    """Loopback, and this host's addresses on the bridges of tasks. bridge: name of the agent's own."""
+    found = dict.fromkeys(LOOPBACK)
+    for name, entries in sorted(psutil.net_if_addrs().items()):
+        if name == bridge or _DOCKER.fullmatch(name):
+            for entry in entries:
+                if entry.family in (socket.AF_INET, socket.AF_INET6) and "%" not in entry.address:
+                    found[entry.address] = None
+    return tuple(found)
+
+
+class Names:
+    """Resolves instances that are registered with a hostname, such as a load balancer's."""
+
+    def __init__(self) -> None:
+        self._known: dict[str, tuple[float, str]] = {}
+
+    async def resolved(self, services: list[ProxiedService]) -> list[ProxiedService]:
+        """The same services with addresses only. An instance whose name is not known now is left out."""
+        return [
+            service
+            if all(map(_is_address, (one.address for one in service.instances)))
+            else msgspec.structs.replace(
+                service,
+                instances=[
+                    msgspec.structs.replace(one, address=address)
+                    for one in service.instances
+                    if (address := await self._address(one.address))
+                ],
+            )
+            for service in services
+        ]
+
+    async def _address(self, name: str) -> str:
+        if _is_address(name):
+            return name
+        loop = asyncio.get_running_loop()
+        asked_s, address = self._known.get(name, (-RESOLVED_S, ""))
+        if loop.time() - asked_s >= RESOLVED_S:
+            try:
+                async with asyncio.timeout(_LOOKUP_S):
+                    rows = await loop.getaddrinfo(name, None, type=socket.SOCK_STREAM)
+                address = str(rows[0][4][0])
+            except (OSError, UnicodeError):
+                # The last known address may still be valid.
+                pass
+            self._known[name] = (loop.time(), address)
+        return address
+
+
+def _is_address(text: str) -> bool:
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True

@@ -1,0 +1,169 @@
+"""Choose which server to try next, and how long to back off.
+
+`ServerList` orders the addresses, and `FailoverCaller` tries them in turn. It fails over only on errors that
+guarantee the request had no effect, so a request is never applied twice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Any
+
+from nomadpy.models.calls import ServerAddress
+from nomadpy.rpc.caller import Caller, Stream
+from nomadpy.rpc.method import Method, Q, R, StreamMethod
+from nomadpy.runtime import logs
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import (
+    ConnectionLostError,
+    DeadlineError,
+    NoLeaderError,
+    NotLeaderError,
+    UnreachableError,
+)
+
+log = logs.get(__name__)
+
+
+class Backoff:
+    """Increasing retry delays with jitter. Iterates forever; call `reset` after a success."""
+
+    def __init__(self, entropy: Entropy, *, first_s: float = 0.5, most_s: float = 15.0) -> None:
+        self._entropy = entropy
+        self._first_s = first_s
+        self._most_s = most_s
+        self._next_s = first_s
+
+    def next_s(self) -> float:
+        """Return the next delay in seconds, between half and all of the current backoff."""
+        pause = self._next_s
+        self._next_s = min(pause * 2, self._most_s)
+        return self._entropy.uniform(pause / 2, pause)
+
+    def reset(self) -> None:
+        """Reset the backoff to its initial delay."""
+        self._next_s = self._first_s
+
+
+class ServerList:
+    """Known servers in the order they should be tried."""
+
+    def __init__(self, addresses: Iterable[str], entropy: Entropy) -> None:
+        """addresses: host:port from the configuration; shuffled, so that agents spread over servers."""
+        self._entropy = entropy
+        self._configured = list(dict.fromkeys(addresses))
+        self._order = list(self._configured)
+        entropy.shuffle(self._order)
+        self._listeners: list[Callable[[list[str]], None]] = []
+
+    def ordered(self) -> list[str]:
+        """host:port of every server, the one to try first in front."""
+        return list(self._order)
+
+    def fall_back_to(self, addresses: Iterable[str]) -> None:
+        """Try these as well, after all that are known."""
+        for address in addresses:
+            if address not in self._configured:
+                self._configured.append(address)
+                self._order.append(address)
+
+    def prefer(self, address: str) -> None:
+        """Try this server first, until a server reports the current list."""
+        self._order = [address, *(one for one in self._order if one != address)]
+
+    def subscribe(self, listener: Callable[[list[str]], None]) -> None:
+        """Call `listener` with all addresses whenever they change."""
+        self._listeners.append(listener)
+
+    def update(self, servers: Iterable[ServerAddress]) -> None:
+        """Apply a server list from a server, keeping the order of known servers. An empty list is ignored."""
+        told = list(dict.fromkeys(server.rpc for server in servers if server.rpc))
+        if not told:
+            return
+        kept = [address for address in self._order if address in told]
+        new = [address for address in told if address not in kept]
+        self._entropy.shuffle(new)
+        changed = set(self._order) != set(told)
+        self._order = kept + new
+        if changed:
+            log.info("server list updated", servers=",".join(self._order))
+            for listener in self._listeners:
+                listener(self.ordered())
+
+    def failed(self, address: str) -> None:
+        """Put a server that did not answer last; with one server left, the configured ones come back."""
+        if address in self._order:
+            self._order.remove(address)
+            self._order.append(address)
+        # All the reported servers may be gone, so fall back to the configured ones.
+        self._order.extend(a for a in self._configured if a not in self._order)
+
+
+class FailoverCaller:
+    """A Caller that fails over between servers."""
+
+    def __init__(self, servers: ServerList, connect: Callable[[str], Caller]) -> None:
+        """connect: returns the caller for one address. It is called for every request, so it should reuse connections."""
+        self._servers = servers
+        self._connect = connect
+
+    async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
+        """Ask servers in turn until one takes the request. Raises the last server's error."""
+        last: UnreachableError | NoLeaderError | NotLeaderError | None = None
+        for address in self._servers.ordered():
+            try:
+                return await self._connect(address).call(method, request, timeout_s=timeout_s)
+            except (UnreachableError, NoLeaderError, NotLeaderError) as cause:
+                self._servers.failed(address)
+                last = cause
+            except (ConnectionLostError, DeadlineError):
+                self._servers.failed(address)
+                raise
+        raise last or UnreachableError("no known servers")
+
+    def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
+        """Open a stream on the first server that can be reached."""
+        return self._open(method, request)
+
+    @asynccontextmanager
+    async def _open(self, method: StreamMethod[Q], request: Q) -> AsyncIterator[Stream]:
+        last: UnreachableError | None = None
+        for address in self._servers.ordered():
+            opening = self._connect(address).open(method, request)
+            try:
+                stream = await opening.__aenter__()
+            except UnreachableError as cause:
+                self._servers.failed(address)
+                last = cause
+                continue
+            async with _Opened(opening):
+                yield stream
+            return
+        raise last or UnreachableError("no known servers")
+
+
+class _Opened:
+    """Closes a stream whose context was entered manually."""
+
+    def __init__(self, opening: AbstractAsyncContextManager[Stream]) -> None:
+        self._opening = opening
+
+    async def __aenter__(self) -> None:
+        return None
+
+    async def __aexit__(self, *error: Any) -> bool | None:
+        return await self._opening.__aexit__(*error)
+
+
+async def pause(backoff: Backoff, wake: asyncio.Event | None = None) -> None:
+    """Wait for the next pause of `backoff`, or until `wake` is set."""
+    if wake is None:
+        await asyncio.sleep(backoff.next_s())
+        return
+    try:
+        async with asyncio.timeout(backoff.next_s()):
+            await wake.wait()
+    except TimeoutError:
+        return

@@ -1,0 +1,1 @@
+"""The client's local state, and recovery from its loss."""

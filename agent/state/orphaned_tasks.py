@@ -1,0 +1,58 @@
+"""Stop the tasks of unknown allocations after the client's local state was corrupted or lost.
+
+Servers mark those tasks as lost and reschedule them, so any that kept running would be unmanaged duplicates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping
+
+from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
+from nomadpy.agent.drivers.base import DriverError, EndsStrays
+from nomadpy.runtime import logs
+
+log = logs.get(__name__)
+
+
+async def end_strays(
+    drivers: Mapping[str, object], directories: TaskDirectories, known: Container[str]
+) -> None:
+    """Stop the tasks of every allocation directory that is not `known`, leaving the directories in place.
+
+    drivers: called in order; includes hooks, which must be cleaned up after the tasks that depend on them.
+    """
+    able = {name: driver for name, driver in drivers.items() if isinstance(driver, EndsStrays)}
+    if not able:
+        return
+    for alloc_id in await directories.known():
+        if alloc_id not in known:
+            await end_stray(able, directories, alloc_id)
+
+
+async def end_stray(
+    drivers: Mapping[str, object], directories: TaskDirectories, alloc_id: str
+) -> bool:
+    """End what runs of one allocation. False when a driver could not tell."""
+    sure = True
+    for name, driver in drivers.items():
+        if not isinstance(driver, EndsStrays):
+            continue
+        try:
+            ended = await driver.end_strays(alloc_id, directories.root(alloc_id))
+        except DriverError as cause:
+            log.warning(
+                "tasks of an unknown allocation may still be running",
+                alloc_id=alloc_id,
+                driver=name,
+                error=cause.message,
+            )
+            sure = False
+            continue
+        if ended:
+            log.warning(
+                "stopped tasks of an unknown allocation",
+                alloc_id=alloc_id,
+                driver=name,
+                tasks=ended,
+            )
+    return sure

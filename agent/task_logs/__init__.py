@@ -1,0 +1,1 @@
+"""Task logs on this node."""

@@ -1,0 +1,1 @@
+"""The resource usage of this node and its tasks."""

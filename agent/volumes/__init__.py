@@ -1,0 +1,1 @@
+"""Host volumes on this node."""

@@ -1,0 +1,1 @@
+"""Analyze a finished run, and present its results."""

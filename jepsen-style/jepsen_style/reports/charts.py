@@ -1,0 +1,254 @@
+"""Charts specific to cluster runs: leadership, operations, resource usage and violations.
+
+Shared charts are in nomadpy/faults/reports/charts.py.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+from html import escape
+from typing import Any
+
+from nomadpy.faults.checkers.cluster.performance import AWAY, is_write, longest_outage
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import OBSERVER, SCALES, Call, History
+from nomadpy.faults.reports.charts import (
+    CHARACTER,
+    MOST_SHAPES,
+    ROW,
+    TYPES,
+    Axis,
+    S,
+    key,
+    label,
+    lines_key,
+    rules,
+)
+
+MOST_NEAR = 400
+"""How many operations to show in addition to those that a verdict depends on."""
+
+_GAINED = re.compile(r"^(\S+Z) .*leadership gained: .*\bterm=(\d+)")
+_LOST = re.compile(r"^(\S+Z) .*leadership lost: .*\bterm=(\d+)")
+
+
+# -- lanes ----------------------------------------------------------------------------------------------------------
+
+
+def leader_lanes(
+    history: History, nodes: Sequence[str], logs: Mapping[str, str], began_ns: int, axis: Axis
+) -> str:
+    """Who led: by term as the nodes' logs say, and as each node answered when it was asked."""
+    # A leader may be none of the nodes that were asked: it is shown by its address.
+    answers = [str(op.value) for op in history.events(OBSERVER) if op.f == "leader"]
+    leaders = dict.fromkeys([*nodes, *(a for a in answers if a not in AWAY)])
+    colors = {n: f"node{i % 7}" for i, n in enumerate(leaders)}
+    shapes = [label(17, "term")]
+    for start, end, node, term in _terms(logs, began_ns, axis.end_ns):
+        shapes.append(
+            axis.bar(
+                start,
+                end,
+                6,
+                14,
+                colors.get(node, "nobody"),
+                f"term {term}: {node} was the leader",
+            )
+        )
+        if axis.x(end) - axis.x(start) > CHARACTER * (len(term) + 1):
+            shapes.append(f"<text x={axis.x(start) + 3:.1f} y=17 class=on>{escape(term)}</text>")
+    for row, node in enumerate(nodes, 1):
+        y = 6 + row * ROW
+        shapes.append(label(y + 11, node))
+        said = [op for op in history.events(OBSERVER) if op.f == "leader" and op.node == node]
+        ends = [*(op.time for op in said[1:]), axis.end_ns]
+        for op, end in zip(said, ends, strict=False):
+            who = str(op.value)
+            words = {"": "no leader", "?": "no response"}.get(who, f"{who} leads")
+            kind = colors.get(who, "silent" if who == "?" else "nobody")
+            shapes.append(axis.bar(op.time, end, y, 14, kind, f"{node}: {words}"))
+    marks = [(kind, f"{node} leads") for node, kind in colors.items()]
+    return key([*marks, ("nobody", "no leader"), ("silent", "no response")]) + axis.svg(
+        8 + ROW * (len(nodes) + 1), shapes
+    )
+
+
+def _terms(logs: Mapping[str, str], began_ns: int, end_ns: int) -> list[tuple[int, int, str, str]]:
+    """(from, to, node, term): a killed leader says no farewell, so its term is shown until the next begins."""
+    gained: list[tuple[int, str, str]] = []
+    lost: dict[tuple[str, str], int] = {}
+    for node, text in logs.items():
+        for line in text.splitlines():
+            if found := _GAINED.match(line):
+                gained.append((_since(found[1], began_ns), node, found[2]))
+            elif found := _LOST.match(line):
+                lost[node, found[2]] = _since(found[1], began_ns)
+    gained.sort()
+    spans = []
+    for place, (start, node, term) in enumerate(gained):
+        following = gained[place + 1][0] if place + 1 < len(gained) else end_ns
+        until = min(lost.get((node, term), following), following)
+        if until < start:
+            # The node's clock jumped during the term.
+            until = following
+        if until > 0:
+            spans.append((max(0, start), until, node, term))
+    return spans
+
+
+def _since(stamp: str, began_ns: int) -> int:
+    """Nanoseconds of the run at a log's time stamp, RFC 3339."""
+    moment = datetime.fromisoformat(stamp).astimezone(UTC)
+    return int(moment.timestamp() * 1e6) * 1000 - began_ns
+
+
+def load_lanes(history: History, known: Sequence[str], axis: Axis) -> str:
+    """Chart the CPU and memory usage of each node."""
+    samples: dict[str, list[tuple[int, dict[str, Any]]]] = {}
+    for op in history.events(SCALES):
+        if op.f == "load":
+            samples.setdefault(op.node, []).append((op.time, op.value))
+    if not samples:
+        return "<p>Resource usage was not measured.</p>"
+    # Each node keeps the color that it has as leader.
+    nodes = [*known, *sorted(samples.keys() - set(known))]
+    parts = [lines_key((f"line node{i % 7}", "", node) for i, node in enumerate(nodes))]
+    for what, unit, least in (("cpu_percent", "% CPU", 100.0), ("rss_mb", "MB", 100.0)):
+        top = max(least, *(v[what] for found in samples.values() for _, v in found))
+        top = math.ceil(top / 50) * 50
+        shapes = [label(12, f"{top:g} {unit}"), label(80, "0"), *rules((6, 78))]
+        for place, node in enumerate(nodes):
+            shapes += [
+                f"<polyline points='{points}' class='line node{place % 7}'><title>{escape(node)}</title></polyline>"
+                for points in _pieces(axis, samples.get(node, []), what, top)
+            ]
+        parts.append(axis.svg(80, shapes))
+    return "".join(parts)
+
+
+def _pieces(
+    axis: Axis, found: Sequence[tuple[int, dict[str, Any]]], what: str, top: float
+) -> list[str]:
+    """The points of a line, which is broken where the node was not there for some seconds."""
+    pieces: list[list[str]] = [[]]
+    before = None
+    for time, value in found:
+        if before is not None and time - before > 3 * S:
+            pieces.append([])
+        before = time
+        pieces[-1].append(f"{axis.x(time):.1f},{78 - 72 * value[what] / top:.1f}")
+    return [" ".join(piece) for piece in pieces if piece]
+
+
+# -- operations -----------------------------------------------------------------------------------------------------
+
+
+def operations(calls: Sequence[Call], axis: Axis, results: Sequence[Result]) -> str:
+    """A row for each process, a bar for each operation."""
+    # Processes that never work at one time share a row: after an unknown outcome a client has a new number.
+    rows: list[int] = []
+    row_of: dict[int, int] = {}
+    shapes = []
+    decisive = {moment for r in results if r.valid is False for moment in r.moments}
+    every = max(1, math.ceil(sum(c.done.type == "ok" for c in calls) / MOST_SHAPES))
+    for number, call in enumerate(calls):
+        process = call.invoke.process
+        row = row_of.get(process)
+        if row is None:
+            free = (i for i, until in enumerate(rows) if until < call.start_ns)
+            row = next(free, len(rows))
+            if row == len(rows):
+                rows.append(0)
+            row_of[process] = row
+        rows[row] = call.done.time
+        if call.done.type == "ok" and number % every and call.start_ns not in decisive:
+            continue
+        y = 4 + row * 11
+        kind = f"{call.outcome} cause" if call.start_ns in decisive else call.outcome
+        shapes.append(axis.bar(call.start_ns, call.done.time, y, 8, kind, call.told()))
+    # Unknown outcomes are few and matter most: they are drawn over the others.
+    shapes.sort(key=lambda shape: "class='info'" in shape)
+    height = 8 + 11 * max(1, len(rows))
+    shapes += _moments(axis, height, results)
+    shapes += [label(12 + row * 11, f"{row}") for row in range(len(rows))]
+    note = f" One in every {every} successful operations is shown." if every > 1 else ""
+    text = f"<p>Each row is one worker.{note}</p>"
+    marks = [*TYPES, ("fault", "fault"), ("offence", "violation")]
+    return key(marks) + text + axis.svg(height, shapes)
+
+
+def _moments(axis: Axis, height: float, results: Sequence[Result]) -> list[str]:
+    return [
+        f"<line x1={axis.x(m):.1f} x2={axis.x(m):.1f} y1=0 y2={height:.0f} class=offence>"
+        f"<title>{escape(r.summary)}</title></line>"
+        for r in results
+        if r.valid is False
+        for m in r.moments
+        if axis.start_ns <= m <= axis.end_ns
+    ]
+
+
+def offence(history: History, calls: Sequence[Call], result: Result) -> str:
+    """What happened about the moments of a refutation, on the same key where there is one."""
+    if not result.moments:
+        return ""
+    first, last = min(result.moments), max(result.moments)
+    margin = max(S // 20, (last - first) // 10)
+    window = (max(0, first - margin), last + margin)
+    axis = Axis(history, window)
+    near = [c for c in calls if c.done.time >= window[0] and c.start_ns <= window[1]]
+    keys = {c.invoke.key for c in near if c.start_ns in result.moments}
+    mine = [c for c in near if c.invoke.key in keys] or near
+    # All that the verdict depends on, and of the others those that are nearest to it.
+    causes = [c for c in near if c.start_ns in result.moments]
+    mine = [c for c in mine if c.start_ns not in result.moments]
+    mine.sort(key=lambda c: min(abs(c.start_ns - moment) for moment in result.moments))
+    rows: dict[int, int] = {}
+    shapes = []
+    for call in [*causes, *mine[:MOST_NEAR]]:
+        y = 4 + 14 * rows.setdefault(call.invoke.process, len(rows))
+        kind = f"{call.outcome} cause" if call.start_ns in result.moments else call.outcome
+        shapes.append(axis.bar(call.start_ns, call.done.time, y, 11, kind, call.told()))
+    shapes += [label(13 + 14 * row, f"process {process}") for process, row in rows.items()]
+    height = 8 + 14 * max(1, len(rows))
+    what = f" on {escape(', '.join(sorted(keys - {''})))}" if keys - {""} else ""
+    return f"<p>Operations{what} around the violation:</p>" + axis.svg(
+        height, [*shapes, *_moments(axis, height, [result])]
+    )
+
+
+_DASHES = ("", "6 2", "2 2", "8 2 2 2")
+
+
+def rate(calls: Sequence[Call], axis: Axis) -> str:
+    """Answers a second by function and outcome; below, the longest time without a write."""
+    counts: dict[tuple[str, str], dict[int, int]] = {}
+    for call in calls:
+        series = counts.setdefault((call.invoke.f, call.outcome), {})
+        second = call.done.time // S
+        series[second] = series.get(second, 0) + 1
+    top = max((n for s in counts.values() for n in s.values()), default=1)
+    seconds = range(axis.end_ns // S + 1)
+    writes = {c.invoke.f for c in calls if is_write(c)}
+    functions = sorted({f for f, _ in counts}, key=lambda f: (f in writes, f))
+    shapes = [label(12, f"{top} per second"), label(152, "0"), *rules((8, 150))]
+    marks = []
+    for (f, kind), series in sorted(counts.items()):
+        points = " ".join(
+            f"{axis.x(s * S + S // 2):.1f},{150 - 142 * series.get(s, 0) / top:.1f}"
+            for s in seconds
+        )
+        dash = _DASHES[functions.index(f) % len(_DASHES)]
+        marks.append((f"line {kind}", dash, f"{f} {kind}"))
+        shapes.append(
+            f"<polyline points='{points}' class='line {kind}' stroke-dasharray='{dash}'>"
+            f"<title>{escape(f)} {kind}</title></polyline>"
+        )
+    start, end = longest_outage([c for c in calls if c.invoke.phase in ("", "safety")])
+    told = f"longest write outage: {(end - start) / S:.2f} s"
+    if end:
+        shapes.append(axis.bar(start, end, 153, 6, "offence", told))
+    return lines_key(marks) + f"<p>The bar below marks the {told}.</p>" + axis.svg(162, shapes)

@@ -1,1 +1,0 @@
-"""CPU, memory and process limits for nodes."""

@@ -1,0 +1,167 @@
+"""Request dispatch: routing, metrics and error responses, for both aiohttp and the fast path in connection.py."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, Protocol
+
+from aiohttp import web
+
+from nomadpy.api.context import AnyRoute, Api, Handler, Route, StreamRoute
+from nomadpy.api.cross_site import pages_may_use, refuse_foreign_pages
+from nomadpy.api.errors import error_response, text_response
+from nomadpy.api.listener.request_parser import HeadRequest, read_headers, read_url, split
+from nomadpy.api.messages import Reply, Request, to_aiohttp
+from nomadpy.api.response import compressed
+from nomadpy.api.routing import Found, Router
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError
+
+log = logs.get(__name__)
+
+PIECE_BYTES = 256 * 1024
+"""A longer body is written in pieces of this size, each when the client has taken most of the one before."""
+
+
+class Connected(Protocol):
+    """A connection that is notified while aiohttp handles its requests."""
+
+    def request_began(self, *, is_stream: bool) -> None: ...
+
+    def request_ended(self, request: web.Request) -> None: ...
+
+
+class Entry:
+    """Selects the handler for a path and method, and turns its exceptions into responses."""
+
+    def __init__(self, api: Api, routes: Iterable[AnyRoute]) -> None:
+        self.api = api
+        self.connections: dict[Any, Connected] = {}  # by aiohttp's protocol
+        self._router = Router(routes)
+        self._metrics = api.local.metrics
+        self._meter = self._metrics.meter(
+            ("nomad.nomad.http.requests",), "nomad.nomad.http.request"
+        )
+        self._target = functools.lru_cache(maxsize=1024)(self._read_target)
+
+    def plain_read(self, data: bytes) -> tuple[HeadRequest, Handler] | None:
+        """The request and its handler when `data` is exactly one plain GET that needs no stream; else None."""
+        # The audit log is written on the way through aiohttp.
+        parts = split(data) if self.api.audit is None else None
+        if parts is None:
+            return None
+        target = self._target(parts[0])
+        headers = read_headers(parts[1])
+        if target is None or headers is None or "Origin" in headers:
+            return None
+        url, names, handler = target
+        return HeadRequest(url, headers, names), handler
+
+    async def answer(self, request: Request, handler: Callable[[Api, Any], Awaitable[Any]]) -> Any:
+        """What the handler answers, or the error that it raised. Raises ConnectionError when the client has gone."""
+        started_s = self._meter.begin()
+        try:
+            if "Origin" in request.headers or self.api.config.local_names_only:
+                refuse_foreign_pages(self.api.config, request)
+            if self.api.admit is not None:
+                await self.api.admit(self.api, request)
+            if "region=" in request.rel_url.raw_query_string:
+                return await handler(self.api.in_region(request.query.get("region", "")), request)
+            return await handler(self.api, request)
+        except NomadError as error:
+            self._metrics.count("nomad.nomad.http.errors", code=str(error.status))
+            return await compressed(request, error_response(error))
+        except (ConnectionResetError, BrokenPipeError):
+            # The client has gone; there is nobody to answer.
+            raise
+        except Exception as error:
+            if _client_has_gone(error):
+                raise ConnectionResetError("the client disconnected") from error
+            log.exception("request failed", method=request.method, path=request.path)
+            return text_response(
+                500, f"internal error: {type(error).__name__}; see the agent's log for details"
+            )
+        finally:
+            self._meter.end(started_s)
+            # Only for a monitor: a dev agent logs at debug level, and the web UI's polling would bury its other lines.
+            if logs.ring.listeners:
+                log.debug("request complete", method=request.method, path=request.path)
+
+    async def from_aiohttp(self, request: web.Request) -> web.StreamResponse:
+        """Serve a request that aiohttp has read."""
+        if self.api.audit is None:
+            return await self._serve(request)
+        return await self.api.audit(request, lambda: self._serve(request))
+
+    async def _serve(self, request: web.Request) -> web.StreamResponse:
+        if request.method == "OPTIONS" and pages_may_use(self.api, request):
+            return web.Response(status=204)
+        found = self._router.find(request.rel_url.raw_path) or _NOTHING
+        request.match_info.clear()
+        request.match_info.update(found.names)
+        route = _route(found, request.method)
+        connection = self.connections.get(request.protocol)
+        if connection is not None:
+            connection.request_began(is_stream=isinstance(route, StreamRoute))
+        try:
+            answer = await self.answer(request, route.handler)
+            if not isinstance(answer, Reply):
+                response: web.StreamResponse = answer
+                return response
+            if request.writer.output_size and request.transport is not None:
+                # A stream failed after its head was sent. The client would read the error as a part of the body.
+                request.transport.close()
+            if len(answer.body) > PIECE_BYTES and request.method != "HEAD":
+                return await _send_in_pieces(request, answer)
+            return to_aiohttp(answer)
+        finally:
+            if connection is not None:
+                connection.request_ended(request)
+
+    def _read_target(self, line: bytes) -> tuple[Any, dict[str, str], Handler] | None:
+        url = read_url(line)
+        if url is None:
+            return None
+        found = self._router.find(url.raw_path) or _NOTHING
+        route = _route(found, "GET")
+        return (url, found.names, route.handler) if isinstance(route, Route) else None
+
+
+def _client_has_gone(error: BaseException) -> bool:
+    """Streams write inside task groups, and aiohttp ends a write that waits for the client with a plain ConnectionError."""
+    if isinstance(error, ExceptionGroup):
+        return all(map(_client_has_gone, error.exceptions))
+    return type(error) is ConnectionError or isinstance(
+        error, ConnectionResetError | BrokenPipeError
+    )
+
+
+def _route(found: Found, method: str) -> AnyRoute:
+    return found.by_method.get(method) or found.by_method.get("*") or _WRONG_METHOD
+
+
+async def _wrong_method(_api: Api, request: Request) -> Reply:
+    return await compressed(request, text_response(405, "Invalid method"))
+
+
+async def _nothing_here(_api: Api, _request: Request) -> Reply:
+    return text_response(404, "")
+
+
+async def _send_in_pieces(request: web.Request, reply: Reply) -> web.StreamResponse:
+    """Send a large body in chunks, to bound the connection's buffer."""
+    response = web.StreamResponse(status=reply.status, headers=reply.headers)
+    response.content_length = len(reply.body)
+    await response.prepare(request)
+    body = memoryview(reply.body)
+    for start in range(0, len(body), PIECE_BYTES):
+        await response.write(body[start : start + PIECE_BYTES])
+    await response.write_eof()
+    return response
+
+
+_WRONG_METHOD = Route("*", "", _wrong_method)
+_NOTHING = Found({"*": Route("*", "", _nothing_here)}, {})
+
+ENTRY_KEY: web.AppKey[Entry] = web.AppKey("entry", Entry)

@@ -1,0 +1,1 @@
+"""Accept HTTP connections, and enforce their limits."""

@@ -1,0 +1,330 @@
+"""An HTTP connection, with its limits and a fast path for simple reads.
+
+If a chunk contains exactly one simple GET and the connection is idle, the request is handled directly. Anything else goes to
+aiohttp's protocol, which is created on first use and hands the connection back after a complete request. The idle timeout for
+both paths is enforced here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import socket
+from collections.abc import Callable
+
+from aiohttp import web
+
+from nomadpy.api.context import Handler
+from nomadpy.api.dispatch import PIECE_BYTES, Entry
+from nomadpy.api.listener.request_parser import END, HeadRequest
+from nomadpy.api.listener.response_writer import head_of
+from nomadpy.api.listener.slow_clients import SlowClient
+from nomadpy.runtime import logs
+from nomadpy.runtime.event_loop import fair_selector
+from nomadpy.runtime.event_loop.eager_tasks import Eager
+
+log = logs.get(__name__)
+
+MAX_WAITING_BYTES = 64 * 1024
+"""What a client may send ahead while it waits for an answer, before nothing more is read from it."""
+
+_TOO_MANY = (
+    b"HTTP/1.1 429 Too Many Requests\r\nContent-Type: text/plain; charset=utf-8\r\n"
+    b"Content-Length: 44\r\nConnection: close\r\n\r\nYour IP is issuing too many concurrent conns"
+)
+_REVOKED = (
+    b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain; charset=utf-8\r\n"
+    b"Content-Length: 40\r\nConnection: close\r\n\r\nYour client certificate has been revoked"
+)
+
+
+class Connections:
+    """The open connections of one API server."""
+
+    def __init__(self, entry: Entry, make_aiohttp: Callable[[], asyncio.Protocol]) -> None:
+        self.entry = entry
+        self.config = entry.api.config
+        self.make_aiohttp = make_aiohttp
+        self.per_client: collections.Counter[str] = collections.Counter()
+        self.more_headers = "".join(
+            f"{name}: {value}\r\n" for name, value in self.config.response_headers
+        )
+        self.open: set[Connection] = set()
+
+    def close_revoked(self) -> None:
+        """Cut off the clients whose certificates have been revoked, including their streams."""
+        for connection in [one for one in self.open if one.is_revoked()]:
+            connection.abort()
+
+    async def close(self, patience_s: float) -> None:
+        """Close those that wait for a request; let the others answer, but not longer than patience_s."""
+        busy = [connection for connection in self.open if connection.finish()]
+        for end in (Connection.cut, Connection.abort):
+            if busy:
+                await asyncio.wait([connection.lost for connection in busy], timeout=patience_s)
+            busy = [connection for connection in busy if not connection.lost.done()]
+            for connection in busy:
+                end(connection)
+
+
+class Connection(asyncio.Protocol):
+    """One client connection."""
+
+    def __init__(self, owner: Connections) -> None:
+        self._owner = owner
+        self._loop = asyncio.get_running_loop()
+        self._transport: asyncio.Transport = asyncio.Transport()
+        self._client = ""
+        self._refused = False
+        self._closing = False
+        self._seen_head = False
+        self._tail = b""
+        # The fast-path request in progress, and any data received since it started.
+        self._reads = Eager(self._loop, "http-reads")
+        self._is_reading = False
+        self._waiting = b""
+        # aiohttp's protocol, and what it has been given since it has the connection.
+        self._aiohttp: asyncio.Protocol | None = None
+        self._is_lent = False
+        self._lent_bytes = 0
+        self._lent_head_bytes = 0
+        self._lent_requests = 0
+        self._lent_until: int | None = None
+        self._serving = 0
+        self._is_stream = False
+        self._idle_since = 0.0
+        self._unsent_bytes = 0
+        self._timer: asyncio.TimerHandle | None = None
+        self._slow: SlowClient | None = None
+        self._drained: asyncio.Future[None] | None = None
+        self.lost: asyncio.Future[None] = self._loop.create_future()
+
+    # -- of asyncio ------------------------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self._transport = transport
+        owner, config = self._owner, self._owner.config
+        peer, sock = transport.get_extra_info("peername"), transport.get_extra_info("socket")
+        if sock is not None:
+            fair_selector.assign(sock, fair_selector.Lane.CLIENTS)
+        if isinstance(peer, tuple):
+            self._client = str(peer[0])
+            owner.per_client[self._client] += 1
+            limit = config.max_connections_per_client
+            too_many = limit and owner.per_client[self._client] > limit
+            if too_many or self.is_revoked():
+                self._refused = True
+                transport.write(_TOO_MANY if too_many else _REVOKED)
+                transport.close()
+                return
+            # A blocking query may wait for minutes: the system finds out that the client's machine is gone.
+            if sock is not None:
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        owner.open.add(self)
+        self._idle_since = self._loop.time()
+        self._timer = self._loop.call_later(config.header_timeout_s, self._look)
+
+    def data_received(self, data: bytes) -> None:
+        if self._refused or self._closing:
+            return
+        if not self._is_lent:
+            if self._is_reading:
+                self._waiting += data
+                if len(self._waiting) > MAX_WAITING_BYTES:
+                    self._transport.pause_reading()
+                return
+            plain = self._owner.entry.plain_read(data)
+            if plain is not None:
+                self._seen_head = True
+                self._is_reading = True
+                self._reads.run(self._answer(*plain))
+                return
+        self._to_aiohttp(data)
+
+    def eof_received(self) -> bool | None:
+        return None
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._closing = True
+        self.lost.set_result(None)
+        owner = self._owner
+        owner.open.discard(self)
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._slow is not None:
+            self._slow.resume()
+        if self._client:
+            owner.per_client[self._client] -= 1
+            if owner.per_client[self._client] <= 0:
+                del owner.per_client[self._client]
+        self._reads.cancel()
+        if self._aiohttp is not None:
+            owner.entry.connections.pop(self._aiohttp, None)
+            self._aiohttp.connection_lost(exc)
+
+    def pause_writing(self) -> None:
+        if self._refused:
+            return
+        config = self._owner.config
+        if self._slow is None:
+            metrics = self._owner.entry.api.local.metrics
+            self._slow = SlowClient(self._transport, self._client, metrics)
+        self._slow.pause(
+            config.unread_stream_timeout_s if self._is_stream else config.unread_timeout_s
+        )
+        self._drained = self._loop.create_future()
+        if self._aiohttp is not None:
+            self._aiohttp.pause_writing()
+
+    def resume_writing(self) -> None:
+        if self._slow is not None:
+            self._slow.resume()
+        drained, self._drained = self._drained, None
+        if drained is not None and not drained.done():
+            drained.set_result(None)
+        if self._aiohttp is not None and not self._refused:
+            self._aiohttp.resume_writing()
+
+    # -- plain reads -----------------------------------------------------------------------------------------
+
+    async def _answer(self, request: HeadRequest, handler: Handler) -> None:
+        transport = self._transport
+        try:
+            reply = await self._owner.entry.answer(request, handler)
+            head, body = head_of(reply, self._owner.more_headers), reply.body
+            if len(body) <= PIECE_BYTES:
+                transport.write(head + body)
+            else:
+                transport.write(head)
+                view = memoryview(body)
+                for start in range(0, len(body), PIECE_BYTES):
+                    if self._drained is not None:
+                        await self._drained
+                    transport.write(view[start : start + PIECE_BYTES])
+            if self._drained is not None:
+                await self._drained
+        except asyncio.CancelledError:
+            self._close()
+            raise
+        except ConnectionError:
+            transport.abort()
+        except Exception as error:
+            log.exception("failed to send response", path=request.path, error=type(error).__name__)
+            transport.abort()
+        self._idle_since = self._loop.time()
+        if self._closing:
+            self._close()
+        elif self._waiting:
+            self._loop.call_soon(self._take_waiting)
+        else:
+            self._is_reading = False
+
+    def _take_waiting(self) -> None:
+        data, self._waiting = self._waiting, b""
+        self._is_reading = False
+        if self._closing:
+            self._close()
+            return
+        self._transport.resume_reading()
+        self.data_received(data)
+
+    def finish(self) -> bool:
+        """Take no more requests, and close after the answer that is under way; return whether there is one.
+
+        What aiohttp serves is left to aiohttp.
+        """
+        if self._serving:
+            return False
+        self._closing = True
+        if not self._is_reading:
+            self._close()
+        return self._is_reading
+
+    def is_revoked(self) -> bool:
+        """Whether the client presented a certificate that is revoked."""
+        tls = self._transport.get_extra_info("ssl_object")
+        certificate = None if tls is None else tls.getpeercert(binary_form=True)
+        return certificate is not None and self._owner.config.is_revoked(certificate)
+
+    def cut(self) -> None:
+        """End a read that takes too long."""
+        self._reads.cancel()
+        self._close()
+
+    def abort(self) -> None:
+        """Discard what the client does not read."""
+        self._transport.abort()
+
+    def _close(self) -> None:
+        """Close only once: after a second close, a TLS transport can no longer be aborted."""
+        if not self._transport.is_closing():
+            self._transport.close()
+
+    # -- everything else -------------------------------------------------------------------------------------
+
+    def _to_aiohttp(self, data: bytes) -> None:
+        inner = self._aiohttp
+        if inner is None:
+            inner = self._aiohttp = self._owner.make_aiohttp()
+            self._owner.entry.connections[inner] = self
+            inner.connection_made(self._transport)
+        if not self._is_lent:
+            self._is_lent = True
+            self._lent_bytes = 0
+            self._lent_head_bytes = data.find(END) + len(END)
+            self._lent_requests = 0
+            self._lent_until = None
+        self._lent_bytes += len(data)
+        if not self._seen_head:
+            # Only the end of the first head is looked for.
+            self._tail = self._tail[-3:] + data
+            if END in self._tail:
+                self._seen_head, self._tail = True, b""
+        inner.data_received(data)
+        self._is_lent = self._lent_bytes != self._lent_until
+
+    def request_began(self, *, is_stream: bool) -> None:
+        """aiohttp calls a handler for a request of this connection."""
+        self._serving += 1
+        self._lent_requests += 1
+        self._is_stream = is_stream
+
+    def request_ended(self, request: web.Request) -> None:
+        """The handler has returned. aiohttp writes the answer before anything else runs here."""
+        self._serving -= 1
+        self._is_stream = False
+        self._idle_since = self._loop.time()
+        if (
+            request.keep_alive
+            # The first request since then, whose head came whole: so it is known where its body ends.
+            and self._lent_requests == 1
+            and self._lent_head_bytes >= len(END)
+            and "Transfer-Encoding" not in request.headers
+            and "Upgrade" not in request.headers
+        ):
+            self._lent_until = self._lent_head_bytes + (request.content_length or 0)
+            self._is_lent = self._lent_bytes != self._lent_until
+
+    # -- time ------------------------------------------------------------------------------------------------
+
+    def _look(self) -> None:
+        """Cut a client that sent no whole request in time, and close a connection that was idle for too long."""
+        if self._owner.config.tls and self._client and self._transport.is_closing():
+            # The end of TLS has its own time limit. aiohttp may have closed twice, and then the transport's methods fail.
+            return
+        now = self._loop.time()
+        idle_s = self._owner.config.keepalive_s
+        due = self._idle_since + idle_s
+        unsent, before = self._transport.get_write_buffer_size(), self._unsent_bytes
+        self._unsent_bytes = unsent
+        if self._is_reading or self._serving or (unsent and unsent != before):
+            due = now + idle_s
+        elif unsent or not self._seen_head:
+            # Closing would wait until the client has read the rest.
+            self._transport.abort()
+            return
+        elif due <= now:
+            self._close()
+            return
+        self._timer = self._loop.call_at(due, self._look)

@@ -1,0 +1,1 @@
+"""The synchronous HTTP API client that the CLI and its tools share."""

@@ -1,0 +1,365 @@
+"""The HTTP client shared by all commands, built on http.client with a persistent connection."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import quote, urlencode, urlsplit
+
+from nomadpy.api_client.errors import ApiError, CliError
+
+if TYPE_CHECKING:
+    import ssl
+
+DEFAULT_ADDRESS = "http://127.0.0.1:4646"
+CONNECT_S = 10.0
+ANSWER_S = 330.0  # the longest blocking query plus jitter
+_IN_TARGETS = "%/?&=:@!$'()*+,;~[]"
+
+Query = dict[str, Any]
+
+
+class Settings(NamedTuple):
+    """The agent's address and the caller's credentials."""
+
+    address: str = DEFAULT_ADDRESS
+    region: str = ""
+    namespace: str = ""
+    token: str = ""
+    ca_cert: str = ""
+    ca_path: str = ""
+    client_cert: str = ""
+    client_key: str = ""
+    server_name: str = ""
+    skip_verify: bool = False
+
+
+class Answered(NamedTuple):
+    """A complete HTTP response."""
+
+    status: int
+    headers: dict[str, str]
+    body: bytes
+
+    @property
+    def nomad_index(self) -> int:
+        """The X-Nomad-Index header, or 0 if it is missing."""
+        text = self.headers.get("x-nomad-index", "0")
+        return int(text) if text.isdecimal() else 0
+
+
+class Client:
+    """Sends requests to one agent. On failure, `doing` completes the message "Error ..."."""
+
+    def __init__(self, settings: Settings, *, answer_s: float = ANSWER_S) -> None:
+        """`answer_s` is the read timeout."""
+        self.settings = settings
+        self._answer_s = answer_s
+        if "://" not in settings.address:
+            self.settings = settings._replace(address=f"http://{settings.address}")
+        self._parts = urlsplit(self.settings.address)
+        if self._parts.scheme not in ("http", "https", "unix"):
+            raise CliError(
+                f"Invalid address {settings.address}: it must start with http://, https://, or unix://.\n"
+                f"Check -address or NOMAD_ADDR. For example: NOMAD_ADDR={DEFAULT_ADDRESS}"
+            )
+        self._connection: http.client.HTTPConnection | None = None
+
+    def get(
+        self, path: str, query: Query | None = None, *, doing: str = "querying the agent"
+    ) -> Any:
+        """Send a GET and return the JSON body. Raises ApiError for any status other than 2xx."""
+        return self.ask("GET", path, query=query, doing=doing)[0]
+
+    def get_indexed(
+        self, path: str, query: Query | None = None, *, doing: str = "querying the agent"
+    ) -> tuple[Any, int]:
+        """Send a GET and return the JSON body and the index for a subsequent blocking query."""
+        return self.ask("GET", path, query=query, doing=doing)
+
+    def put(
+        self, path: str, body: Any = None, query: Query | None = None, *, doing: str = "writing"
+    ) -> Any:
+        """Send a PUT and return the JSON body, or None if it is empty."""
+        return self.ask("PUT", path, body=body, query=query, doing=doing)[0]
+
+    def delete(self, path: str, query: Query | None = None, *, doing: str = "deleting") -> Any:
+        """Send a DELETE and return the JSON body, or None if it is empty."""
+        return self.ask("DELETE", path, query=query, doing=doing)[0]
+
+    def ask(
+        self, method: str, path: str, *, body: Any = None, query: Query | None = None, doing: str
+    ) -> tuple[Any, int]:
+        """Return a response's JSON body and index. Raises ApiError, or CliError if there is no response."""
+        data = None if body is None else json.dumps(body, default=_base64).encode()
+        answer = self.raw(method, path, data=data, query=query)
+        if not 200 <= answer.status < 300:
+            raise self.failed(answer, doing)
+        if not answer.body.strip():
+            return None, answer.nomad_index
+        try:
+            return json.loads(answer.body), answer.nomad_index
+        except ValueError as cause:
+            raise CliError(
+                f"Error {doing}: the server at {self.settings.address} is not a Nomad agent (the response "
+                "is not JSON).\n"
+                "Check NOMAD_ADDR."
+            ) from cause
+
+    def failed(self, answer: Answered, doing: str) -> ApiError:
+        """Convert a response to an error. Explaining a permission error may require looking up the token."""
+        text, advice = answer.body.decode("utf-8", "replace"), ""
+        if answer.status == 403:
+            from nomadpy.api_client.permission_errors import advice_for
+
+            advice = advice_for(self, text, answer.headers)
+        return ApiError(answer.status, text, doing, advice)
+
+    def raw(
+        self,
+        method: str,
+        path: str,
+        *,
+        data: bytes | None = None,
+        query: Query | None = None,
+        headers: dict[str, str] | None = None,
+    ) -> Answered:
+        """Send a request and return the response, whatever its status. Raises CliError if there is no response."""
+        fresh = self._connection is None
+        try:
+            response = self._send(method, path, data, query, headers)
+            return Answered(response.status, _lower(response), response.read())
+        except (http.client.RemoteDisconnected, BrokenPipeError, ConnectionResetError) as error:
+            self._connection = None
+            # The agent may have closed the idle connection. Retry only read-only requests.
+            if not fresh and method == "GET":
+                return self.raw(method, path, data=data, query=query, headers=headers)
+            raise self._unreachable(error) from error
+        except (OSError, http.client.HTTPException) as error:
+            self._connection = None
+            raise self._unreachable(error) from error
+
+    @contextmanager
+    def stream(
+        self, path: str, query: Query | None = None, *, doing: str
+    ) -> Iterator[Iterator[bytes]]:
+        """Stream the body of a GET over a dedicated connection."""
+        connection = self._connect(timeout_s=None)
+        try:
+            connection.request("GET", self._target(path, query), headers=self._headers())
+            response = connection.getresponse()
+            if response.status != 200:
+                raise self.failed(
+                    Answered(response.status, _lower(response), response.read()), doing
+                )
+            yield iter(lambda: response.read1(65536), b"")
+        except (OSError, http.client.HTTPException) as error:
+            raise self._unreachable(error) from error
+        finally:
+            connection.close()
+
+    def open_socket(self) -> socket.socket:
+        """Return a connected socket for a WebSocket, with the TLS handshake complete."""
+        connection = self._connect(timeout_s=CONNECT_S)
+        try:
+            connection.connect()
+        except (OSError, http.client.HTTPException) as error:
+            raise self._unreachable(error) from error
+        assert connection.sock is not None
+        return connection.sock
+
+    @property
+    def host(self) -> str:
+        """The value of the Host header."""
+        return "localhost" if self._parts.scheme == "unix" else self._parts.netloc
+
+    def target(self, path: str, query: Query | None = None) -> str:
+        """The request target, with namespace and region."""
+        return self._target(path, query)
+
+    def _send(
+        self,
+        method: str,
+        path: str,
+        data: bytes | None,
+        query: Query | None,
+        headers: dict[str, str] | None,
+    ) -> http.client.HTTPResponse:
+        if self._connection is None:
+            self._connection = self._connect(timeout_s=self._answer_s)
+        more = {**self._headers(), **(headers or {})}
+        self._connection.request(method, self._target(path, query), body=data, headers=more)
+        return self._connection.getresponse()
+
+    def _target(self, path: str, query: Query | None) -> str:
+        # A path passed to `operator api` may contain characters that are invalid in a request line.
+        path = quote(path, safe=_IN_TARGETS)
+        words = {k: _word(v) for k, v in (query or {}).items() if v is not None}
+        if self.settings.namespace:
+            words.setdefault("namespace", self.settings.namespace)
+        if self.settings.region:
+            words.setdefault("region", self.settings.region)
+        if not words:
+            return path
+        return f"{path}{'&' if '?' in path else '?'}{urlencode(words)}"
+
+    def _headers(self) -> dict[str, str]:
+        return {"X-Nomad-Token": self.settings.token} if self.settings.token else {}
+
+    def _connect(self, *, timeout_s: float | None) -> http.client.HTTPConnection:
+        if self._parts.scheme == "unix":
+            return _UnixConnection(self._parts.path, timeout_s)
+        try:
+            host = self._parts.hostname or "127.0.0.1"
+            port = self._parts.port or (443 if self._parts.scheme == "https" else 80)
+        except ValueError as cause:
+            raise CliError(
+                f"Invalid address {self.settings.address}: {cause}.\nCheck NOMAD_ADDR."
+            ) from cause
+        if self._parts.scheme == "http":
+            return _PlainConnection(host, port, timeout_s)
+        return _TLSConnection(
+            host, port, timeout_s, self._tls_context(), self.settings.server_name or host
+        )
+
+    def _tls_context(self) -> ssl.SSLContext:
+        import ssl
+
+        from nomadpy.pki.pem import client_context, load_certificate
+
+        mine = self.settings
+        try:
+            context = client_context(mine.ca_cert, mine.ca_path)
+            if mine.client_cert:
+                load_certificate(context, mine.client_cert, mine.client_key)
+        except OSError as cause:
+            files = ", ".join(
+                f for f in (mine.ca_cert, mine.ca_path, mine.client_cert, mine.client_key) if f
+            )
+            raise CliError(
+                f"Cannot load the TLS files ({files}): {cause}.\n"
+                "Check that NOMAD_CACERT, NOMAD_CLIENT_CERT, and NOMAD_CLIENT_KEY point to PEM files."
+            ) from cause
+        if mine.skip_verify:
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+        return context
+
+    def _unreachable(self, error: Exception) -> CliError:
+        address = self.settings.address
+        name = type(error).__name__
+        if isinstance(error, ConnectionRefusedError | FileNotFoundError):
+            return CliError(
+                f"Cannot connect to the agent at {address}: connection refused.\n"
+                "Check that the agent is running and that NOMAD_ADDR is correct. For a local test cluster, run: nomadpy agent -dev",
+                away=True,
+            )
+        if isinstance(error, socket.gaierror):
+            return CliError(
+                f"Cannot connect to the agent at {address}: the hostname cannot be resolved.\nCheck NOMAD_ADDR."
+            )
+        if name == "SSLCertVerificationError":
+            return CliError(
+                f"The certificate of {address} is not trusted: "
+                f"{str(getattr(error, 'verify_message', error)).rstrip('.')}.\n"
+                "Set NOMAD_CACERT to the cluster's CA certificate (nomad-agent-ca.pem). "
+                "If the certificate does not include this address, also set NOMAD_TLS_SERVER_NAME (for "
+                "example, server.global.nomad)."
+            )
+        if name.startswith("SSL"):
+            return CliError(
+                f"TLS connection to {address} failed: {error}.\n"
+                "If the agent requires client certificates, set NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY. "
+                "If it uses plain HTTP, use http:// in NOMAD_ADDR."
+            )
+        if isinstance(error, TimeoutError):
+            return CliError(
+                f"The request to the agent at {address} timed out.\n"
+                "Check the address and any firewalls between you and the agent.",
+                away=True,
+            )
+        if isinstance(error, http.client.IncompleteRead):
+            return CliError(f"The response from {address} was cut off.\nTry again.", away=True)
+        if isinstance(error, http.client.HTTPException | ConnectionResetError | BrokenPipeError):
+            advice = "If the agent uses TLS, use https:// in NOMAD_ADDR and set NOMAD_CACERT."
+            if address.startswith("https:"):
+                advice = "The agent may require a client certificate. Set NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY."
+                if self.settings.client_cert:
+                    advice = "Check that the client certificate was issued by the cluster's CA and has not expired."
+            text = f"{address} closed the connection without responding.\n{advice}"
+            return CliError(text, away=True)
+        return CliError(f"Cannot connect to the agent at {address}: {error}.\nCheck NOMAD_ADDR.")
+
+
+class _PlainConnection(http.client.HTTPConnection):
+    """An HTTP connection with separate connect (CONNECT_S) and read timeouts."""
+
+    def __init__(self, host: str, port: int, timeout_s: float | None) -> None:
+        super().__init__(host, port, timeout=CONNECT_S)
+        self._answer_s = timeout_s
+
+    def connect(self) -> None:
+        super().connect()
+        self.sock.settimeout(self._answer_s)
+
+
+class _TLSConnection(_PlainConnection):
+    """A TLS connection whose expected server name can differ from the host."""
+
+    default_port = 443
+
+    def __init__(
+        self, host: str, port: int, timeout_s: float | None, context: ssl.SSLContext, name: str
+    ) -> None:
+        super().__init__(host, port, timeout_s)
+        self._context = context
+        self._name = name
+
+    def connect(self) -> None:
+        super().connect()
+        self.sock.settimeout(CONNECT_S)
+        self.sock = self._context.wrap_socket(self.sock, server_hostname=self._name)
+        self.sock.settimeout(self._answer_s)
+
+
+class _UnixConnection(http.client.HTTPConnection):
+    """An HTTP connection over a Unix socket."""
+
+    def __init__(self, path: str, timeout_s: float | None) -> None:
+        super().__init__("localhost", timeout=CONNECT_S)
+        self._path = path
+        self._answer_s = timeout_s
+
+    def connect(self) -> None:
+        self.sock = socket.socket(socket.AF_UNIX)
+        self.sock.settimeout(CONNECT_S)
+        self.sock.connect(self._path)
+        self.sock.settimeout(self._answer_s)
+
+
+def escaped(name: str) -> str:
+    """Escape a name as a single path segment, so that proxies do not interpret slashes or `..`."""
+    return name.replace(".", "%2E") if name.strip(".") == "" else quote(name, safe="")
+
+
+def _word(value: Any) -> str:
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    return str(value)
+
+
+def _lower(response: http.client.HTTPResponse) -> dict[str, str]:
+    return {name.lower(): value for name, value in response.getheaders()}
+
+
+def _base64(value: object) -> str:
+    """Encode a job's []byte field (a dispatch payload) for JSON."""
+    import base64
+
+    if isinstance(value, bytes):
+        return base64.b64encode(value).decode()
+    raise TypeError(f"{type(value).__name__} is not JSON serializable")

@@ -1,0 +1,104 @@
+"""Explains permission errors: a missing token, an invalid token, or a missing capability.
+
+All three have the same response body, so the reason is in a header. If an agent does not send that header, the token is
+looked up instead.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Protocol
+from urllib.parse import unquote
+
+from nomadpy.acl.missing import EXPIRED, HEADER, LACKS, UNKNOWN
+from nomadpy.api_client.errors import CliError
+
+DENIED = "Permission denied"
+
+_VARIABLE = re.compile(r"(\w+) for variable ([\w~/*-]+) in namespace ([\w-]+)")
+_NOT_GOOD = {
+    EXPIRED: "Your token has expired. Request a new one, or log in again with `nomadpy login`.",
+    UNKNOWN: (
+        "The cluster does not recognize this token. It may be mistyped, deleted, expired, or from "
+        "another cluster.\n"
+        "Check NOMAD_TOKEN or -token."
+    ),
+}
+
+
+class _Settings(Protocol):
+    @property
+    def token(self) -> str: ...
+
+
+class _Answered(Protocol):
+    @property
+    def status(self) -> int: ...
+
+    @property
+    def headers(self) -> dict[str, str]: ...
+
+
+class Client(Protocol):
+    """The part of the HTTP client that this module needs. Defined here to avoid a circular import."""
+
+    @property
+    def settings(self) -> _Settings: ...
+
+    def raw(self, method: str, path: str) -> _Answered:
+        """Send a request and return the response, whatever its status. Raises CliError if there is no response."""
+
+
+def advice_for(client: Client, text: str, headers: Mapping[str, str]) -> str:
+    """Return the cause of a 403 response and the next step, or "" if the body already explains it."""
+    return explained(client, unquote(headers.get(HEADER.lower(), ""))) if text == DENIED else ""
+
+
+def explained(client: Client, reason: str) -> str:
+    """Return the cause and next step for a reason from acl/missing.py. "" means the reason is unknown."""
+    lacks = reason.removeprefix(LACKS) if reason.startswith(LACKS) else ""
+    if not client.settings.token:
+        needed = f", and this operation requires {lacks}" if lacks else ""
+        return (
+            f"No token was provided{needed}.\n"
+            "Set NOMAD_TOKEN or -token to a token with the required permissions. "
+            "To create a cluster's first token, run `nomadpy acl bootstrap`."
+        )
+    reason = reason or _asked(client)
+    if reason in _NOT_GOOD:
+        return _NOT_GOOD[reason]
+    if not lacks:
+        return (
+            "Your token is valid, but its policies do not allow this operation. To list them, run: "
+            "nomadpy acl policy self"
+        )
+    advice = f"Your token lacks {lacks}. To list its policies, run: nomadpy acl policy self"
+    if variable := _VARIABLE.fullmatch(lacks):
+        capability, path, namespace = variable.groups()
+        advice += (
+            "\nThis policy would allow it:\n\n"
+            f'  namespace "{namespace}" {{\n'
+            "    variables {\n"
+            f'      path "{path}" {{ capabilities = ["{capability}"] }}\n'
+            "    }\n"
+            "  }"
+        )
+    if lacks.startswith("alloc-node-exec"):
+        advice += (
+            "\nThis task is not isolated, so the command would run directly on the node. "
+            'That requires capabilities = ["alloc-node-exec"], which the "write" policy does not '
+            "include."
+        )
+    return advice
+
+
+def _asked(client: Client) -> str:
+    """Check whether the token is valid, for agents that do not report a reason."""
+    try:
+        answer = client.raw("GET", "/v1/acl/token/self")
+    except CliError:
+        return ""
+    if answer.status != 403:
+        return ""
+    return unquote(answer.headers.get(HEADER.lower(), "")) or UNKNOWN

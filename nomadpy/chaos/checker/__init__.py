@@ -1,1 +1,0 @@
-"""Checkers: pure functions from a history to a verdict."""

@@ -1,0 +1,175 @@
+"""The `acl policy` commands, which manage the named rule sets used by tokens and roles."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.core.command import JSON, Call, command
+from nomadpy.cli.core.flags import text
+from nomadpy.cli.core.output import pairs, say, section, table, warn
+from nomadpy.cli.files.text_input import read_file
+
+
+@command(
+    "acl policy apply [options] <name> <path>",
+    "Create or replace a policy from a rules file. Use - to read the rules from stdin.\n\n"
+    "With -job, or with -namespace alone, the policy applies to the tasks in that job or namespace "
+    "through their workload identity.",
+    flags=(
+        text("description", "A description of the policy.", "text"),
+        text("job", "Attach the policy to this job in -namespace.", "id"),
+        text("group", "Attach the policy to only this group of the job.", "name"),
+        text("task", "Attach the policy to only this task in the group.", "name"),
+    ),
+    operands=(2, 2),
+    examples=('nomadpy acl policy apply -description "Read-only access" readonly readonly.hcl',),
+)
+def apply(call: Call) -> int:
+    """Create or replace a policy."""
+    name, path = call.operands
+    rules = read_file(path)
+    policy = {
+        "Name": name,
+        "Description": call.options.text("description"),
+        "Rules": rules,
+        "JobACL": _workload(call),
+    }
+    doing = "writing ACL policy"
+    try:
+        call.client.put(_path(call), policy, doing=doing)
+    except ApiError as error:
+        if error.code == 400:
+            _show_mistakes(rules, "standard input" if path == "-" else path, doing)
+        raise
+    say(f'Successfully wrote "{name}" ACL policy!')
+    return 0
+
+
+@command("acl policy info [options] <name>", "Show a policy.", flags=(JSON,), operands=(1, 1))
+def info(call: Call) -> int:
+    """Show a policy."""
+    policy = call.client.get(_path(call), doing="reading ACL policy")
+    if call.formatted(policy):
+        return 0
+    rows = [
+        ("Name", policy["Name"]),
+        ("Description", policy["Description"]),
+        ("Create Index", policy["CreateIndex"]),
+        ("Modify Index", policy["ModifyIndex"]),
+    ]
+    say(pairs(rows))
+    workload = policy.get("JobACL")
+    if workload:
+        names = ("Namespace", "JobID", "Group", "Task")
+        section("Associated Workload", pairs([(name, workload[name]) for name in names]))
+    section("Rules", policy["Rules"].rstrip())
+    return 0
+
+
+@command("acl policy list [options]", "List policies.", flags=(JSON,))
+def list_(call: Call) -> int:
+    """List policies."""
+    policies = call.client.get("/v1/acl/policies", doing="listing ACL policies")
+    if call.formatted(policies):
+        return 0
+    if not policies:
+        say("No policies found")
+    else:
+        say(table("Name|Description", [[p["Name"], p["Description"]] for p in policies]))
+    return 0
+
+
+@command(
+    "acl policy self [options]",
+    "List the policies attached to the token in NOMAD_TOKEN or -token.",
+    flags=(JSON,),
+)
+def self_(call: Call) -> int:
+    """List the policies attached to your token."""
+    if not call.wants_data and _is_management(call.client):
+        say("This is a management token. It has full access and no policies.")
+        return 0
+    policies = call.client.get("/v1/acl/policy/self", doing="reading ACL policies")
+    if call.formatted(policies):
+        return 0
+    if not policies:
+        say("No policies found")
+    else:
+        say(table("Name|Job ID|Group Name|Task Name", map(_own_row, policies)))
+    return 0
+
+
+@command(
+    "acl policy delete [options] <name>",
+    "Delete a policy. Tokens and roles that use it lose its permissions immediately.",
+    operands=(1, 1),
+)
+def delete(call: Call) -> int:
+    """Delete a policy."""
+    call.client.delete(_path(call), doing="deleting ACL policy")
+    say(f"Successfully deleted {call.operand()} policy!")
+    roles = _roles_with(call.client, call.operand())
+    if roles:
+        warn(
+            f"These roles still reference the deleted policy: {', '.join(roles)}.\n"
+            "Update them with `nomadpy acl role update -no-merge`, or recreate the policy."
+        )
+    return 0
+
+
+def _roles_with(client: Client, policy: str) -> list[str]:
+    """Return the names of the roles visible to the caller that use a policy."""
+    try:
+        roles = client.get("/v1/acl/roles")
+    except ApiError:
+        return []
+    return sorted(
+        role["Name"]
+        for role in roles
+        if any(link["Name"] == policy for link in role["Policies"] or [])
+    )
+
+
+def _is_management(client: Client) -> bool:
+    """Return whether the caller has a management token. A task has a workload identity instead of a token."""
+    try:
+        token = client.get("/v1/acl/token/self", doing="reading token")
+    except ApiError as error:
+        if error.code == 404:
+            return False
+        raise
+    return bool(token["Type"] == "management")
+
+
+def _show_mistakes(rules: str, name: str, doing: str) -> None:
+    """Raise CliError with the errors in rejected rules, adding the file name, which the server does not know."""
+    from nomadpy.acl.policy import check_rules
+    from nomadpy.hcl.diagnostics import HclFaultsError
+    from nomadpy.runtime.errors import InvalidRequestError
+
+    try:
+        check_rules(rules, name=name)
+    except HclFaultsError as fault:
+        raise CliError(f"Error {doing}: invalid policy rules.\n{fault.message}") from fault
+    except InvalidRequestError as fault:
+        raise CliError(f"Error {doing}: {name}: {fault.message}") from fault
+
+
+def _path(call: Call) -> str:
+    return f"/v1/acl/policy/{escaped(call.operand())}"
+
+
+def _workload(call: Call) -> dict[str, str] | None:
+    """Return the workload to attach the policy to. NOMAD_NAMESPACE alone does not attach it."""
+    names = {"JobID": "job", "Group": "group", "Task": "task"}
+    given = {wire: call.options.text(flag) for wire, flag in names.items()}
+    if not any(given.values()) and "namespace" not in call.options.given:
+        return None
+    return {"Namespace": call.client.settings.namespace or "default", **given}
+
+
+def _own_row(policy: dict[str, Any]) -> list[str]:
+    bound = policy.get("JobACL") or {}
+    return [policy["Name"], *(bound.get(name, "") for name in ("JobID", "Group", "Task"))]

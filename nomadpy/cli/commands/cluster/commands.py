@@ -1,0 +1,250 @@
+"""`cluster init` and `cluster join`: turn a host into a cluster member with one command."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.cluster.machine import (
+    ADOPTED_CONFIG,
+    Machine,
+    configuration,
+    defaults_text,
+)
+from nomadpy.cli.core.command import Call, command
+from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.output import now_ns, say
+from nomadpy.runtime.errors import NomadError
+
+_SHARED = (
+    text(
+        "adopt",
+        "Use an existing Nomad configuration directory. Adds files that turn on TLS and ACLs, and never modifies yours.",
+        "path",
+    ),
+    text(
+        "advertise",
+        "IP address or hostname that other hosts use to reach this one. Defaults to the -bind address, or else to the "
+        "address of the interface with the default route.",
+        "addr",
+    ),
+    text("bind", "Address to listen on. Defaults to all addresses.", "addr"),
+    text(
+        "config-dir",
+        "Configuration directory. Defaults to /etc/nomadpy, or to config/ inside -data-dir.",
+        "path",
+    ),
+    text(
+        "data-dir",
+        "Data directory. Defaults to /var/lib/nomadpy for root and ~/.nomadpy for other users.",
+        "path",
+    ),
+    text(
+        "dc",
+        "Datacenter. Defaults to dc1, or to the server's datacenter when joining.",
+        "datacenter",
+    ),
+    Flag("dry-run", "Print the configuration without changing anything."),
+    text("node", "Node name. Defaults to the hostname.", "name"),
+    Flag("no-service", "Run the agent in the background instead of as a systemd service."),
+    Flag("raw-exec", "Enable the raw_exec driver. This is the default for users other than root."),
+)
+
+
+@command(
+    "cluster init [options]",
+    """Create a cluster with this host as its first server.
+
+Creates a CA and a configuration, bootstraps ACLs, starts the agent, and prints the command that adds the next host. The
+host is both a server and a client unless you pass -server. It is safe to rerun: an interrupted run resumes, and a
+working cluster is left as it is.""",
+    examples=(
+        "nomadpy cluster init",
+        "nomadpy cluster init -server -restore backup.snap",
+        "nomadpy cluster init -adopt /etc/nomad.d",
+    ),
+    flags=(
+        Flag("client", "With -server, also run jobs on this host."),
+        text("region", "Region name. Defaults to global.", "region"),
+        text(
+            "restore",
+            "Recover a cluster that lost all its servers from this snapshot, with its CA, keyring, tokens and state. "
+            "Clients reconnect and keep their tasks.",
+            "file",
+        ),
+        text(
+            "backup-key",
+            "The key file of an encrypted backup, for -restore, which also accepts s3:// URLs.",
+            "path",
+        ),
+        Flag("server", "Run in server mode. Add -client to also run as a client."),
+        *_SHARED,
+    ),
+    general=False,
+)
+def init(call: Call) -> int:
+    """Create or restore a cluster."""
+    from nomadpy.cli.commands.cluster.founding import found
+    from nomadpy.cli.commands.cluster.restoring import Backup
+    from nomadpy.cli.commands.operator.snapshot_source import SnapshotSource
+
+    server, client = call.options.on("server"), call.options.on("client")
+    if client and not server:
+        raise UsageError("The first host of a cluster must be a server: add -server")
+    region, snapshot = call.options.text("region"), call.options.text("restore")
+    with _explained("restoring the cluster" if snapshot else "creating the cluster"):
+        source = SnapshotSource(snapshot, key_file=call.options.text("backup-key"))
+        backup = Backup(source) if snapshot else None
+        if backup is not None:
+            region = region or backup.region
+            if not backup.is_of_region(region):
+                raise UsageError(
+                    f'-region is "{region}", but the snapshot is from region "{backup.region}"'
+                )
+        machine = _machine(call, server=server, client=client, region=region, founding=True)
+        if not (machine.server or machine.client):
+            machine = machine._replace(server=True, client=True)
+        elif not machine.server:
+            raise CliError(
+                f"{machine.config_dir} configures only a client. Add -server to start a cluster on this host, "
+                "or use `nomadpy cluster join -adopt`."
+            )
+        if call.options.on("dry-run"):
+            from nomadpy.config.cluster_defaults import new_cluster_settings
+
+            say(f"# {machine.defaults_file}\n{defaults_text(new_cluster_settings())}")
+            return _show(machine)
+        found(machine, as_service=_as_service(call), backup=backup)
+    return 0
+
+
+@command(
+    "cluster join [options] <token>",
+    """Add this host to a cluster, using a token from `nomadpy cluster init` or `nomadpy cluster token create`.
+
+Verifies the server against the token, gets a certificate, starts the agent, and waits until the cluster accepts it. The
+private key never leaves this host. The token's role determines whether it becomes a server or a client.
+
+It is safe to rerun. A member that is cut off, for example by an expired certificate, rejoins with its configuration,
+node ID and tasks. A working member is left as it is.""",
+    examples=(
+        "nomadpy cluster join $JOIN_TOKEN",
+        "nomadpy cluster join -adopt /etc/nomad.d $JOIN_TOKEN",
+    ),
+    flags=(
+        Flag("client", "Run a client, which runs jobs."),
+        Flag("server", "Run a server. Requires a server token. Add -client to run both."),
+        *_SHARED,
+    ),
+    operands=(1, 1),
+    general=False,
+)
+def join(call: Call) -> int:
+    """Join or rejoin a cluster."""
+    from nomadpy.cli.commands.cluster.admission import enter
+    from nomadpy.pki.join_token import decode
+
+    with _explained("joining the cluster"):
+        token = decode(call.operand())
+        server, client = call.options.on("server"), call.options.on("client")
+        machine = _machine(call, server=server, client=client, region=token.region, founding=False)
+        if not (machine.server or machine.client):
+            machine = machine._replace(server=token.role == "server", client=token.role == "client")
+        if machine.server and token.role != "server":
+            raise CliError(
+                "Error joining the cluster: this token is for clients, not for servers.\n"
+                "Create a server token with: nomadpy cluster token create -server"
+            )
+        if call.options.on("dry-run"):
+            return _show(machine, [f"RPC ADDRESS OF {one}" for one in token.servers])
+        enter(machine, token, now=now_ns() / 1e9, as_service=_as_service(call))
+    return 0
+
+
+@contextmanager
+def _explained(doing: str) -> Iterator[None]:
+    try:
+        yield
+    except NomadError as error:
+        raise CliError(f"Error {doing}: {error.message}") from error
+    except OSError as error:
+        raise CliError(f"Error {doing}: {error.filename}: {error.strerror}") from error
+
+
+def _machine(call: Call, *, server: bool, client: bool, region: str, founding: bool) -> Machine:
+    """Return the machine that the flags and any adopted files describe. It has no role if neither names one."""
+    options = call.options
+    root = os.geteuid() == 0
+    data, adopted = options.text("data-dir"), options.text("adopt")
+    if adopted and options.text("config-dir"):
+        raise UsageError(
+            "-adopt sets the configuration directory, so it cannot be combined with -config-dir"
+        )
+    usual = Path("/var/lib/nomadpy") if root else Path.home() / ".nomadpy"
+    data_dir = Path(os.path.abspath(data)) if data else usual
+    if config := adopted or options.text("config-dir"):
+        config_dir = Path(os.path.abspath(config))
+    else:
+        config_dir = data_dir / "config" if data or not root else Path("/etc/nomadpy")
+    machine = Machine(
+        config_dir=config_dir,
+        data_dir=data_dir,
+        server=server,
+        client=client,
+        region=region or "global",
+        dc=options.text("dc"),
+        node=options.text("node"),
+        bind=options.text("bind"),
+        raw_exec=options.on("raw-exec"),
+        advertise=_advertised_host(options.text("advertise")),
+    )
+    if adopted or (config_dir / ADOPTED_CONFIG).exists():
+        from nomadpy.cli.commands.cluster.adoption import adopt
+
+        return adopt(machine, own_data_dir=bool(data), own_region=bool(region), founding=founding)
+    # Without root, raw_exec is the only built-in way to run a process.
+    return machine._replace(raw_exec=machine.raw_exec or not root)
+
+
+def _advertised_host(address: str) -> str:
+    from nomadpy.config.addresses import is_any, split_host_port
+
+    try:
+        host, port = split_host_port(address)
+    except NomadError as error:
+        raise UsageError(f"Invalid -advertise: {error.message}") from error
+    if port:
+        raise UsageError(
+            f"-advertise {address} must not include a port, because it applies to both HTTP and RPC. "
+            "To advertise other ports, use an advertise block in the configuration."
+        )
+    if is_any(host):
+        raise UsageError(f"-advertise {address} is not an address that other hosts can connect to")
+    return host
+
+
+def _as_service(call: Call) -> bool:
+    from nomadpy.cli.commands.cluster.service import has_systemd
+
+    return has_systemd() and not call.options.on("no-service")
+
+
+def _show(machine: Machine, servers: Sequence[str] = ()) -> int:
+    from nomadpy.cli.commands.cluster.adoption import describe_adoption
+    from nomadpy.cli.commands.cluster.plan import Plan
+    from nomadpy.cli.commands.cluster.service import has_systemd, program, service_user
+    from nomadpy.cli.commands.cluster.units import unit
+
+    if machine.adopted or machine.config_file.exists():
+        plan = Plan(machine)
+        describe_adoption(plan)
+        machine = plan.machine
+    say(f"# {machine.config_file}\n{configuration(machine, servers)}")
+    say(f"# Certificates and keys: {machine.ca}, {machine.tls_dir}/")
+    if has_systemd():
+        shown = unit(machine, start=program(), user=service_user(machine))
+        say(f"\n# /etc/systemd/system/nomadpy.service\n{shown}")
+    return 0

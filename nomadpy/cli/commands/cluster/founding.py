@@ -1,0 +1,229 @@
+"""The steps of `cluster init`. Each one checks what already exists, so an interrupted run can be repeated."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from pathlib import Path
+
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands.cluster.adoption import describe_adoption
+from nomadpy.cli.commands.cluster.files import make_folders, private_key, write
+from nomadpy.cli.commands.cluster.machine import FIRST_START_TEXT, Machine, admin_text
+from nomadpy.cli.commands.cluster.membership import (
+    Member,
+    how_it_runs,
+    member,
+    raft_dir,
+    say_already_member,
+    start,
+    wait_for_leader,
+)
+from nomadpy.cli.commands.cluster.plan import Plan, warn_of_ignored_flags
+from nomadpy.cli.commands.cluster.preflight import preflight
+from nomadpy.cli.commands.cluster.restoring import Backup
+from nomadpy.cli.commands.cluster.service import running
+from nomadpy.cli.core.output import now_ns, say, warn
+from nomadpy.config.addresses import split_host_port
+from nomadpy.config.cluster_defaults import new_cluster_settings
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.pki.certificate_authority import create_ca, load_ca
+from nomadpy.pki.issuing import certify
+from nomadpy.pki.requests import public_key_of
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.errors import ConfigError
+
+AUTHORITY_DAYS = 20 * 365
+CERTIFICATE_DAYS = 90
+
+_ADDRESS_LINE = re.compile(r"^export NOMAD_ADDR='?https://([\d.]+|\[.*\]):\d+'?$", re.MULTILINE)
+"""Matches IP addresses only: a hostname in admin.env stays valid."""
+
+
+def found(machine: Machine, *, as_service: bool, backup: Backup | None = None) -> None:
+    """Start the first server of a new cluster, or of the cluster in `backup`, and print the next steps."""
+    if backup is None and (known := member(machine)) is not None:
+        _resume(known, requested=machine, as_service=as_service)
+        return
+    plan = Plan(machine)
+    machine = plan.machine
+    if not machine.server:
+        raise CliError(
+            f"{machine.config_dir} configures a client, and the first host of a cluster must be a server.\n"
+            "To reconnect this client to its cluster, run `nomadpy cluster join` with a new token."
+        )
+    authority = None if backup is None else backup.authority(plan.config)
+    _check_has_no_other_state(plan, authority)
+    make_folders(machine)
+    describe_adoption(plan)
+    preflight(plan.addresses.network, machine.config_dir)
+    # Bootstrapping with a token from the snapshot gives one secret that works before and after the restore.
+    restored_token = backup.admin_token if backup else None
+    secret = restored_token.secret_id if restored_token else _admin_secret(machine)
+    if not running(machine):
+        write(machine.first_start, FIRST_START_TEXT)
+        ca_file = Path(plan.config.tls.ca_file)
+        write(machine.admin_file, admin_text(plan.addresses.http, ca_file, secret), 0o600)
+        _certify(plan, authority)
+        plan.write_defaults(new_cluster_settings())
+        plan.write()
+    node = Member(machine, plan.addresses.http, plan.config)
+    wait_for_leader(node, as_service=as_service, process=start(machine, as_service=as_service))
+    if backup is not None:
+        _check_is_alone(node)
+    _bootstrap(node, secret)
+    _hand_over_authority(node, secret)
+    if backup is not None:
+        backup.upload(node.client(secret))
+    machine.first_start.unlink()
+    if backup is None:
+        _say_created(node, secret, as_service=as_service)
+    else:
+        _say_restored(node, backup, as_service=as_service)
+        warn(backup.revocation_warning)
+
+
+def _check_has_no_other_state(plan: Plan, authority: RootKey | None) -> None:
+    """Raise CliError if the host has a Raft log that is not from an interrupted run of the same command."""
+    machine, raft = plan.machine, raft_dir(plan.config)
+    if not (raft.exists() or running(machine)):
+        return
+    ca_file = Path(plan.config.tls.ca_file)
+    if machine.first_start.exists() and (
+        authority is None
+        or (ca_file.exists() and ca_file.read_bytes() == authority.ca_certificate_pem)
+    ):
+        return
+    if authority is None and plan.is_new and not running(machine):
+        return  # A server that was set up by hand keeps its state.
+    restore = " To roll a running cluster back, use `nomadpy operator snapshot restore`."
+    raise CliError(
+        f"This host already has a server in {machine.data_dir}. Nothing was changed.{restore if authority else ''}\n"
+        f"To start over, stop the agent, rename {raft} to keep it, and rerun this command."
+    )
+
+
+def _check_is_alone(node: Member) -> None:
+    if len(peers := node.client().get("/v1/status/peers")) > 1:
+        node.machine.first_start.unlink()
+        raise CliError(
+            f"The old cluster is still running, and this server has joined it ({', '.join(peers)}). The snapshot was not restored.\n"
+            "To roll that cluster back, use `nomadpy operator snapshot restore`."
+        )
+
+
+def _admin_secret(machine: Machine) -> str:
+    """Return the token of an interrupted run, which the cluster may already know, or a new one."""
+    text = machine.admin_file.read_text() if machine.admin_file.exists() else ""
+    earlier = re.search(r"^export NOMAD_TOKEN=(\S+)$", text, re.MULTILINE)
+    return earlier[1] if earlier else SystemEntropy().uuid()
+
+
+def _certify(plan: Plan, restored: RootKey | None) -> None:
+    """Write the CA and issue the server's certificate. Reuses the CA of a snapshot or of an interrupted run."""
+    machine, tls = plan.machine, plan.config.tls
+    ca_file = Path(tls.ca_file)
+    if restored is not None:
+        certificate, ca_key = restored.ca_certificate_pem, restored.ca_key_pem
+    else:
+        certificate = ca_file.read_bytes() if ca_file.exists() else b""
+        ca_key = machine.ca_key.read_bytes() if machine.ca_key.exists() else b""
+        has_state = raft_dir(plan.config).exists() and Path(tls.cert_file).exists()
+        if certificate and not ca_key and has_state and not plan.is_new:
+            return  # The interrupted run has already moved the key into the cluster.
+        try:
+            load_ca(certificate, ca_key)
+        except ConfigError:
+            certificate, ca_key = create_ca(days=AUTHORITY_DAYS, now_ns=now_ns())
+    write(machine.ca_key, ca_key, 0o600)
+    write(ca_file, certificate)
+    signed = certify(
+        certificate,
+        ca_key,
+        public_key_of(private_key(Path(tls.key_file))),
+        machine.role,
+        machine.region,
+        names=plan.addresses.names.dns,
+        ips=plan.addresses.names.ips,
+        days=CERTIFICATE_DAYS,
+        now_ns=now_ns(),
+    )
+    write(Path(tls.cert_file), signed)
+
+
+def _bootstrap(node: Member, secret: str) -> None:
+    try:
+        node.client().put(
+            "/v1/acl/bootstrap", {"BootstrapSecret": secret}, doing="bootstrapping ACLs"
+        )
+    except ApiError:
+        # If the token works, an interrupted run has already bootstrapped. Otherwise this raises the reason.
+        node.client(secret).get("/v1/acl/token/self", doing="bootstrapping ACLs")
+
+
+def _hand_over_authority(node: Member, secret: str) -> None:
+    """Store the CA key in the cluster, which encrypts it, and remove the plaintext copy."""
+    key = node.machine.ca_key
+    if key.exists():
+        authority = {"Certificate": node.ca_file.read_text(), "Key": key.read_text()}
+        node.client(secret).put("/v1/cluster/authority", authority, doing="storing the CA")
+        key.unlink()
+
+
+def _say_created(node: Member, secret: str, *, as_service: bool) -> None:
+    created = node.client(secret).put(
+        "/v1/cluster/join-token", {"Role": "client"}, doing="creating a join token"
+    )
+    say(
+        f"The cluster is running. This host is its first {node.machine.what}.\n"
+        f"{how_it_runs(node.machine, as_service=as_service)}\n\n"
+        f"Log in:  . {node.machine.admin_file}\n"
+        f"Web UI (use the token in that file):  https://{node.address}/ui\n\n"
+        "To add a client, run this on it within an hour:\n\n"
+        f"    nomadpy cluster join {created['Token']}\n\n"
+        "To add a server:  nomadpy cluster token create -server"
+    )
+
+
+def _say_restored(node: Member, backup: Backup, *, as_service: bool) -> None:
+    machine = node.machine
+    say(
+        f"Restored the CA, keyring, tokens and state from {backup.path} (saved {backup.created}).\n"
+        f"{how_it_runs(machine, as_service=as_service)}\n"
+    )
+    if backup.admin_token is None:
+        machine.admin_file.unlink()
+        warn(
+            "Warning: the snapshot has no permanent management token, so admin.env was not written. "
+            "Use a token that you have, or run `nomadpy acl bootstrap`."
+        )
+    else:
+        say(f'Log in with the restored token "{backup.admin_token.name}":  . {machine.admin_file}')
+    say("Clients reconnect within a minute and keep their tasks:  nomadpy node status")
+    if split_host_port(node.address)[0] not in backup.server_hosts:
+        say(
+            "This server has a new address. If a client does not reconnect, run `nomadpy cluster token create`\n"
+            "here, and the command that it prints on that client."
+        )
+    say("To add a server:  nomadpy cluster token create -server")
+
+
+def _resume(node: Member, *, requested: Machine, as_service: bool) -> None:
+    """Start the agent of an existing member, and keep admin.env pointing at its current address."""
+    machine = node.machine
+    if node.config is not None:
+        warn_of_ignored_flags(requested._replace(server=False), node.config)
+    was_running = running(machine)
+    if (process := start(machine, as_service=as_service)) is not None:
+        node.wait_until_started(process)
+    changes = [] if was_running else ["Its agent was not running and was started."]
+    if machine.admin_file.exists():
+        before = machine.admin_file.read_text()
+        line = f"export NOMAD_ADDR={shlex.quote(f'https://{node.address}')}"
+        after = _ADDRESS_LINE.sub(line, before)
+        if after != before:
+            write(machine.admin_file, after, 0o600)
+            changes.append(f"Updated the address in {machine.admin_file}.")
+    say_already_member(node, "a", changes)
+    if machine.admin_file.exists():
+        say(f"\nLog in:  . {machine.admin_file}\nTo add a host:  nomadpy cluster token create")

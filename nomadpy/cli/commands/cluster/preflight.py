@@ -1,0 +1,26 @@
+"""The host checks that `cluster init` and `cluster join` run before they start an agent."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from nomadpy.cli.commands.doctor import describe
+from nomadpy.cli.core.output import say, warn
+from nomadpy.config.addresses import split_host_port
+from nomadpy.config.interfaces import HostNetwork
+from nomadpy.doctor.host import check_host
+
+
+def preflight(network: HostNetwork, config_dir: Path) -> None:
+    """Print the advertised address and any problems. None stops the command: a host can run jobs without Docker or CNI."""
+    address = network.advertise("rpc")
+    interface = network.interface_of(address)
+    route = ", default route" if interface == network.default_route else ""
+    where = f" ({interface}{route})" if interface else ""
+    say(
+        f"Advertising {split_host_port(address)[0]}{where}. Use -advertise to choose another address."
+    )
+    if problems := [one for one in check_host(network) if one.is_problem]:
+        warn(
+            f"\n{describe(problems)}\n\nRun `nomadpy doctor -config {config_dir}` to repeat these checks.\n"
+        )

@@ -1,0 +1,78 @@
+"""Read what `cluster init -restore` needs from a snapshot before a server exists, and upload the snapshot afterward."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.operator.snapshot import UPLOAD_S
+from nomadpy.cli.commands.operator.snapshot_source import SnapshotSource
+from nomadpy.cli.commands.restore_warnings import new_cluster_warning
+from nomadpy.config.addresses import split_host_port
+from nomadpy.config.keyring import keyring_settings
+from nomadpy.config.model import Config
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.pki.keyring import Keyring, load_key_file
+from nomadpy.runtime.errors import ConfigError, CorruptionError
+from nomadpy.state.persistence import archive
+
+
+class Backup:
+    """A verified snapshot of a cluster that has its own CA.
+
+    admin_token: the oldest management token that never expires, or None. server_hosts: the addresses of the lost servers.
+    """
+
+    def __init__(self, source: SnapshotSource) -> None:
+        """Raises CliError if the snapshot cannot restore a cluster."""
+        with source.open() as file:
+            contents = source.check(file)
+            self._data = file.read()
+        self.path = path = source.location
+        state = archive.state_of(contents)
+        if contents.redacted:
+            raise CliError(
+                f"Cannot restore {path}: it was redacted, so it has no keys. Use the original snapshot."
+            )
+        authority = state.node_authority()
+        if authority is None:
+            raise CliError(
+                f"Cannot restore {path} with this command: its cluster used manually issued certificates, so it has no CA.\n"
+                "Start new servers with those certificates, then run `nomadpy operator snapshot restore`."
+            )
+        self._authority = authority
+        self._root_keys = list(state.root_keys())
+        self.created = contents.meta.created
+        self.revocation_warning = new_cluster_warning(state, self.created)
+        self._saved_by = contents.meta.by
+        self.region = self._saved_by.rpartition(".")[2] or "global"
+        self.server_hosts = [split_host_port(one.address)[0] for one in contents.meta.servers]
+        tokens = [t for t in state.acl_tokens() if t.type == "management" and not t.expires_ns]
+        self.admin_token = min(tokens, key=lambda token: token.create_index, default=None)
+
+    def is_of_region(self, region: str) -> bool:
+        """Return whether a server of this region saved it. Both parts of a member name may contain dots."""
+        return self._saved_by.endswith(f".{region}")
+
+    def authority(self, config: Config) -> RootKey:
+        """Return the decrypted CA. Raises CliError unless `config` can also decrypt the keyring."""
+        try:
+            key_file = keyring_settings(config).file
+            keyring = Keyring(load_key_file(Path(key_file)) if key_file else None)
+            for key in self._root_keys:
+                keyring.open(key)
+            return keyring.open(self._authority)
+        except (ConfigError, CorruptionError) as error:
+            raise CliError(
+                f"Cannot decrypt the keys in {self.path}: {error.message}\n"
+                'Copy the old servers\' key file and keyring "file" block to this host, then rerun the command.'
+            ) from error
+
+    def upload(self, client: Client) -> None:
+        """Replace the state of the new server with the snapshot. Raises CliError."""
+        uploader = Client(client.settings, answer_s=UPLOAD_S)
+        headers = {"Content-Type": "application/octet-stream"}
+        answer = uploader.raw("PUT", "/v1/operator/snapshot", data=self._data, headers=headers)
+        if answer.status != 200:
+            raise uploader.failed(answer, "restoring the snapshot")

@@ -1,0 +1,177 @@
+"""`cluster status` and `cluster finalize`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.core.command import JSON, Call, command
+from nomadpy.cli.core.flags import Flag
+from nomadpy.cli.core.output import age, now_ns, pairs, say, section, short, stamp, table, until
+from nomadpy.models.gotime import to_ns
+
+Json = dict[str, Any]
+
+_DAY_NS = 86_400 * 10**9
+MAX_CLIENTS = 20
+"""Clients listed without -verbose."""
+
+
+@command(
+    "cluster status [options]",
+    "Show the versions of servers and clients, whether an upgrade is waiting to be finalized, when certificates\n"
+    "expire, and the last scheduled backup. Requires operator:read, and node:read to list clients.",
+    flags=(JSON, Flag("verbose", "List every client, with full IDs.")),
+    examples=("nomadpy cluster status", "nomadpy cluster status -t '{{.Upgrade.State}}'"),
+)
+def status(call: Call) -> int:
+    """Print the status."""
+    found = _fetch(call)
+    if call.formatted(found):
+        return 0
+    agents = [*found["Servers"], *(found["Clients"] or [])]
+    say(
+        pairs(
+            [
+                ("Cluster ID", found["ClusterID"]),
+                ("Leader", found["Leader"]),
+                ("Log Format", found["Upgrade"]["LogFormat"]),
+                *_upgrade(found["Upgrade"]),
+                *_first_expiry("CA Expiry", agents, "CA"),
+                *_first_expiry("Next Certificate Expiry", agents, "Certificate"),
+            ]
+        )
+    )
+    rows = [
+        [s["Name"], s["Address"], s["Status"], _role(s), s["Version"], _certificate_expiry(s)]
+        for s in found["Servers"]
+    ]
+    section("Servers", table("Name|Address|Status|Role|Version|Certificate Expiry", rows))
+    section("Clients", _clients(call, found["Clients"]))
+    backups = "\n\n".join(map(_backup, found["Backups"]))
+    section("Backups", backups or "No server reports scheduled backups. Configure snapshot_agent.")
+    return 0
+
+
+@command(
+    "cluster finalize [options]",
+    "Finalize an upgrade: switch to the newest log format and enable the features that need it. This cannot be\n"
+    "undone, and servers cannot be downgraded afterward. Every server must be upgraded and running.\n"
+    "Requires operator:write.",
+    flags=(JSON,),
+    examples=("nomadpy cluster finalize",),
+)
+def finalize(call: Call) -> int:
+    """Finalize."""
+    try:
+        result = call.client.put("/v1/cluster/finalize", doing="finalizing the upgrade")
+    except ApiError as error:
+        # A leader that runs an older version does not know the request, and cannot explain why.
+        if error.code not in (403, 409) and (waiting := _fetch(call)["Upgrade"]["WaitingFor"]):
+            raise CliError(
+                f"Cannot finalize: upgrade or start these servers first: {', '.join(waiting)}"
+            ) from error
+        raise
+    if call.formatted(result):
+        return 0
+    before, after = result["PreviousLogFormat"], result["LogFormat"]
+    if before == after:
+        say(f"Nothing to finalize: the cluster already uses log format {after}.")
+    else:
+        say(f"Upgrade finalized: the log format changed from {before} to {after}.")
+    return 0
+
+
+def _fetch(call: Call) -> Json:
+    try:
+        found: Json = call.client.get("/v1/cluster/status", doing="querying the cluster status")
+    except ApiError as error:
+        if error.code in (404, 501):
+            raise CliError(
+                "This agent or its server runs a version without `cluster status`. "
+                "Use -address to query an upgraded server."
+            ) from error
+        raise
+    return found
+
+
+def _upgrade(upgrade: Json) -> list[tuple[str, str]]:
+    if upgrade["State"] == "in-progress":
+        return [("Upgrade", f"in progress (waiting for {', '.join(upgrade['WaitingFor'])})")]
+    if upgrade["State"] != "pending":
+        return [("Upgrade", upgrade["State"])]
+    deadline = upgrade["AutoFinalizeAt"]
+    return [
+        ("Upgrade", "pending finalization (run `nomadpy cluster finalize`)"),
+        ("Auto-Finalize", _moment(deadline) if to_ns(deadline) else "not scheduled"),
+    ]
+
+
+def _first_expiry(label: str, agents: list[Json], field: str) -> list[tuple[str, str]]:
+    known = [agent for agent in agents if agent["Expiry"]]
+    if not known:
+        return []
+    first = min(known, key=lambda agent: to_ns(agent["Expiry"][field]))
+    moment = first["Expiry"][field]
+    is_shared = all(agent["Expiry"][field] == moment for agent in known)
+    expired = "EXPIRED " if to_ns(moment) < now_ns() else ""
+    return [(label, expired + _moment(moment) + ("" if is_shared else f" on {first['Name']}"))]
+
+
+def _role(server: Json) -> str:
+    return "leader" if server["Leader"] else "voter" if server["Voter"] else "learner"
+
+
+def _certificate_expiry(agent: Json) -> str:
+    return stamp(to_ns(agent["Expiry"]["Certificate"]) if agent["Expiry"] else 0)
+
+
+def _clients(call: Call, clients: list[Json] | None) -> str:
+    if clients is None:
+        return "Listing clients requires a token with node:read."
+    if not clients:
+        return "No clients are registered."
+    if len(clients) > MAX_CLIENTS and not call.options.on("verbose"):
+        counts = Counter((client["Version"], client["Status"]) for client in clients)
+        totals = [[*key, count] for key, count in sorted(counts.items())]
+        return table("Version|Status|Clients", totals) + "\nUse -verbose to list every client."
+    rows = [
+        [
+            short(c["ID"], call.id_length),
+            c["Name"],
+            c["Status"],
+            c["Version"],
+            _certificate_expiry(c),
+        ]
+        for c in clients
+    ]
+    return table("ID|Name|Status|Version|Certificate Expiry", rows)
+
+
+def _backup(backup: Json) -> str:
+    has_saved = bool(to_ns(backup["LastSuccess"]))
+    state = "failing" if backup["Failing"] else "ok" if has_saved else "no backup yet"
+    if missing := backup.get("MissingOn"):
+        gap = f"not configured on {', '.join(missing)} (backups stop while such a server leads)"
+        state = gap if state == "ok" else f"{state}, {gap}"
+    rows = [("Destination", backup["Destination"]), ("Status", state)]
+    if has_saved:
+        server = backup["LastSuccessServer"]
+        rows += [
+            ("Last Backup", _moment(backup["LastSuccess"]) + (f" on {server}" if server else "")),
+            ("Last Snapshot", backup["LastSnapshot"]),
+        ]
+    if to_ns(backup["LastFailure"]):
+        rows += [
+            ("Last Failure", f"{_moment(backup['LastFailure'])} on {backup['LastFailureServer']}"),
+            ("Last Error", backup["LastError"]),
+        ]
+    return pairs(rows)
+
+
+def _moment(text: str) -> str:
+    ns = to_ns(text)
+    if (days := (ns - now_ns()) // _DAY_NS) >= 7:
+        return f"{stamp(ns)} ({days} days from now)"
+    return f"{stamp(ns)} ({until(ns) if ns > now_ns() else age(ns)})"

@@ -1,0 +1,20 @@
+"""The `demo` command, which runs a demo cluster on this machine."""
+
+from __future__ import annotations
+
+from nomadpy.cli.core.command import Call, command
+from nomadpy.cli.core.flags import Flag
+
+
+@command(
+    "demo [options]",
+    "Run three servers, three clients, and a web service on this machine until you press Ctrl-C. "
+    "Does not require root or Docker.",
+    flags=(Flag("once", "Clean up and exit as soon as the demo is running."),),
+    general=False,
+)
+def demo(call: Call) -> int:
+    """Run a demo cluster on this machine."""
+    from nomadpy.demo.show import show
+
+    return show(once=call.options.on("once"))

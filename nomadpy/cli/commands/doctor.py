@@ -1,0 +1,140 @@
+"""`doctor`: check this host and its cluster, and print how to fix each problem."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from nomadpy.api_client.client import Client, Settings
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.command import JSON, Call, command
+from nomadpy.cli.core.connection import settings_from
+from nomadpy.cli.core.flags import many
+from nomadpy.cli.core.output import now_ns, say
+from nomadpy.doctor.cluster import check_cluster
+from nomadpy.doctor.findings import Finding
+from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.printable import one_line
+
+if TYPE_CHECKING:
+    from nomadpy.config.interfaces import HostNetwork
+
+REQUEST_TIMEOUT_S = 15.0
+
+
+@command(
+    "doctor [options]",
+    "Check this host and its cluster, and explain how to fix each problem. "
+    "This command makes no changes.\n\n"
+    "Host checks cover cgroups, Docker, CNI, the firewall, the clock, the advertised address, and disk "
+    "space. If an agent is installed, its certificates, backups, and security settings are checked too, "
+    "which may require root. Cluster checks cover the leader, quorum, and nodes. "
+    "Without NOMAD_ADDR or -address, they query the installed agent and use its admin.env file, if there "
+    "is one.\n\n"
+    "The exit code is 1 if a check fails. Warnings do not affect it.",
+    flags=(
+        many(
+            "config",
+            "The agent's configuration file or directory. Can be repeated. Defaults to /etc/nomadpy or ~/.nomadpy/config.",
+            "path",
+        ),
+        JSON,
+    ),
+    examples=("nomadpy doctor", "nomadpy doctor -config /etc/nomadpy"),
+)
+def doctor(call: Call) -> int:
+    """Check this host and its cluster for problems."""
+    findings = list(dict.fromkeys(_findings(call)))
+    report = [{key.title(): value for key, value in one._asdict().items()} for one in findings]
+    counts = Counter(finding.status for finding in findings)
+    if not call.formatted(report):
+        say(describe(findings))
+        say(
+            f"\nPassed: {counts['ok']}, warnings: {counts['warn']}, "
+            f"failed: {counts['fail']}, skipped: {counts['skip']}"
+        )
+    return 1 if counts["fail"] else 0
+
+
+def describe(findings: Sequence[Finding]) -> str:
+    """Format one line per finding, with its fix below it."""
+    width = max(len(finding.check) for finding in findings)
+    lines = []
+    for check, status, message, fix in findings:
+        label = status if status == "ok" else status.upper()
+        lines.append(f"{label:4}  {check:{width}}  {one_line(message)}")
+        if fix:
+            lines.append(f"{'':{width + 8}}{one_line(fix)}")
+    return "\n".join(lines)
+
+
+def _findings(call: Call) -> Iterator[Finding]:
+    from nomadpy.config.interfaces import host_network
+    from nomadpy.config.load import load
+    from nomadpy.doctor.host import check_host
+    from nomadpy.doctor.network import check_servers
+    from nomadpy.doctor.settings import check_settings
+
+    installed = (Path("/etc/nomadpy"), Path.home() / ".nomadpy" / "config")
+    paths = call.options.many("config") or [str(one) for one in installed if one.is_dir()][:1]
+    settings = settings_from(call.options)
+    remote = bool(call.options.text("address") or os.environ.get("NOMAD_ADDR"))
+    if not paths:
+        fix = "Pass -config, or run `nomadpy cluster init` or `nomadpy cluster join`."
+        if remote:
+            yield Finding("host", "skip", "No agent is installed on this host", fix)
+            yield from _cluster(settings, "Check NOMAD_ADDR and the agent's log.")
+        else:
+            roles = {"server": True, "client": True, "data_dir": "/var/lib/nomadpy"}
+            yield from check_host(host_network(load([], roles)))
+            yield Finding(
+                "cluster", "skip", "No agent is installed, and NOMAD_ADDR is not set", fix
+            )
+        return
+    try:
+        host = host_network(load(paths, {}))
+    except PermissionError as error:
+        yield Finding("config", "skip", f"Cannot read {error.filename}", "Run this as root.")
+    except ConfigError as error:
+        yield Finding(
+            "config", "fail", error.message, "The agent cannot start until this is fixed."
+        )
+    else:
+        yield Finding("config", "ok", f"Loaded {', '.join(paths)}")
+        yield from check_host(host)
+        yield from check_servers(host.config)
+        yield from check_settings(host.config, now_s=now_ns() / 1e9)
+        if not remote:
+            with contextlib.suppress(ConfigError):  # The address check already reported this.
+                settings = _local_agent(settings, host, paths)
+    yield from _cluster(settings, "Check `systemctl status nomadpy` and `journalctl -u nomadpy`.")
+
+
+def _local_agent(settings: Settings, host: HostNetwork, paths: Sequence[str]) -> Settings:
+    from nomadpy.cli.commands.cluster.machine import ADMIN
+
+    token = settings.token
+    for path in paths:
+        with contextlib.suppress(OSError):
+            found = re.search(r"NOMAD_TOKEN=(\S+)", Path(path, ADMIN).read_text())
+            token = token or (found[1] if found else "")
+    tls = host.config.tls
+    return settings._replace(
+        address=f"{'https' if tls.http else 'http'}://{host.advertise('http')}",
+        ca_cert=settings.ca_cert or tls.ca_file,
+        token=token,
+    )
+
+
+def _cluster(settings: Settings, fix: str) -> Iterator[Finding]:
+    try:
+        client = Client(settings, answer_s=REQUEST_TIMEOUT_S)
+        yield from check_cluster(lambda path: client.raw("GET", path), lambda: now_ns() / 1e9)
+    except CliError as error:
+        message, _, advice = str(error).partition("\n")
+        yield Finding("api", "fail", message.rstrip("."), fix if error.away else advice or fix)

@@ -1,0 +1,153 @@
+"""The `event stream` command, which prints one line per cluster event until interrupted."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Iterator
+from typing import Any
+from urllib.parse import urlencode
+
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.core.command import Call, command
+from nomadpy.cli.core.flags import Flag, number
+from nomadpy.cli.core.output import say, short, stamp, stamp_text, warn
+from nomadpy.runtime.printable import one_line
+
+RETRY_S = 1.0
+RETRIES = 30
+
+Row = dict[str, Any]
+
+
+@command(
+    "event stream [options] [<topic>[:<key>]...]",
+    "Stream cluster events, starting with those still in the server's buffer.\n\n"
+    "Topics include Job, Evaluation, Allocation, Deployment, and Node. See the manual for the full list. "
+    "A key is the ID of an object or its job. If you specify no topics, all events are shown, which "
+    "requires a management token when ACLs are enabled.",
+    flags=(
+        Flag("json", "Print each event as one line of JSON."),
+        number("index", "Start streaming at this Raft index.", "index"),
+    ),
+    operands=(0, None),
+    examples=("nomadpy event stream Job:web Deployment",),
+)
+def stream(call: Call) -> int:
+    """Stream events, reconnecting and resuming after the last event if the connection drops."""
+    index, left = call.options.number("index") or 0, RETRIES
+    while True:
+        try:
+            for frame in _frames(call, index):
+                left = RETRIES
+                _show(call, frame)
+                index = frame.get("Index", index - 1) + 1
+            reason = "the agent closed the stream"
+        except ApiError as error:
+            if error.code < 500 or left == RETRIES:
+                raise
+            reason = str(error)
+        except ConnectionError as error:
+            reason = str(error)
+        if left == 0:
+            raise CliError(f"Event stream closed: {reason}")
+        if left == RETRIES:
+            warn(f"{reason}; resuming from index {index}")
+        left -= 1
+        threading.Event().wait(RETRY_S)
+
+
+def _frames(call: Call, index: int) -> Iterator[Row]:
+    """Yield one connection's lines. Raises CliError on a server error and ConnectionError on a disconnect."""
+    path = "/v1/event/stream?" + urlencode([("topic", topic) for topic in call.operands])
+    begun, pending = False, b""
+    try:
+        with call.client.stream(path, {"index": index}, doing="reading events") as chunks:
+            for chunk in chunks:
+                begun = True
+                *lines, pending = (pending + chunk).split(b"\n")
+                for line in lines:
+                    yield _decoded(line)
+    except ApiError:
+        raise
+    except _EndedError as error:
+        raise CliError(f"Event stream closed: {error}") from error
+    except CliError as error:
+        if not begun and index == 0:
+            raise
+        raise ConnectionError(str(error).splitlines()[0]) from error
+
+
+class _EndedError(CliError):
+    """The server closed the stream with an error message."""
+
+
+def _decoded(line: bytes) -> Row:
+    try:
+        found: Row = json.loads(line)
+    except ValueError as cause:
+        raise _EndedError(line.decode("utf-8", "replace")) from cause
+    return found
+
+
+def _show(call: Call, frame: Row) -> None:
+    if until := frame.get("MissedUntil"):
+        warn(f"Events up to index {until} are no longer available.")
+    events = frame.get("Events") or []
+    # All changes from one log entry share a timestamp.
+    when = max(map(_happened, events), default="")
+    for event in events:
+        as_json = call.options.on("json")
+        say(json.dumps(event, ensure_ascii=False) if as_json else line_of(event, when))
+
+
+def _happened(event: Row) -> str:
+    """Return the event's time from the changed object, or "" if it has none."""
+    (shown,) = (event.get("Payload") or {"": {}}).values()
+    index = event["Index"]
+    if shown.get("ModifyIndex") != index:
+        return ""  # a deleted object carries the time of an earlier change
+    if event["Topic"] == "Job":
+        when = shown.get("SubmitTime") if shown.get("JobModifyIndex") == index else None
+    elif event["Topic"] == "Node":
+        told = shown.get("CreateIndex") == index or event["Type"] in (
+            "NodeStreamEvent",
+            "NodeDrain",
+        )
+        when = shown["StatusUpdatedAt"] * 1_000_000_000 if told else None
+    else:
+        when = shown.get("ModifyTime")
+    if isinstance(when, str):
+        return stamp_text(when)
+    return stamp(when) if when else ""
+
+
+def line_of(event: Row, when: str) -> str:
+    """Format an event as one line: time, index, type, topic, key, and a summary of the object."""
+    place = f"{event['Namespace']}/" if event.get("Namespace") not in ("", None, "default") else ""
+    key = event["Key"]
+    if event["Topic"] in ("Allocation", "Evaluation", "Deployment", "Node"):
+        key = short(key, 8)
+    (shown,) = (event.get("Payload") or {"": {}}).values()
+    about = _ABOUT.get(event["Topic"], ())
+    words = [f"{name}={shown[field]}" for name, field in about if shown.get(field)]
+    return one_line(
+        f"{when or '-':20}  {event['Index']}  {event['Type']}  {event['Topic']} {place}{key}  {' '.join(words)}".rstrip()
+    )
+
+
+_ABOUT = {
+    "Job": (("type", "Type"), ("status", "Status"), ("version", "Version")),
+    "Evaluation": (("job", "JobID"), ("by", "TriggeredBy"), ("status", "Status")),
+    "Allocation": (
+        ("name", "Name"),
+        ("node", "NodeName"),
+        ("desired", "DesiredStatus"),
+        ("status", "ClientStatus"),
+    ),
+    "Deployment": (("job", "JobID"), ("status", "Status")),
+    "Node": (("name", "Name"), ("status", "Status"), ("eligibility", "SchedulingEligibility")),
+    "HostVolume": (("name", "Name"), ("state", "State")),
+    "ACLToken": (("name", "Name"), ("type", "Type")),
+    "ACLRole": (("name", "Name"),),
+}

@@ -1,0 +1,197 @@
+"""The `framework` commands, which inspect and tear down frameworks and manage role weights and reservations."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.command import JSON, Call, command
+from nomadpy.cli.core.flags import many, text
+from nomadpy.cli.core.id_lookup import find_node, say_none
+from nomadpy.cli.core.output import duration, pairs, say, section, short, table
+
+Row = dict[str, Any]
+
+_RESOURCES = {"cpu": "CPU", "memory": "MemoryMB", "disk": "DiskMB"}
+_AMOUNT = re.compile(r"(cpu|memory|disk)=([0-9]{1,12})")
+_WEIGHT = re.compile(r"[0-9]{0,9}\.?[0-9]{1,9}")
+
+
+@command(
+    "framework list [options]", "List frameworks and their shares of the cluster.", flags=(JSON,)
+)
+def list_(call: Call) -> int:
+    """List frameworks."""
+    found = call.client.get("/v1/frameworks", doing="retrieving frameworks")
+    if call.formatted(found):
+        return 0
+    rows = [
+        [one["ID"], one["Namespace"], one["Role"], _state(one), one["Tasks"], _share(one)]
+        for one in found
+    ]
+    if rows:
+        say(table("ID|Namespace|Role|Status|Tasks|Share", rows))
+    else:
+        say_none(call.client, "No frameworks")
+    return 0
+
+
+@command(
+    "framework status [options] <framework>",
+    "Show a framework and its tasks.",
+    flags=(JSON,),
+    operands=(1, 1),
+)
+def status(call: Call) -> int:
+    """Show a framework and its tasks."""
+    path = f"/v1/framework/{escaped(call.operand())}"
+    found = call.client.get(path, doing="retrieving framework")
+    tasks = call.client.put(f"{path}/reconcile", {}, doing="retrieving tasks")
+    if call.formatted({**found, "TaskStatuses": tasks}):
+        return 0
+    basics = [
+        ("ID", found["ID"]),
+        ("Namespace", found["Namespace"]),
+        ("Role", found["Role"]),
+        ("Node Pool", found["NodePool"]),
+        ("Status", _state(found)),
+        ("Failover Timeout", duration(found["FailoverTimeout"])),
+        ("Task Size", _size(found["TaskSize"])),
+        ("Used", _size(found["Used"])),
+        ("Offered", _size(found["Offered"])),
+        ("Share", _share(found)),
+    ]
+    say(pairs(basics))
+    rows = [
+        [one["TaskID"], one["State"], short(one["AllocID"]), short(one["NodeID"]), one["Message"]]
+        for one in tasks
+    ]
+    section("Tasks", table("ID|State|Alloc ID|Node ID|Message", rows) if rows else "No tasks")
+    return 0
+
+
+@command(
+    "framework teardown [options] <framework>",
+    "Remove a framework and stop all its tasks.",
+    operands=(1, 1),
+)
+def teardown(call: Call) -> int:
+    """Remove a framework and stop its tasks."""
+    call.client.delete(f"/v1/framework/{escaped(call.operand())}", doing="tearing down framework")
+    say(f'Removed framework "{call.operand()}". Its tasks are stopping.')
+    return 0
+
+
+@command(
+    "framework role list [options]",
+    "List roles with their weights, shares and reservations.",
+    flags=(JSON,),
+)
+def role_list(call: Call) -> int:
+    """List roles and their shares."""
+    roles = call.client.get("/v1/framework-roles", doing="retrieving roles")
+    if call.formatted(roles):
+        return 0
+    rows = [
+        [
+            one["Name"],
+            f"{one['Weight']:g}",
+            _share(one),
+            _size(one["Used"]),
+            ",".join(one["Namespaces"]),
+        ]
+        for one in roles
+    ]
+    say(table("Name|Weight|Share|Used|Open To", rows) if rows else "No roles")
+    reserved = [
+        [role["Name"], short(one["NodeID"]), _size(one["Resources"])]
+        for role in roles
+        for one in role["Reservations"]
+    ]
+    if reserved:
+        section("Reservations", table("Role|Node ID|Reserved", reserved))
+    return 0
+
+
+@command(
+    "framework role apply [options] <role>",
+    "Create or update a role. Settings you omit are unchanged.\n\n"
+    "Jobs belong to the role that has the same name as their namespace.",
+    flags=(
+        text("weight", "The role's fair-share weight. Defaults to 1 for a new role.", "number"),
+        many(
+            "allow",
+            'A namespace whose frameworks can use the role. Use * for all or "" for none. '
+            "Replaces the current list.",
+            "namespace",
+        ),
+        many(
+            "reserve",
+            'Resources to reserve for this role, as NODE:cpu=MHZ,memory=MIB,disk=MIB. Use "" for none. '
+            "Replaces the current list.",
+            "reservation",
+        ),
+    ),
+    operands=(1, 1),
+)
+def role_apply(call: Call) -> int:
+    """Set a role's weight and reservations."""
+    name, options = call.operand(), call.options
+    roles = call.client.get("/v1/framework-roles", doing="retrieving roles")
+    role: Row = next((one for one in roles if one["Name"] == name), {})
+    if "weight" in options.given:
+        if not _WEIGHT.fullmatch(options.text("weight")):
+            raise CliError(
+                f'-weight must be a number such as 2 or 0.5, not "{options.text("weight")}"'
+            )
+        role["Weight"] = float(options.text("weight"))
+    if "allow" in options.given:
+        role["Namespaces"] = [one for one in options.many("allow") if one]
+    if "reserve" in options.given:
+        role["Reservations"] = [
+            _reservation(call.client, one) for one in options.many("reserve") if one
+        ]
+    call.client.put(f"/v1/framework-role/{escaped(name)}", role, doing="applying role")
+    say(f'Successfully applied role "{name}"!')
+    return 0
+
+
+@command(
+    "framework role delete [options] <role>",
+    "Delete a role and its reservations.",
+    operands=(1, 1),
+)
+def role_delete(call: Call) -> int:
+    """Delete a role."""
+    call.client.delete(f"/v1/framework-role/{escaped(call.operand())}", doing="deleting role")
+    say(f'Successfully deleted role "{call.operand()}"!')
+    return 0
+
+
+def _reservation(client: Client, given: str) -> Row:
+    node, _, amounts = given.rpartition(":")
+    found = [_AMOUNT.fullmatch(part.strip().lower()) for part in amounts.split(",")]
+    if not node or not all(found):
+        raise CliError(
+            f'-reserve must be a node and resource amounts, such as node-1:cpu=500,memory=256, not "{given}"'
+        )
+    resources = {_RESOURCES[one[1]]: int(one[2]) for one in found if one}
+    return {"NodeID": find_node(client, node)["ID"], "Resources": resources}
+
+
+def _state(framework: Row) -> str:
+    if not framework["Connected"]:
+        return "disconnected"
+    return "connected, offers suppressed" if framework["Suppressed"] else "connected"
+
+
+def _share(row: Row) -> str:
+    return f"{row['Share']:.1%}"
+
+
+def _size(size: Row | None) -> str:
+    if not size or not any(size.values()):
+        return ""
+    return f"{size['CPU']} MHz, {size['MemoryMB']} MiB memory, {size['DiskMB']} MiB disk"

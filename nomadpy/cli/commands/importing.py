@@ -1,0 +1,150 @@
+"""The `import` command, which converts another orchestrator's files to jobs and prints, writes, or runs them."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import sys
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.stack_apply import apply, supply_command
+from nomadpy.cli.core.command import Call, command
+from nomadpy.cli.core.connection import settings_from
+from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.output import each_line, now_ns, say, warn
+from nomadpy.importers.inputs import MAX_FILE_BYTES, Inputs
+from nomadpy.importers.jobs.stack import Stack
+from nomadpy.importers.model import slug
+from nomadpy.importers.registry import FORMATS, convert
+from nomadpy.importers.report import NOT_TAKEN, Finding
+from nomadpy.runtime.errors import NomadError
+
+STRICT = Flag("strict", "Exit with code 1 and make no changes if any field cannot be converted.")
+APPLYING = (
+    Flag("detach", "Exit after registering the jobs instead of monitoring them."),
+    Flag("prune", "Remove jobs in the stack that are no longer defined in the files."),
+    STRICT,
+)
+
+
+@command(
+    "import [options] <format> <file>...",
+    "Convert another orchestrator's files to job files and print them. Use - to read from stdin. "
+    f"Supported formats: {', '.join(FORMATS)}.\n\n"
+    "Fields that cannot be converted or that behave differently are reported on stderr.",
+    flags=(
+        Flag("apply", "Create the variables and volumes, and run the jobs."),
+        text(
+            "name",
+            "The stack name. Defaults to the name of the Compose project or the first file.",
+            "stack",
+        ),
+        text("out", "Write the job, variable, and volume files to this directory.", "dir"),
+        *APPLYING,
+    ),
+    operands=(2, None),
+    examples=("nomadpy import compose compose.yaml",),
+)
+def import_(call: Call) -> int:
+    """Convert another orchestrator's files to jobs."""
+    options = call.options
+    if not options.on("apply") and (options.on("prune") or options.on("detach")):
+        raise UsageError("-prune and -detach require -apply")
+    stack = converted(call, call.operand(), call.operands[1:], options.text("name"))
+    if options.text("out"):
+        _write(stack, options.text("out"))
+    if options.on("apply"):
+        return apply(call, stack)
+    if not options.text("out"):
+        say("\n".join(job.text for job in stack.jobs).rstrip("\n"))
+        if len(stack.jobs) > 1 or stack.volumes or any(one.imported for one in stack.variables):
+            warn(
+                "A job file holds a single job and no secrets or volumes. "
+                "Use -out DIR to write all the files, or -apply to run them."
+            )
+    for one in stack.variables:
+        if one.supplied:
+            warn(
+                f"The files reference secrets without defining them. To store them, run: {supply_command(one)}"
+            )
+    return 0
+
+
+def converted(call: Call, format_: str, paths: list[str], name: str) -> Stack:
+    """Convert the files and print the report. Raises CliError."""
+    namespace = settings_from(call.options).namespace
+    if namespace == "*":
+        raise UsageError("Specify a single namespace instead of *")
+    try:
+        stack, report = convert(
+            format_, Inputs(paths, _load, now_ns(), name, namespace, os.environ)
+        )
+    except NomadError as error:
+        raise CliError(f"Error importing: {error.message}") from error
+    show_report(call, report)
+    return stack
+
+
+def show_report(call: Call, report: list[Finding]) -> None:
+    """Print the report. With -strict, raise CliError if any field was not converted."""
+    if report:
+        warn(each_line(map(str, report)))
+    if call.options.on("strict") and any(one.kind == NOT_TAKEN for one in report):
+        raise CliError(
+            "No changes were made because some fields cannot be converted. Remove them or omit -strict."
+        )
+
+
+def _load(path: str) -> bytes:
+    if path == "-":
+        return sys.stdin.buffer.read(MAX_FILE_BYTES + 1)
+    with open(path, "rb") as file:
+        return file.read(MAX_FILE_BYTES + 1)
+
+
+def _files(stack: Stack) -> dict[str, tuple[str, str]]:
+    """Map each file name to the command that applies the file and the file's contents."""
+
+    def name(namespace: str, own: str) -> str:
+        return own if namespace == "default" else f"{slug(namespace)}.{own}"
+
+    found = {}
+    for one in stack.variables:
+        if one.imported:
+            spec = {"Namespace": one.namespace, "Path": one.imported_path, "Items": one.imported}
+            found[name(one.namespace, f"{one.job}.nv.json")] = (
+                "var put -out=none @",
+                json.dumps(spec, indent=2) + "\n",
+            )
+    for together in stack.volumes:
+        for volume in sorted(together.names):
+            own = volume.replace("[", ".").replace("]", "")
+            found[name(together.namespace, f"{own}.volume.hcl")] = (
+                "volume create ",
+                together.specification(volume),
+            )
+    for job in stack.jobs:
+        found[name(job.namespace, f"{job.id}.nomad.hcl")] = "job run ", job.text
+    return found
+
+
+def _write(stack: Stack, folder: str) -> None:
+    files = {os.path.join(folder, name): one for name, one in _files(stack).items()}
+    for path in filter(os.path.lexists, files):
+        raise CliError(
+            f"{path} already exists, so no files were written. Choose a different directory."
+        )
+    try:
+        os.makedirs(folder, exist_ok=True)
+        for path, (_, content) in files.items():
+            mode = 0o600 if path.endswith(".nv.json") else 0o666
+            with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+                file.write(content.encode())
+    except OSError as cause:
+        raise CliError(f"Cannot write {cause.filename or folder}: {cause.strerror}") from cause
+    say("Wrote the files. To apply them, run:")
+    namespaces = sorted({job.namespace for job in stack.jobs} - {"default"})
+    lines = [f"namespace apply {shlex.quote(one)}" for one in namespaces]
+    lines += [words + shlex.quote(path) for path, (words, _) in files.items()]
+    say(each_line(f"  nomadpy {line}" for line in lines))

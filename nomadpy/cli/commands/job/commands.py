@@ -1,0 +1,272 @@
+"""The `job run`, `stop`, `scale`, `revert`, and `eval` commands, which change a job and monitor the evaluation."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from typing import Any
+
+from nomadpy.api_client.client import escaped
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands.job.parent import next_launch
+from nomadpy.cli.commands.job.preserved import PRESERVE, preserved, repeated
+from nomadpy.cli.commands.job.regions import is_spread
+from nomadpy.cli.core.command import DETACH, VERBOSE, Call, command
+from nomadpy.cli.core.flags import Flag, UsageError, number
+from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.id_lookup import find_job, in_namespace
+from nomadpy.cli.core.open_ui import UI, job_page, open_page
+from nomadpy.cli.core.output import say, warn
+from nomadpy.cli.files import job_file
+from nomadpy.cli.files.hcl_job import VARIABLES, as_given, variables
+from nomadpy.cli.files.text_input import agreed
+from nomadpy.cli.progress.follow import INTERRUPTED, Follower
+
+_PRIORITY = number(
+    "eval-priority",
+    "The evaluation's priority (1 to 100). Defaults to the job's priority.",
+    "priority",
+)
+_YES = Flag("yes", "Skip the confirmation prompt.")
+
+
+@command(
+    "job run [options] <path>",
+    "Run a new job or update an existing one from an HCL, JSON, or YAML file. "
+    "Use - to read from stdin.\n\n"
+    "The exit code is 0 if the job was placed and deployed, 1 on error or if the deployment failed, and "
+    "2 if some allocations could not be placed.",
+    flags=(
+        number(
+            "check-index",
+            "Update the job only if its modify index matches this value from `job plan`. "
+            "Use 0 to require that the job does not exist.",
+            "index",
+        ),
+        DETACH,
+        _PRIORITY,
+        Flag("json", "Parse the file as JSON. The format is detected automatically by default."),
+        Flag("output", "Print the job as JSON without submitting it."),
+        Flag("policy-override", "Override soft-mandatory policies."),
+        *PRESERVE,
+        UI,
+        *VARIABLES,
+        VERBOSE,
+    ),
+    operands=(1, 1),
+    examples=(
+        "nomadpy job run web.nomad.hcl",
+        "nomadpy job run -detach -var image=web:1.2 web.nomad.hcl",
+    ),
+)
+def run(call: Call) -> int:
+    """Run a new job or update an existing one."""
+    options = call.options
+    file = job_file.read(call.operand(), variables(options))
+    if options.on("output"):
+        say(job_file.as_json(file.job))
+        return 0
+    body: dict[str, Any] = {
+        "Job": file.job,
+        "Submission": file.submission,
+        "PolicyOverride": options.on("policy-override"),
+        **preserved(options),
+        "EvalPriority": options.number("eval-priority") or 0,
+    }
+    index = options.number("check-index")
+    if index is not None:
+        body |= {"EnforceIndex": True, "JobModifyIndex": index}
+    mine = call.client.settings
+    query = job_file.place(file.job, mine.namespace, mine.region)
+    try:
+        answer = call.client.put("/v1/jobs", body, query, doing="submitting job")
+    except ApiError as error:
+        if error.body.startswith("Enforcing job modify index"):
+            words = [*repeated(options), *as_given(options), call.operand()]
+            again = proposed(mine, "job plan", words, usual=str(file.job.get("Namespace") or ""))
+            raise CliError(
+                f"{error.body}\n\nThe job has changed since it was planned. To plan it again, run: {again}"
+            ) from error
+        raise file.rejected(error) from None
+    file.show_warnings(answer.get("Warnings"))
+    job_file.ask_its_region(call.client, file.job, answer)
+    where = query.get("namespace") or mine.namespace
+    open_page(call, job_page({"ID": file.job["ID"], "Namespace": where}))
+    if not answer.get("EvalID"):
+        say("Job registration successful")
+        if file.job.get("Periodic"):
+            # The job is registered even if the token lacks permission to read it.
+            with contextlib.suppress(ApiError):
+                path = f"/v1/job/{escaped(file.job['ID'])}"
+                launch = next_launch(call.client.get(path, query, doing="querying job"))
+                say(f"Approximate next launch time: {launch}")
+        return 0
+    if options.on("detach"):
+        say(f"Job registration successful\nEvaluation ID: {answer['EvalID']}")
+        return 0
+    return Follower.of(call).evaluation(answer["EvalID"])
+
+
+@command(
+    "job stop [options] <job>...",
+    "Stop one or more jobs. You can use a unique prefix of a job ID.",
+    flags=(
+        DETACH,
+        _PRIORITY,
+        Flag("global", "Stop a multiregion job in all of its regions."),
+        Flag("no-shutdown-delay", "Skip the group and task shutdown delays."),
+        Flag("purge", "Remove the job immediately instead of waiting for garbage collection."),
+        _YES,
+        VERBOSE,
+    ),
+    operands=(1, None),
+    examples=("nomadpy job stop web", "nomadpy job stop -purge web"),
+)
+def stop(call: Call) -> int:
+    """Stop a job."""
+    status = 0
+    for name in call.operands:
+        try:
+            status = max(status, _stop_one(call, name))
+        except CliError as error:
+            if len(call.operands) == 1 or error.status == INTERRUPTED:
+                raise
+            # A failure to stop one job must not leave the others running.
+            warn(str(error))
+            status = max(status, error.status)
+    return status
+
+
+def _stop_one(call: Call, name: str) -> int:
+    """Deregister one job and monitor the evaluation."""
+    stub = find_job(call.client, name)
+    sure = stub["ID"] == name or call.options.on("yes")
+    if not sure and not agreed(f'Are you sure you want to stop job "{stub["ID"]}"?'):
+        say("Cancelling job stop")
+        return 0
+    query: dict[str, Any] = {
+        **in_namespace(stub),
+        "purge": call.options.on("purge"),
+        "global": call.options.on("global"),
+        "no_shutdown_delay": call.options.on("no-shutdown-delay"),
+        "eval_priority": call.options.number("eval-priority"),
+    }
+    answer = call.client.delete(f"/v1/job/{escaped(stub['ID'])}", query, doing="deregistering job")
+    if is_spread(stub) and not call.options.on("global"):
+        warn("The job was stopped in this region only. Use -global to stop it in all regions.")
+    return _follow(call, answer.get("EvalID", ""), "Job stopped")
+
+
+@command(
+    "job scale [options] <job> [<group>] <count>",
+    "Change a task group's count. The group name is optional if the job has only one group.",
+    flags=(
+        number(
+            "check-index", "Scale the job only if its modify index matches this value.", "index"
+        ),
+        DETACH,
+        Flag("policy-override", "Override soft-mandatory policies."),
+        VERBOSE,
+    ),
+    operands=(2, 3),
+    examples=("nomadpy job scale web 5", "nomadpy job scale web frontend 5"),
+)
+def scale(call: Call) -> int:
+    """Change a task group's count."""
+    stub = find_job(call.client, call.operand())
+    count = call.operands[-1]
+    if not re.fullmatch(r"\d{1,9}", count):
+        raise UsageError(f'The count must be an integer, not "{count}"')
+    path = f"/v1/job/{escaped(stub['ID'])}/scale"
+    group = call.operand(1) if len(call.operands) == 3 else ""
+    if not group:
+        groups = call.client.get(path, in_namespace(stub), doing="querying job")["TaskGroups"] or {}
+        if len(groups) != 1:
+            raise UsageError(
+                f"The job has multiple groups. Specify one of: {', '.join(sorted(groups))}"
+            )
+        group = next(iter(groups))
+    body: dict[str, Any] = {
+        "Count": int(count),
+        "Target": {"Namespace": stub["Namespace"], "Job": stub["ID"], "Group": group},
+        "Message": "submitted using the command line",
+    }
+    if index := call.options.number("check-index"):
+        body["JobModifyIndex"] = index
+    if call.options.on("policy-override"):
+        body["PolicyOverride"] = True
+    answer = call.client.put(path, body, in_namespace(stub), doing="submitting scaling request")
+    _show_warnings(answer)
+    return _follow(call, answer.get("EvalID", ""), "Job scaled")
+
+
+@command(
+    "job revert [options] <job> <version>",
+    "Revert a job by resubmitting an earlier version as a new version. "
+    "To list versions, run `nomadpy job history`.",
+    flags=(DETACH, VERBOSE),
+    operands=(2, 2),
+    examples=("nomadpy job revert web 3",),
+)
+def revert(call: Call) -> int:
+    """Revert a job to an earlier version."""
+    stub = find_job(call.client, call.operand())
+    version = call.operand(1)
+    body: dict[str, Any] = {"JobID": stub["ID"], "JobVersion": 0}
+    if version.isdecimal():
+        body["JobVersion"] = int(version)
+    else:
+        body["TaggedVersion"] = version
+    path = f"/v1/job/{escaped(stub['ID'])}/revert"
+    try:
+        answer = call.client.put(path, body, in_namespace(stub), doing="reverting job")
+    except ApiError as error:
+        if "not found" not in error.body:
+            raise
+        see = proposed(
+            call.client.settings, "job history", [stub["ID"]], namespace=stub["Namespace"]
+        )
+        raise CliError(f"{error}\nTo list the job's versions, run: {see}") from error
+    _show_warnings(answer)
+    return _follow(call, answer.get("EvalID", ""), "Job reverted")
+
+
+@command(
+    "job eval [options] <job>",
+    "Force the scheduler to reevaluate a job.",
+    flags=(
+        Flag(
+            "force-reschedule",
+            "Also reschedule failed allocations that are waiting to be replaced.",
+        ),
+        DETACH,
+        VERBOSE,
+    ),
+    operands=(1, 1),
+)
+def evaluate(call: Call) -> int:
+    """Force a new evaluation of a job."""
+    stub = find_job(call.client, call.operand())
+    body = {
+        "JobID": stub["ID"],
+        "EvalOptions": {"ForceReschedule": call.options.on("force-reschedule")},
+    }
+    answer = call.client.put(
+        f"/v1/job/{escaped(stub['ID'])}/evaluate", body, in_namespace(stub), doing="evaluating job"
+    )
+    return _follow(call, answer.get("EvalID", ""), "Job evaluated")
+
+
+def _show_warnings(answer: dict[str, Any]) -> None:
+    if answer.get("Warnings"):
+        warn(f"Job Warnings:\n{answer['Warnings']}\n")
+
+
+def _follow(call: Call, evaluation: str, done: str) -> int:
+    if not evaluation:
+        say(done)
+        return 0
+    if call.options.on("detach"):
+        say(evaluation)
+        return 0
+    return Follower.of(call).evaluation(evaluation)

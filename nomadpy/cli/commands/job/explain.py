@@ -1,0 +1,191 @@
+"""The `job explain` and `eval explain` commands, which explain placement decisions and suggest fixes."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+from nomadpy.api_client.client import escaped
+from nomadpy.api_client.errors import ApiError
+from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.core.flags import number
+from nomadpy.cli.core.id_lookup import find_eval, find_job, in_namespace
+from nomadpy.cli.core.output import each_line, say, short, table, warn
+from nomadpy.cli.files import job_file
+from nomadpy.cli.progress.placement import waits
+from nomadpy.cli.progress.task_failure import troubles
+
+Row = dict[str, Any]
+
+_NODES = number(
+    "nodes",
+    "The number of nodes to list for each group with unplaced allocations. Defaults to 5.",
+    "num",
+)
+UNPLACED = 2
+
+
+@command(
+    "job explain [options] <job>",
+    "Explain where a job's allocations were placed and why any others could not be. "
+    "If you pass a job file, the command checks placement without running the job.\n\n"
+    "The exit code is 0 if all allocations are or would be placed, and 2 otherwise.",
+    flags=(JSON, _NODES, VERBOSE),
+    operands=(1, 1),
+    examples=("nomadpy job explain web",),
+)
+def job(call: Call) -> int:
+    """Explain a registered job or a job file."""
+    operand = call.operand()
+    if os.path.isfile(operand):
+        return _explain_file(call, operand)
+    stub = find_job(call.client, operand)
+    path = f"/v1/job/{escaped(stub['ID'])}/explain"
+    query = {"namespace": stub["Namespace"], "nodes": str(_shown(call))}
+    found = call.client.get(path, query, doing="explaining job")
+    if not call.wants_data:
+        _show_troubles(call, stub)
+    return _show(call, found)
+
+
+def _explain_file(call: Call, name: str) -> int:
+    wanted, mine = job_file.read(name).job, call.client.settings
+    query = job_file.place(wanted, mine.namespace, mine.region)
+    path, body = f"/v1/job/{escaped(wanted['ID'])}", {"Job": wanted}
+    found = call.client.put(f"{path}/explain", body, query, doing="explaining job")
+    status = _show(call, found)
+    stuck = any(group["Missing"] and group["Suggestions"] for group in found["Groups"] or [])
+    if status == 0 or stuck or found.get("WaitsFor") or found.get("Failure"):
+        return status
+    # An explanation covers only whether one more allocation fits. Checking all of them takes a plan.
+    try:
+        failed = call.client.put(f"{path}/plan", body, query, doing="during plan")["FailedTGAllocs"]
+    except ApiError as error:
+        warn(str(error))
+        return UNPLACED
+    if not call.wants_data:
+        partly = "Some allocations would not be placed. Run `nomadpy job plan` to see how many."
+        say("\n" + (partly if failed else "All allocations would be placed."))
+    return UNPLACED if failed else 0
+
+
+@command(
+    "eval explain [options] <evaluation>",
+    "Show an evaluation's result and explain what currently prevents its job from being placed.\n\n"
+    "The exit code is 0 if all allocations are placed, and 2 otherwise.",
+    flags=(JSON, _NODES, VERBOSE),
+    operands=(1, 1),
+)
+def evaluation(call: Call) -> int:
+    """Explain an evaluation's placement failures."""
+    stub = find_eval(call.client, call.operand())
+    query = {"nodes": str(_shown(call))}
+    path = f"/v1/evaluation/{stub['ID']}/explain"
+    return _show(call, call.client.get(path, query, doing="explaining evaluation"))
+
+
+def _shown(call: Call) -> int:
+    wanted = call.options.number("nodes")
+    return 5 if wanted is None else max(0, wanted)
+
+
+def _show_troubles(call: Call, stub: Row) -> None:
+    """Show task failures from the newest allocation in each group."""
+    rows = call.client.get(
+        f"/v1/job/{escaped(stub['ID'])}/allocations",
+        in_namespace(stub),
+        doing="querying job allocations",
+    )
+    newest: dict[str, Row] = {}
+    for row in sorted(rows or [], key=lambda one: int(one["CreateIndex"])):
+        newest[row["TaskGroup"]] = row
+    if found := troubles(newest.values()):
+        say(each_line(found) + "\n")
+
+
+def _show(call: Call, found: Row) -> int:
+    missing = any(group["Missing"] for group in found["Groups"] or [])
+    if not call.formatted(found):
+        say(each_line(lines(found, call.id_length, _shown(call))))
+    return UNPLACED if missing else 0
+
+
+def lines(found: Row, length: int, shown: int) -> list[str]:
+    """Format the explanation as text."""
+    out: list[str] = []
+    if found["EvalID"]:
+        out.append(
+            f'Evaluation "{short(found["EvalID"], length)}" ({found["EvalTriggeredBy"]}) is '
+            f"{found['EvalStatus']}. Current state of its job:"
+        )
+        out.append("")
+    out.append(
+        f'Job "{found["JobID"]}" ({found["JobType"]}, version {found["JobVersion"]}, '
+        f'namespace "{found["Namespace"]}")'
+    )
+    if found.get("Failure"):
+        out += ["", f"The job will not be placed: {found['Failure']}."]
+    if found.get("WaitsFor"):
+        out += ["", "Further placements are waiting for:", *waits(found["WaitsFor"], "  ")]
+    for group in found["Groups"] or []:
+        out += ["", *_group(group, length, shown)]
+    if found["WaitingEval"]:
+        when = "the job is unblocked" if found.get("WaitsFor") else "capacity is available"
+        out += [
+            "",
+            f'Evaluation "{short(found["WaitingEval"], length)}" will place the remaining allocations '
+            f"when {when}.",
+        ]
+    return out
+
+
+def _group(group: Row, length: int, shown: int) -> list[str]:
+    out = [f'Group "{group["Name"]}": {group["Summary"]}.']
+    if group["Suggestions"]:
+        out += ["", "  Suggested fixes:"]
+        out += [f"  {number}. {text}" for number, text in enumerate(group["Suggestions"], 1)]
+    if group["Missing"] and group["Tally"]:
+        out += ["", f"  Placement blockers across {_nodes(group['TotalNodes'])}:"]
+        out += [f"    {kind}: {_nodes(count)}" for kind, count in group["Tally"].items()]
+    if group["Missing"]:
+        out += _verdicts(group, length, shown)
+    if group["Allocs"]:
+        rows = [
+            [
+                short(one["AllocID"], length),
+                one["Name"],
+                one["NodeName"],
+                one["ClientStatus"],
+                f"{one['Score']:.3f}" if one["Scores"] else "-",
+                ", ".join(f"{k} {v:.3f}" for k, v in (one["Scores"] or {}).items()) or "-",
+                f"{one['RunnerUp']} {one['RunnerUpScore']:.3f}" if one["RunnerUp"] else "-",
+            ]
+            for one in group["Allocs"]
+        ]
+        header = "Alloc|Name|Node|Status|Score|Breakdown|Next best"
+        out += ["", *("  " + line for line in table(header, rows).splitlines())]
+    return out
+
+
+def _verdicts(group: Row, length: int, shown: int) -> list[str]:
+    listed = (group["Nodes"] or [])[:shown]
+    if not listed:
+        return []
+    out = ["", "  Nodes, closest match first:"]
+    for verdict in listed:
+        where = f"{verdict['NodeName']} ({short(verdict['NodeID'], length)})"
+        if verdict["Fits"]:
+            out.append(f"    {where} fits, score {verdict['Score']:.3f}")
+            continue
+        count = len(verdict["Obstacles"])
+        noun = "1 blocker" if count == 1 else f"{count} blockers"
+        out.append(f"    {where}: {noun}")
+        out += [f"      - {one['Text']}" for one in verdict["Obstacles"]]
+    more = group["LeftOut"] + len(group["Nodes"]) - len(listed)
+    if more:
+        out.append(f"    and {more} more (use -nodes to list them)")
+    return out
+
+
+def _nodes(count: int) -> str:
+    return "1 node" if count == 1 else f"{count} nodes"

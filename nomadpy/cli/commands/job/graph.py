@@ -1,0 +1,93 @@
+"""The `job graph` command, which shows job dependencies and the dispatch queues of parameterized jobs."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.cli.core.command import JSON, Call, command
+from nomadpy.cli.core.id_lookup import find_job
+from nomadpy.cli.core.output import each_line, say, section, table
+from nomadpy.runtime.printable import one_line
+
+Row = dict[str, Any]
+_Key = tuple[str, str]
+
+
+@command(
+    "job graph [options] [<job>]",
+    "Show job dependencies as a tree, with each job's dependents listed below it.\n\n"
+    "If you specify a job, the output is limited to its dependencies, its dependents, and its dispatch "
+    "queue.",
+    flags=(JSON,),
+    operands=(0, 1),
+)
+def graph(call: Call) -> int:
+    """Show dependencies between jobs."""
+    query: dict[str, str] = {}
+    if call.operands:
+        stub = find_job(call.client, call.operand())
+        query = {"job": stub["ID"], "namespace": stub["Namespace"]}
+    found = call.client.get("/v1/jobs/graph", query, doing="querying job dependencies")
+    if call.formatted(found):
+        return 0
+    lines = drawn(found)
+    say(each_line(lines) if lines else "No job dependencies found")
+    if found["LeftOut"]:
+        say(f"\nand {found['LeftOut']} more jobs")
+    if found["Queue"]:
+        section("Queue", queue_table(found["Queue"]))
+    return 0
+
+
+def queue_table(rows: list[Row]) -> str:
+    """Format the running and queued dispatches, with their queue positions."""
+    keyed = any(row["Key"] for row in rows)
+    return table(
+        "ID|Queue|Place" if keyed else "ID|Place",
+        [
+            [row["JobID"], *([row["Key"]] if keyed else []), row["Place"] or "may run"]
+            for row in rows
+        ],
+    )
+
+
+def drawn(found: Row) -> list[str]:
+    """Format the graph as indented lines. A job appears under each dependency, but its dependents appear only once."""
+    nodes: dict[_Key, Row] = {(one["Namespace"], one["JobID"]): one for one in found["Nodes"]}
+    dependents: dict[_Key, dict[_Key, list[Row]]] = {}
+    waiting: set[_Key] = set()
+    for edge in found["Edges"]:
+        below, above = (edge["Namespace"], edge["JobID"]), (edge["OnNamespace"], edge["DependsOn"])
+        if below != above:
+            dependents.setdefault(above, {}).setdefault(below, []).append(edge)
+            waiting.add(below)
+    spaces = len({namespace for namespace, _ in nodes}) > 1
+    lines: list[str] = []
+    told: set[_Key] = set()
+    # A dependency chain can exceed Python's recursion limit.
+    ahead: list[tuple[_Key, int, list[Row]]] = [
+        (key, 0, []) for key in sorted(nodes.keys() - waiting, reverse=True)
+    ]
+    while ahead:
+        key, depth, edges = ahead.pop()
+        name = "/".join(key) if spaces else key[1]
+        again = key in told and bool(dependents.get(key))
+        text = f"{'   ' * (depth - 1)}{'└─ ' if depth else ''}{name}  {nodes[key]['State'] or '?'}"
+        notes = [_note(edge) for edge in edges]
+        lines.append(one_line(text + (f"  ({'; '.join(notes)})" if notes else "")))
+        if again:
+            lines[-1] += "  (see above)"
+            continue
+        told.add(key)
+        below_it = sorted(dependents.get(key, {}).items(), reverse=True)
+        ahead += [(below, depth + 1, edges) for below, edges in below_it if below in nodes]
+    return lines
+
+
+def _note(edge: Row) -> str:
+    """Describe a dependency's condition and whether it is met."""
+    what = {"complete": "is complete", "healthy": "is healthy", "running": "is running"}
+    group = f'group "{edge["Group"]}" ' if edge["Group"] else ""
+    source = f'group "{edge["OnGroup"]}"' if edge["OnGroup"] else "it"
+    when = f"{group}when {source} {what.get(edge['Condition'], 'exists')}"
+    return when + {"holds": ": yes", "failed": ": it failed"}.get(edge["State"], ": not yet")

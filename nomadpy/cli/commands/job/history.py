@@ -1,0 +1,80 @@
+"""The `job history` command, which lists job versions and their differences."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from nomadpy.api_client.client import escaped
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.job.plan import diff_lines
+from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.core.flags import Flag, UsageError, number, text
+from nomadpy.cli.core.id_lookup import find_job, in_namespace
+from nomadpy.cli.core.output import each_line, pairs, say, stamp
+
+Row = dict[str, Any]
+
+
+@command(
+    "job history [options] <job>",
+    "List a job's versions, newest first.",
+    flags=(
+        Flag("p", "Show the diff between each version and the previous one."),
+        number("diff-version", "Show the diff between each version and this version.", "version"),
+        text(
+            "diff-tag", "Show the diff between each version and the version with this tag.", "tag"
+        ),
+        Flag("full", "Show the full job definition for each version."),
+        text("version", "Show only this version.", "version"),
+        JSON,
+        VERBOSE,
+    ),
+    operands=(1, 1),
+    examples=("nomadpy job history -p web",),
+)
+def history(call: Call) -> int:
+    """Show a job's version history."""
+    options = call.options
+    base, tag = options.number("diff-version"), options.text("diff-tag")
+    if base is not None and tag:
+        raise UsageError("-diff-version and -diff-tag are mutually exclusive")
+    stub = find_job(call.client, call.operand())
+    query = {
+        **in_namespace(stub),
+        "diffs": options.on("p") or base is not None or bool(tag) or None,
+        "diff_version": base,
+        "diff_tag": tag or None,
+    }
+    path = f"/v1/job/{escaped(stub['ID'])}/versions"
+    found = call.client.get(path, query, doing="querying job versions")
+    versions = found["Versions"] or []
+    # The oldest version has no predecessor, so there may be one fewer diff than versions.
+    diffs = [*(found.get("Diffs") or []), *[None] * len(versions)]
+    shown = list(zip(versions, diffs, strict=False))
+    if wanted := options.text("version"):
+        shown = [one for one in shown if str(one[0]["Version"]) == wanted]
+        if not shown:
+            raise CliError(f'Job "{stub["ID"]}" has no version {wanted}')
+    if call.formatted([version for version, _ in shown]):
+        return 0
+    say("\n\n".join(_block(version, diff, full=options.on("full")) for version, diff in shown))
+    return 0
+
+
+def _block(version: Row, diff: Row | None, *, full: bool) -> str:
+    """Format one version."""
+    rows: list[tuple[str, object]] = [
+        ("Version", version["Version"]),
+        ("Stable", version["Stable"]),
+        ("Submit Date", stamp(version["SubmitTime"])),
+    ]
+    if tag := version.get("VersionTag"):
+        rows.append(("Tag Name", tag["Name"]))
+    parts = [pairs(rows)]
+    if diff is not None:
+        same = diff["Type"] == "None"
+        parts.append("No differences" if same else f"Diff:\n{each_line(diff_lines(diff))}")
+    if full:
+        parts.append(json.dumps(version, indent=4, ensure_ascii=False))
+    return "\n".join(parts)

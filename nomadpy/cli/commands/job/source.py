@@ -1,0 +1,166 @@
+"""The `job init` and `fmt` commands, which create and format job files."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from urllib.parse import quote
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.command import Call, command
+from nomadpy.cli.core.flags import Flag, text
+from nomadpy.cli.core.output import say, warn
+from nomadpy.cli.files.text_input import read_file, write_new
+
+_TEMPLATES = "nomad/job-templates/"
+_SUFFIXES = (".hcl", ".nomad")
+
+
+@command(
+    "job init [options] [<filename>]",
+    "Create an example job file. The file name defaults to example.nomad.hcl. "
+    "The example does not need an image registry.",
+    flags=(
+        Flag(
+            "list-templates",
+            "List the cluster's job templates, which are the variables under nomad/job-templates.",
+        ),
+        Flag("short", "Omit comments and optional settings."),
+        text(
+            "template",
+            "Use this job template from the cluster instead of the built-in example.",
+            "name",
+        ),
+    ),
+    operands=(0, 1),
+    examples=("nomadpy job init web.nomad.hcl",),
+)
+def init(call: Call) -> int:
+    """Create an example job file."""
+    from nomadpy.cli.commands.job.example import LONG, SHORT
+
+    if call.options.on("list-templates"):
+        return _list_templates(call)
+    content = SHORT if call.options.on("short") else LONG
+    if name := call.options.text("template"):
+        content = _template(call, name)
+    path = call.operand() or "example.nomad.hcl"
+    write_new(path, content)
+    say(f"Example job file written to {path}\nTo run it: nomadpy job run {path}")
+    return 0
+
+
+def _list_templates(call: Call) -> int:
+    rows = call.client.get("/v1/vars", {"prefix": _TEMPLATES}, doing="listing job templates")
+    if not rows:
+        say(
+            "No job templates found. To create one, run: "
+            f"nomadpy var put {_TEMPLATES}NAME template=@job.nomad.hcl"
+        )
+    for row in rows:
+        say(row["Path"].removeprefix(_TEMPLATES))
+    return 0
+
+
+def _template(call: Call, name: str) -> str:
+    """Return the job file stored in a variable's `template` item."""
+    answer = call.client.raw("GET", f"/v1/var/{quote(_TEMPLATES + name, safe='/')}")
+    if answer.status == 404:
+        raise CliError(
+            f'Job template "{name}" not found. To list templates, run: nomadpy job init -list-templates'
+        )
+    if answer.status != 200:
+        raise call.client.failed(answer, "reading the job template")
+    items = json.loads(answer.body).get("Items") or {}
+    if "template" not in items:
+        raise CliError(
+            f'Variable {_TEMPLATES}{name} has no item "template". Store the job file in that item.'
+        )
+    return str(items["template"])
+
+
+@command(
+    "fmt [options] [<path>...]",
+    "Format HCL files. A path can be a file, a directory, or - for stdin, and defaults to the current "
+    "directory.\n\n"
+    "The exit code is 1 on error or if -check finds an unformatted file, and 0 otherwise.",
+    flags=(
+        Flag(
+            "check",
+            "Check formatting without changing files. Exit with code 1 if any file is unformatted.",
+        ),
+        Flag("list", "List the files whose formatting changes. Defaults to true."),
+        Flag("recursive", "Also format files in subdirectories."),
+        Flag(
+            "write",
+            "Overwrite the files. Set to false to print the result instead. Defaults to true.",
+        ),
+    ),
+    operands=(0, None),
+    general=False,
+    examples=("nomadpy fmt -check -recursive jobs",),
+)
+def format_files(call: Call) -> int:
+    """Format HCL files."""
+    given = call.options.given
+    check = call.options.on("check")
+    writes = bool(given.get("write", True)) and not check
+    status = 0
+    for path in _files(call.operands or ["."], deep=call.options.on("recursive")):
+        try:
+            text = read_file(path)
+            formatted = _formatted(text, path)
+        except CliError as error:
+            # Keep formatting the remaining files.
+            warn(str(error))
+            status = 1
+            continue
+        if not check and (path == "-" or not writes):
+            say(formatted.removesuffix("\n"))
+            continue
+        if formatted == text:
+            continue
+        status = max(status, int(check))
+        if given.get("list", True):
+            say(path)
+        if writes:
+            _write(path, formatted)
+    return status
+
+
+def _files(operands: list[str], *, deep: bool) -> list[str]:
+    found: list[str] = []
+    for name in operands:
+        path = Path(name)
+        if name == "-" or not path.is_dir():
+            found.append(name)
+            continue
+        inside = path.rglob("*") if deep else path.iterdir()
+        found += sorted(str(one) for one in inside if one.suffix in _SUFFIXES and one.is_file())
+    return found
+
+
+def _formatted(text: str, path: str) -> str:
+    from nomadpy.hcl.diagnostics import FaultError, NamedText
+    from nomadpy.hcl.format import format_text
+
+    try:
+        return format_text(text)
+    except FaultError as error:
+        name = "standard input" if path == "-" else path
+        raise CliError(NamedText(name, text).shown(error.fault)) from error
+
+
+def _write(path: str, text: str) -> None:
+    """Write to a temporary file and rename it, so that a full disk cannot corrupt the original."""
+    import shutil
+
+    target = Path(path).resolve()
+    temporary = target.with_name(f".{target.name}.fmt")
+    try:
+        temporary.write_text(text, encoding="utf-8")
+        shutil.copymode(target, temporary)
+        temporary.replace(target)
+    except OSError as cause:
+        temporary.unlink(missing_ok=True)
+        raise CliError(f"Cannot write {path}: {cause.strerror}") from cause

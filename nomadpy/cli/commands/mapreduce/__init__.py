@@ -1,0 +1,1 @@
+"""The `mapreduce` command and its flags."""

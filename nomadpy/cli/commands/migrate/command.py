@@ -1,0 +1,213 @@
+"""The flags, source connection, and report for `migrate-from`."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import Counter
+
+from nomadpy.api_client.client import Client, Settings
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.core.command import JSON, Call, command
+from nomadpy.cli.core.flags import Flag, UsageError, many, text
+from nomadpy.cli.core.output import each_line, say, section, table
+from nomadpy.migration.copying import KINDS, NOT_TAKEN, Outcome, copy_all
+from nomadpy.migration.kinds import Setting
+from nomadpy.migration.reading import rows_of
+
+ANSWER_S = 60.0
+_ADDRESS = re.compile(
+    r"https?://([\w-]{1,63}(\.[\w-]{1,63})*\.?|\[[\da-f]*:[\da-f:]+\])(:\d+)?/?", re.I | re.A
+)
+_KIND_NAMES = [kind.name for kind in KINDS]
+_ADVICE_FOR_SOURCE = {
+    "Check that the agent is running and that NOMAD_ADDR is correct. For a local test cluster, run: nomadpy agent -dev": "Check NOMAD_ADDR",
+    "NOMAD_ADDR": "the source address",
+    "NOMAD_CACERT": "-source-ca-cert",
+    "NOMAD_CLIENT_CERT": "-source-client-cert",
+    "NOMAD_CLIENT_KEY": "-source-client-key",
+    "NOMAD_TLS_SERVER_NAME": "-source-tls-server-name",
+}
+
+
+@command(
+    "migrate-from [options] <address>",
+    "Copy node pools, quotas, namespaces, policies, roles, variables, host volumes, and jobs from a "
+    "running Nomad cluster.\n\n"
+    "The source cluster is not modified. Service and periodic jobs will run in both clusters unless you "
+    "use -stopped. The general options apply to the destination cluster.\n\n"
+    "The exit code is 2 if any object could not be copied. The report gives the reason.",
+    flags=(
+        Flag("dry-run", "Report what would be copied without making changes."),
+        Flag(
+            "stopped",
+            "Copy jobs without starting them. To start them later, rerun the command without this flag.",
+        ),
+        Flag("overwrite", "Replace existing objects that differ from the source."),
+        Flag(
+            "consul-services",
+            "Copy jobs that use Consul services, and switch them to built-in service discovery.",
+        ),
+        many(
+            "only",
+            f"Copy only this object type: {', '.join(_KIND_NAMES)}. Can be repeated.",
+            "kind",
+        ),
+        many(
+            "node",
+            "Map a source node to the destination node that gets its volumes. Can be repeated.",
+            "old=new",
+        ),
+        text(
+            "source-namespace", "Copy only this namespace. Defaults to all namespaces.", "namespace"
+        ),
+        text("source-region", "The source region to read from.", "region"),
+        text(
+            "source-token", "The ACL token for the source. Overrides NOMAD_SOURCE_TOKEN.", "token"
+        ),
+        text("source-ca-cert", "The CA certificate file used to verify the source.", "path"),
+        text("source-client-cert", "The client certificate file for the source.", "path"),
+        text(
+            "source-client-key", "The private key file for the source client certificate.", "path"
+        ),
+        text(
+            "source-tls-server-name",
+            "The server name to expect in the source's certificate.",
+            "name",
+        ),
+        Flag("source-tls-skip-verify", "Skip verification of the source's certificate."),
+        JSON,
+    ),
+    operands=(1, 1),
+    examples=("nomadpy migrate-from -dry-run https://nomad.example.com:4646",),
+)
+def migrate_from(call: Call) -> int:
+    """Copy the objects and print the report, even if a cluster stops responding."""
+    options = call.options
+    only = [name for given in options.many("only") for name in given.split(",")]
+    if unknown := [name for name in only if name not in _KIND_NAMES]:
+        raise UsageError(
+            f'invalid value "{unknown[0]}" for flag -only: use {", ".join(_KIND_NAMES)}'
+        )
+    nodes = dict(given.partition("=")[::2] for given in options.many("node"))
+    if not all(nodes.values()):
+        raise UsageError("invalid value for flag -node: use OLD=NEW, where both are node names")
+    namespace = options.text("source-namespace").strip("*")
+    source, namespaces, outcomes = _open_source(call, namespace)
+    target = Client(call.client.settings._replace(namespace=""))
+    setting = Setting(
+        source=source,
+        target=target,
+        region=target.get("/v1/regions")[0],
+        namespace=namespace,
+        dry_run=options.on("dry-run"),
+        overwrite=options.on("overwrite"),
+        stopped=options.on("stopped"),
+        consul_services=options.on("consul-services"),
+        nodes=nodes,
+    )
+    try:
+        outcomes.extend(copy_all(setting, namespaces, only))
+    except CliError as error:
+        cause = str(error).partition("\n")[0]
+        raise CliError(
+            f"{cause}\nThe copy is incomplete. Run the command again to resume."
+        ) from error
+    finally:
+        _report(call, outcomes)
+    return 2 if any(one.result == NOT_TAKEN for one in outcomes) else 0
+
+
+def _open_source(call: Call, namespace: str) -> tuple[Client, list[str], list[Outcome]]:
+    """Return the source client, the namespaces to copy, and any report entries about its token."""
+    settings = _source_settings(call)
+    try:
+        source = Client(settings, answer_s=ANSWER_S)
+        names = [row["Name"] for row in rows_of(source, "/v1/namespaces")]
+        outcomes = _check_token(source)
+    except CliError as error:
+        message = str(error)
+        if isinstance(error, ApiError) and error.code == 403:
+            message = (
+                "The source denied the request. Set NOMAD_SOURCE_TOKEN to a management token for the source "
+                "cluster."
+            )
+        for general, own in _ADVICE_FOR_SOURCE.items():
+            message = message.replace(general, own)
+        raise CliError(message) from error
+    if namespace and namespace not in names:
+        raise CliError(
+            f'Namespace "{namespace}" not found in the source. Available namespaces: {", ".join(names)}'
+        )
+    if not names:
+        raise CliError(
+            "No namespaces are visible in the source. Set NOMAD_SOURCE_TOKEN to a management token for "
+            "the source cluster."
+        )
+    return source, [namespace] if namespace else names, outcomes
+
+
+def _source_settings(call: Call) -> Settings:
+    """Build the source settings from scratch, so that the destination's token is never sent to the source."""
+    options = call.options
+    token = (options.text("source-token") or os.environ.get("NOMAD_SOURCE_TOKEN", "")).strip()
+    if not (token.isascii() and token.isprintable()):
+        raise CliError("The source token contains invalid characters.")
+    if not _ADDRESS.fullmatch(call.operand()):
+        raise UsageError(
+            "The source address must be http://HOST:PORT or https://HOST:PORT, with no username or path"
+        )
+    return Settings(
+        address=call.operand().rstrip("/"),
+        region=options.text("source-region"),
+        token=token,
+        ca_cert=options.text("source-ca-cert"),
+        client_cert=options.text("source-client-cert"),
+        client_key=options.text("source-client-key"),
+        server_name=options.text("source-tls-server-name"),
+        skip_verify=options.on("source-tls-skip-verify"),
+    )
+
+
+def _check_token(source: Client) -> list[Outcome]:
+    """Check for a management token by listing tokens. Nomad silently filters lists for any other token."""
+    if source.raw("GET", "/v1/acl/tokens", query={"per_page": 1}).status != 403:
+        return []
+    note = "objects hidden from this token: set NOMAD_SOURCE_TOKEN to a management token"
+    return [Outcome("*", "*", "*", NOT_TAKEN, [note])]
+
+
+def _shown(result: str) -> str:
+    """Return the label for a result. JSON output keeps the original value."""
+    return "not copied" if result == NOT_TAKEN else result
+
+
+def _report(call: Call, outcomes: list[Outcome]) -> None:
+    dry_run = call.options.on("dry-run")
+    objects = [{name.title(): value for name, value in one._asdict().items()} for one in outcomes]
+    if call.formatted({"DryRun": dry_run, "Objects": objects}):
+        return
+    rows = [(one.kind, one.namespace or "-", one.name, _shown(one.result)) for one in outcomes]
+    say(table("Kind|Namespace|Name|Result", rows))
+    for title, results in (
+        ("Notes", ("created", "updated")),
+        ("Skipped", ("skipped",)),
+        ("Not copied", (NOT_TAKEN,)),
+    ):
+        lines = [
+            f'{one.kind} "{one.name}"{one.namespace and f" in {one.namespace}"}: {note}'
+            for one in outcomes
+            if one.result in results
+            for note in one.notes
+        ]
+        if lines:
+            section(title, each_line(lines))
+    counts = Counter(_shown(one.result) for one in outcomes)
+    summary = (
+        ", ".join(f"{count} {result}" for result, count in sorted(counts.items())) or "0 objects"
+    )
+    say(
+        f"\nThis was a dry run, and no changes were made. Expected result: {summary}."
+        if dry_run
+        else f"\n{summary}."
+    )

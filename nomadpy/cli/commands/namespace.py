@@ -1,0 +1,223 @@
+"""The `namespace` commands."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.core.command import JSON, TEMPLATE, Call, command
+from nomadpy.cli.core.flags import Flag, text
+from nomadpy.cli.core.output import pairs, say, say_json, section, table, warn
+from nomadpy.cli.files.spec_file import Field, Part, Schema, read_spec, texts
+from nomadpy.cli.files.spec_file import pairs as map_of_texts
+from nomadpy.cli.files.spec_file import text as a_text
+
+Row = dict[str, Any]
+
+_PLACES: Schema = {
+    "default": Field("Default", a_text),
+    "allowed": Field("Allowed", texts),
+    "denied": Field("Denied", texts),
+}
+
+
+def _ports(value: Any) -> list[str]:
+    """Read a list of ports and port ranges. A single port can be a number."""
+    if isinstance(value, list) and all(type(one) in (str, int) for one in value):
+        return [str(one) for one in value]
+    raise ValueError('a list of ports and ranges, such as [443, "8000-8999"]')
+
+
+SCHEMA: Schema = {
+    "name": Field("Name", a_text),
+    "description": Field("Description", a_text),
+    "quota": Field("Quota", a_text),
+    "meta": Field("Meta", map_of_texts),
+    "capabilities": Part(
+        "Capabilities",
+        {
+            "enabled_task_drivers": Field("EnabledTaskDrivers", texts),
+            "disabled_task_drivers": Field("DisabledTaskDrivers", texts),
+            "enabled_network_modes": Field("EnabledNetworkModes", texts),
+            "disabled_network_modes": Field("DisabledNetworkModes", texts),
+        },
+    ),
+    "node_pool_config": Part("NodePoolConfiguration", _PLACES),
+    "port_config": Part(
+        "PortConfiguration",
+        {"allowed": Field("Allowed", _ports), "denied": Field("Denied", _ports)},
+    ),
+    "host_name_config": Part(
+        "HostNameConfiguration",
+        {"allowed": Field("Allowed", texts), "denied": Field("Denied", texts)},
+    ),
+    "vault": Part("VaultConfiguration", _PLACES),
+    "consul": Part("ConsulConfiguration", _PLACES),
+}
+
+
+@command(
+    "namespace apply [options] <input>",
+    "Create or update a namespace.\n\n"
+    "The input is an HCL or JSON specification file, - for stdin, or a namespace name. "
+    "With a name, the flags set the description and quota, and all other settings are unchanged.",
+    flags=(
+        text("quota", 'The quota to attach to the namespace. Use "" to detach it.', "quota"),
+        text("description", "A description of the namespace.", "text"),
+        Flag("json", "Parse the file as JSON. The format is detected automatically by default."),
+    ),
+    operands=(1, 1),
+    examples=('nomadpy namespace apply -description "Staging environment" staging',),
+)
+def apply(call: Call) -> int:
+    """Create or update a namespace."""
+    given, operand = call.options.given, call.operand()
+    if operand == "-" or os.path.isfile(operand):
+        if "quota" in given or "description" in given:
+            warn(
+                "-quota and -description cannot be used with a specification file. Set them in the file instead."
+            )
+        namespace = read_spec(operand, SCHEMA)
+    else:
+        namespace = _known(call.client, operand) or {"Name": operand}
+        for flag, name in (("quota", "Quota"), ("description", "Description")):
+            if flag in given:
+                namespace[name] = call.options.text(flag)
+    call.client.put("/v1/namespace", namespace, doing="applying namespace")
+    say(f'Successfully applied namespace "{namespace.get("Name")}"!')
+    return 0
+
+
+@command(
+    "namespace delete [options] <namespace>",
+    "Delete a namespace. It must have no running jobs, volumes, or variables.",
+    operands=(1, 1),
+)
+def delete(call: Call) -> int:
+    """Delete a namespace."""
+    name = call.operand()
+    call.client.delete(f"/v1/namespace/{escaped(name)}", doing="deleting namespace")
+    say(f'Successfully deleted namespace "{name}"!')
+    return 0
+
+
+@command("namespace list [options]", "List namespaces.", flags=(JSON,))
+def list_(call: Call) -> int:
+    """List namespaces."""
+    rows = call.client.get("/v1/namespaces", doing="retrieving namespaces")
+    if not call.formatted(rows):
+        say(_table(rows))
+    return 0
+
+
+@command(
+    "namespace inspect [options] <namespace>",
+    "Print a namespace as JSON.",
+    flags=(TEMPLATE,),
+    operands=(1, 1),
+)
+def inspect(call: Call) -> int:
+    """Print a namespace as JSON."""
+    found = _find(call.client, call.operand())
+    if not call.formatted(found):
+        say_json(found)
+    return 0
+
+
+@command(
+    "namespace status [options] <namespace>",
+    "Show a namespace's rules and quota usage.",
+    flags=(JSON,),
+    operands=(1, 1),
+)
+def status(call: Call) -> int:
+    """Show a namespace."""
+    found = _find(call.client, call.operand())
+    if call.formatted(found):
+        return 0
+    basics = [
+        ("Name", found["Name"]),
+        ("Description", found["Description"]),
+        ("Quota", found["Quota"]),
+    ]
+    say(pairs(basics))
+    if found["Meta"]:
+        section("Metadata", pairs(sorted(found["Meta"].items())))
+    rules = [
+        *_rules(found["Capabilities"], _CAPABILITIES),
+        *_rules(found["NodePoolConfiguration"], _POOLS),
+        *_claim_rules(found.get("PortConfiguration"), "Ports"),
+        *_claim_rules(found.get("HostNameConfiguration"), "Host Names"),
+    ]
+    if rules:
+        section("Rules", pairs(rules))
+    if found["Quota"]:
+        from nomadpy.cli.commands.quota import show_limits
+
+        path = f"/v1/quota/{escaped(found['Quota'])}"
+        try:
+            show_limits(call.client, call.client.get(path, doing="retrieving quota"))
+        except ApiError as error:
+            if error.code != 403:
+                raise
+            section("Quota Limits", f"Not shown. {error.advice}")
+    return 0
+
+
+_CAPABILITIES = {
+    "EnabledTaskDrivers": "Task Drivers Allowed",
+    "DisabledTaskDrivers": "Task Drivers Forbidden",
+    "EnabledNetworkModes": "Network Modes Allowed",
+    "DisabledNetworkModes": "Network Modes Forbidden",
+}
+_POOLS = {
+    "Default": "Default Node Pool",
+    "Allowed": "Node Pools Allowed",
+    "Denied": "Node Pools Forbidden",
+}
+
+
+def _rules(found: Row | None, names: dict[str, str]) -> list[tuple[str, str]]:
+    rules: list[tuple[str, str]] = []
+    for key, name in names.items():
+        value = (found or {}).get(key)
+        if value:
+            rules.append((name, value if isinstance(value, str) else ", ".join(value)))
+    return rules
+
+
+def _claim_rules(found: Row | None, what: str) -> list[tuple[str, str]]:
+    rules = _rules(found, {"Allowed": f"{what} Allowed", "Denied": f"{what} Forbidden"})
+    allows_none = found is not None and found.get("Allowed") == []
+    return [(f"{what} Allowed", "<none>"), *rules] if allows_none else rules
+
+
+def _table(rows: list[Row]) -> str:
+    return table("Name|Description", [[row["Name"], row["Description"]] for row in rows])
+
+
+def _known(client: Client, name: str) -> Row | None:
+    try:
+        found: Row = client.get(f"/v1/namespace/{escaped(name)}", doing="looking up namespace")
+    except ApiError as error:
+        if error.code == 404:
+            return None
+        raise
+    return found
+
+
+def _find(client: Client, wanted: str) -> Row:
+    """Return the namespace with this name or unique prefix. Raises CliError."""
+    rows: list[Row] = client.get(
+        "/v1/namespaces", {"prefix": wanted}, doing="retrieving namespaces"
+    )
+    found = [row for row in rows if row["Name"] == wanted] or rows
+    if not found:
+        raise CliError(
+            f'Namespace "{wanted}" not found. To list namespaces, run: nomadpy namespace list'
+        )
+    if len(found) > 1:
+        raise CliError(f"Prefix matched multiple namespaces\n\n{_table(found)}")
+    return found[0]

@@ -1,0 +1,162 @@
+"""Monitors a drain, with a live display on a terminal and one line per event otherwise."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.node.status import drain_progress, why_it_stays
+from nomadpy.cli.core.command import Call
+from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.output import say, short, stamp
+from nomadpy.cli.core.terminal import Line, LiveBlock, Span, is_terminal, wants_colour
+from nomadpy.cli.progress.follow import INTERRUPTED
+from nomadpy.cli.progress.retrying_reads import SteadyReader
+from nomadpy.cli.progress.rollout import clock_text
+from nomadpy.models.statuses import CLIENT_TERMINAL
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.printable import one_line
+
+Row = dict[str, Any]
+_LISTED = 8
+"""The number of remaining allocations that the live display lists."""
+
+
+def follow_drain(call: Call, identity: str) -> int:
+    """Monitor a drain until it finishes. Raises CliError if the user interrupts, which does not cancel the drain."""
+    live = is_terminal(sys.stdout) and not call.options.on("verbose")
+    view = _Live(identity, colour=wants_colour(call.options, sys.stdout)) if live else _Lines()
+    view.begin(identity)
+    try:
+        node = _until_over(call.client, identity, view)
+    except KeyboardInterrupt as cause:
+        view.close()
+        again = proposed(call.client.settings, "node drain", ["-monitor", short(identity)])
+        end = proposed(call.client.settings, "node drain", ["-disable", short(identity)])
+        raise CliError(
+            "Stopped monitoring. The drain is still in progress.\n"
+            f"To resume monitoring, run: {again}\n"
+            f"To cancel the drain, run: {end}",
+            status=INTERRUPTED,
+        ) from cause
+    finally:
+        view.close()
+    last = (node.get("LastDrain") or {}).get("Status") or "complete"
+    view.over(f'Drain of node "{short(identity)}" is {last}')
+    event = (node.get("Events") or [{}])[-1]
+    if groups := (event.get("Details") or {}).get("below_availability"):
+        say(
+            f"    The deadline forced these groups below their minimum availability: {one_line(groups)}"
+        )
+    return 0
+
+
+def _until_over(client: Client, identity: str, view: _Lines | _Live) -> Row:
+    index, reader = 0, SteadyReader(client, view.say)
+    while True:
+        node, index = reader.get_indexed(
+            f"/v1/node/{identity}",
+            {"index": index, "wait": "2s"} if index else None,
+            doing="querying node",
+        )
+        allocs = reader.get(f"/v1/node/{identity}/allocations", doing="querying allocations")
+        progress = drain_progress(client, node)
+        view.show(sorted(allocs, key=lambda a: str(a["Name"])), progress)
+        if not node.get("DrainStrategy"):
+            return node  # type: ignore[no-any-return]
+
+
+def _left(allocs: list[Row], progress: Row) -> int:
+    if progress:
+        return len(progress.get("Allocations") or []) + int(progress["Hidden"])
+    return sum(a["ClientStatus"] not in CLIENT_TERMINAL for a in allocs)
+
+
+def _named(alloc: Row) -> str:
+    return f'Alloc "{short(alloc["ID"])}" ({one_line(alloc["JobID"])})'
+
+
+class _Lines:
+    """Prints one line per change."""
+
+    def __init__(self) -> None:
+        self._before = ""
+        self._seen: dict[str, str] = {}
+        self._told: dict[str, str] = {}
+
+    def begin(self, identity: str) -> None:
+        say(
+            f'==> {stamp()}: Monitoring node "{short(identity)}": Ctrl-C to detach without canceling the drain'
+        )
+
+    def show(self, allocs: list[Row], progress: Row) -> None:
+        for alloc in allocs:
+            state = f"{alloc['DesiredStatus']}/{alloc['ClientStatus']}"
+            known = self._seen.get(alloc["ID"])
+            self._seen[alloc["ID"]] = state
+            if known not in (None, state):
+                say(f"    {stamp()}: {_named(alloc)}: {known} -> {state}")
+        left = _left(allocs, progress)
+        text = f"{left} allocation{'' if left == 1 else 's'} left"
+        if text != self._before and (progress or not self._told):
+            say(f"    {stamp()}: {text}")
+            self._before = text
+        for alloc in progress.get("Allocations") or []:
+            if self._told.get(alloc["ID"]) != alloc["Description"]:
+                self._told[alloc["ID"]] = alloc["Description"]
+                say(f"    {stamp()}: {_named(alloc)}: {why_it_stays(alloc)}")
+
+    def say(self, text: str) -> None:
+        say(f"    {stamp()}: {text}")
+
+    def close(self) -> None:
+        """Do nothing, because there is nothing to close."""
+
+    def over(self, text: str) -> None:
+        say(f"==> {stamp()}: {text}")
+
+
+class _Live:
+    """A live display of the remaining allocations and why each is still on the node."""
+
+    def __init__(self, identity: str, *, colour: bool) -> None:
+        self._now = SystemClock().monotonic
+        self._began_s = self._now()
+        self._title = f'Node "{short(identity)}" drains'
+        self._most = 0
+        self._count = ""
+        self._waits: list[str] = []
+        self._block = LiveBlock(self._lines, colour=colour)
+
+    def begin(self, identity: str) -> None:
+        """Do nothing, because the display has already started."""
+
+    def show(self, allocs: list[Row], progress: Row) -> None:
+        left = _left(allocs, progress)
+        self._most = max(self._most, left)
+        self._count = f"{self._most - left} of {self._most} allocations moved or stopped"
+        waits = progress.get("Allocations") or []
+        more = [f"and {len(waits) - _LISTED} more"] if len(waits) > _LISTED else []
+        self._waits = [f"{_named(one)}: {why_it_stays(one)}" for one in waits[:_LISTED]] + more
+
+    def say(self, text: str) -> None:
+        self._block.above(text)
+
+    def close(self) -> None:
+        self._waits = []
+        self._block.close()
+
+    def over(self, text: str) -> None:
+        say(f"{text} after {clock_text(self._now() - self._began_s)}")
+
+    def _lines(self, _columns: int) -> list[Line]:
+        head = [
+            Span(self._title, "bold"),
+            Span(f"  {clock_text(self._now() - self._began_s)}", "dim"),
+        ]
+        lines: list[Line] = [head]
+        if self._count:
+            lines.append([Span(f"  {self._count}")])
+        return lines + [[Span(f"    {one_line(text)}", "dim")] for text in self._waits]

@@ -1,0 +1,114 @@
+"""Parses node fault specifications and calls the fault API."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, TypeVar
+
+from nomadpy.api_client.client import Client, Query, Settings, escaped
+from nomadpy.api_client.errors import ApiError, CliError
+
+ANSWER_S = 20.0
+"""Longer than a server waits for a node to start or stop a fault."""
+FORMS = (
+    "kill-leader, kill-agent=NODE, pause-agent=NODE, restart-agent=NODE, kill-task=JOB, packet-slow=200ms:NODE, "
+    "packet-loss=30%:NODE, partition=NODE, disk-full=NODE, clock-skew=-30s:NODE, memory-pressure=512MiB:NODE or "
+    "cpu-pressure=2:NODE"
+)
+LEADER = "leader"
+
+T = TypeVar("T")
+
+
+class Wanted(NamedTuple):
+    """A requested fault. `target` is a job for kill-task and otherwise a node, with "" meaning the leader."""
+
+    kind: str
+    amount: str = ""
+    target: str = ""
+
+
+def parse_fault(words: str) -> Wanted | None:
+    """Parse one of FORMS, or return None. The node validates the amount."""
+    from nomadpy.models.faults import KINDS
+
+    if words == "kill-leader":
+        return Wanted("kill-agent")
+    kind, _, rest = words.partition("=")
+    if kind not in KINDS or not rest:
+        return None
+    if not KINDS[kind].example:
+        return Wanted(kind, target=rest)
+    amount, colon, target = rest.partition(":")
+    # An empty shell variable after the colon must not target the leader.
+    return None if colon and not target else Wanted(kind, amount, target)
+
+
+class FaultApi:
+    """A fault API client that uses the first agent to respond, because a fault may have taken some agents down."""
+
+    def __init__(
+        self, settings: Settings, fallbacks: Sequence[str] = (), answer_s: float = ANSWER_S
+    ) -> None:
+        addresses = dict.fromkeys([settings.address, *fallbacks])
+        self._clients = [Client(settings._replace(address=a), answer_s=answer_s) for a in addresses]
+
+    @property
+    def address(self) -> str:
+        """The address of the last agent that responded."""
+        return self._clients[0].settings.address
+
+    def begin(self, wanted: Wanted, duration_ns: int) -> Any:
+        """Request a fault. Never retry, because a second request could hit a new leader."""
+        return self._put("/v1/agent/fault", wanted, duration_ns)
+
+    def check(self, wanted: Wanted, duration_ns: int) -> None:
+        """Raise ApiError if the fault would be rejected."""
+        self._put("/v1/agent/fault/check", wanted, duration_ns)
+
+    def listed(self) -> Any:
+        """Return the active faults and the servers."""
+        return self._anywhere(lambda c: c.get("/v1/agent/faults", doing="listing faults"))
+
+    def stop(self, fault_id: str) -> Any:
+        """Stop a fault and wait until it is reverted."""
+        path = f"/v1/agent/faults/{escaped(fault_id)}"
+        return self._anywhere(lambda c: c.delete(path, doing="stopping the fault"))
+
+    def _put(self, path: str, wanted: Wanted, duration_ns: int) -> Any:
+        body = {"Fault": wanted.kind, "Amount": wanted.amount, "Duration": duration_ns}
+        if wanted.kind == "kill-task":
+            body["Job"] = wanted.target
+        where = self._anywhere(lambda client: _place(client, wanted))
+        return self._clients[0].put(path, body, where, doing="injecting the fault")
+
+    def _anywhere(self, ask: Callable[[Client], T]) -> T:
+        for _ in self._clients[1:]:
+            try:
+                return ask(self._clients[0])
+            except CliError as error:
+                if isinstance(error, ApiError) and error.code < 500:
+                    raise
+                self._clients.append(self._clients.pop(0))
+        return ask(self._clients[0])
+
+
+def _place(client: Client, wanted: Wanted) -> Query:
+    if wanted.kind == "kill-task":
+        return {"node_id": _node_of_job(client, wanted.target)}
+    if not wanted.target:
+        client.get("/v1/status/leader", doing="finding the leader")
+        return {"server_id": LEADER}
+    nodes = client.get("/v1/nodes", doing="listing nodes") or []
+    found = [node for node in nodes if wanted.target in (node["Name"], node["ID"])]
+    # A reinstalled machine leaves behind a down node with the same name.
+    found.sort(key=lambda node: node["Status"] == "down")
+    return {"node_id": found[0]["ID"]} if found else {"server_id": wanted.target}
+
+
+def _node_of_job(client: Client, job: str) -> str:
+    allocs = client.get(f"/v1/job/{escaped(job)}/allocations", doing="listing allocations")
+    running = [(a["Name"], a["NodeID"]) for a in allocs or [] if a["ClientStatus"] == "running"]
+    if not running:
+        raise CliError(f"Job {job} has no running allocations")
+    return str(min(running)[1])

@@ -1,0 +1,271 @@
+"""The `node status` command."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands import devices
+from nomadpy.cli.commands.job.status import allocs_table
+from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.core.flags import Flag, number, text
+from nomadpy.cli.core.id_lookup import find_node
+from nomadpy.cli.core.open_ui import UI, open_page
+from nomadpy.cli.core.output import pairs, say, section, short, size, stamp_text, table
+from nomadpy.hcl.durations import format_duration
+from nomadpy.models.nodes.node import PRESSURE_ATTRIBUTE
+from nomadpy.models.statuses import CLIENT_TERMINAL
+from nomadpy.runtime.printable import one_line
+
+Row = dict[str, Any]
+
+
+@command(
+    "node status [options] [<node>]",
+    "List nodes, or show one node's resources, drivers, and allocations.",
+    flags=(
+        Flag("allocs", "When listing nodes, include the number of running allocations."),
+        text("filter", "When listing nodes, filter the results with an expression.", "filter"),
+        JSON,
+        Flag("os", "When listing nodes, include the operating system."),
+        text("page-token", "The pagination token to start from.", "token"),
+        number("per-page", "The number of results per page."),
+        Flag("quiet", "When listing nodes, print only their IDs."),
+        Flag("self", "Use the node of the agent at -address."),
+        Flag("short", "Omit resources and allocations."),
+        Flag("stats", "Include host resource usage."),
+        UI,
+        VERBOSE,
+    ),
+    operands=(0, 1),
+    examples=("nomadpy node status", "nomadpy node status -verbose 9d1f6a20"),
+)
+def status(call: Call) -> int:
+    """List nodes or show a node's status."""
+    if call.options.on("self"):
+        return _show(call, self_node(call))
+    if call.operands:
+        return _show(call, find_node(call.client, call.operand())["ID"])
+    options = call.options
+    query = {
+        "filter": options.text("filter") or None,
+        "per_page": options.number("per-page"),
+        "next_token": options.text("page-token") or None,
+        "os": options.on("os") or None,
+    }
+    rows = call.client.get("/v1/nodes", query, doing="querying nodes")
+    open_page(call, "clients")
+    if call.formatted(rows):
+        return 0
+    if options.on("quiet"):
+        say("\n".join(row["ID"] for row in rows))
+    elif rows:
+        say(nodes_table(call, rows))
+    return 0
+
+
+def self_node(call: Call) -> str:
+    """Return the agent's own node ID. Raises CliError if the agent is not a client."""
+    found = call.client.get("/v1/agent/self", doing="querying agent")
+    identity = (found.get("stats") or {}).get("client", {}).get("node_id", "")
+    if not identity:
+        raise CliError("This agent is not a client. Specify a node instead of -self.")
+    return str(identity)
+
+
+def nodes_table(call: Call, rows: list[Row]) -> str:
+    """Format the node list."""
+    allocs: dict[str, int] = {}
+    if call.options.on("allocs"):
+        for row in rows:
+            found = call.client.get(
+                f"/v1/node/{row['ID']}/allocations", doing="querying allocations"
+            )
+            allocs[row["ID"]] = sum(a["ClientStatus"] == "running" for a in found)
+    systems = call.options.on("os")
+    header = (
+        f"ID|Node Pool|DC|Name|Class|{'OS|' if systems else ''}Drain|Eligibility|Status"
+        f"{'|Running Allocs' if allocs else ''}"
+    )
+    return table(
+        header,
+        [
+            [
+                short(row["ID"], call.id_length),
+                row["NodePool"],
+                row["Datacenter"],
+                row["Name"],
+                row["NodeClass"],
+                *([(row.get("Attributes") or {}).get("os.name", "")] if systems else []),
+                row["Drain"],
+                row["SchedulingEligibility"],
+                row["Status"],
+                *([allocs[row["ID"]]] if allocs else []),
+            ]
+            for row in rows
+        ],
+    )
+
+
+def _show(call: Call, identity: str) -> int:
+    node = call.client.get(f"/v1/node/{identity}", doing="querying node")
+    open_page(call, f"clients/{identity}")
+    if call.formatted(node):
+        return 0
+    drivers = node.get("Drivers") or {}
+    say(
+        pairs(
+            [
+                ("ID", node["ID"] if call.options.on("verbose") else short(node["ID"])),
+                ("Name", node["Name"]),
+                ("Node Pool", node["NodePool"]),
+                ("Class", node["NodeClass"]),
+                ("DC", node["Datacenter"]),
+                ("Drain", _drain(node)),
+                ("Eligibility", node["SchedulingEligibility"]),
+                ("Status", node["Status"]),
+                *_pressure(node),
+                ("Host Volumes", ",".join(sorted(node.get("HostVolumes") or {}))),
+                ("Driver Status", ",".join(n for n, d in sorted(drivers.items()) if d["Healthy"])),
+            ]
+        )
+    )
+    if call.options.on("short"):
+        return 0
+    _draining(call.client, node, call.id_length)
+    if call.options.on("verbose"):
+        rows = [
+            [n, d["Detected"], d["Healthy"], d["HealthDescription"]]
+            for n, d in sorted(drivers.items())
+        ]
+        section("Drivers", table("Driver|Detected|Healthy|Message", rows))
+        section("Attributes", pairs(sorted((node.get("Attributes") or {}).items())))
+        _devices(node)
+        section("Meta", pairs(sorted((node.get("Meta") or {}).items())))
+    events = node.get("Events") or []
+    if events:
+        rows = [
+            [stamp_text(e["Timestamp"]), e["Subsystem"], e["Message"]]
+            for e in sorted(events, key=lambda e: str(e["Timestamp"]), reverse=True)
+        ]
+        section("Node Events", table("Time|Subsystem|Message", rows))
+    allocs = call.client.get(f"/v1/node/{node['ID']}/allocations", doing="querying allocations")
+    section("Allocated Resources", _allocated(node, allocs))
+    if call.options.on("stats"):
+        found = call.client.get(
+            "/v1/client/stats", {"node_id": node["ID"]}, doing="querying host stats"
+        )
+        section("Host Resource Utilization", _host(found))
+        if found.get("DeviceStats"):
+            section("Device Resource Utilization", pairs(devices.utilization(found["DeviceStats"])))
+            for device, figures in devices.figures(found["DeviceStats"]):
+                section(f"Device Stats for {device}", pairs(figures))
+    stubs = [{**a, "JobVersion": (a.get("Job") or {}).get("Version", 0)} for a in allocs]
+    section(
+        "Allocations", allocs_table(stubs, call.id_length) if stubs else "No allocations placed"
+    )
+    return 0
+
+
+def _devices(node: Row) -> None:
+    groups = (node.get("NodeResources") or {}).get("Devices") or []
+    if not groups:
+        return
+    rows = devices.instances(groups)
+    section("Devices", table("Device|ID|Healthy|Message|PCI Bus", rows))
+    for group in groups:
+        known = devices.attributes(group)
+        if known:
+            section(f"Device Group Attributes for {devices.name_of(group)}", pairs(known))
+
+
+def _pressure(node: Row) -> list[tuple[str, object]]:
+    text = (node.get("Attributes") or {}).get(PRESSURE_ATTRIBUTE)
+    return [("Pressure", f"not accepting new allocations: {text}")] if text else []
+
+
+def _drain(node: Row) -> str:
+    strategy = node.get("DrainStrategy")
+    if not strategy:
+        return "false"
+    deadline = stamp_text(strategy.get("ForceDeadline"))
+    return "true; force drain" if strategy["Deadline"] < 0 else f"true; {deadline} deadline"
+
+
+def drain_progress(client: Client, node: Row) -> Row:
+    """Return what a node's drain is waiting for. Empty if there is no drain or the servers do not report it."""
+    if not node.get("DrainStrategy"):
+        return {}
+    try:
+        found = client.get(f"/v1/node/{node['ID']}/drain", doing="querying the drain")
+    except CliError as error:
+        if error.away or (isinstance(error, ApiError) and error.code in (404, 405, 500, 501)):
+            return {}
+        raise
+    return found if isinstance(found, dict) else {}
+
+
+def why_it_stays(alloc: Row) -> str:
+    """Describe why a draining allocation is still on the node and how long it can remain."""
+    text, most = one_line(alloc["Description"]), format_duration(alloc["StopsWithin"])
+    if alloc["Reason"] == "stopping":
+        return text
+    by = stamp_text(alloc["ToldBy"])
+    return text if by == "N/A" else f"{text}; deadline {by}, plus up to {most} to stop"
+
+
+def _draining(client: Client, node: Row, id_length: int) -> None:
+    found = drain_progress(client, node)
+    rows = [
+        [short(a["ID"], id_length), a["JobID"], a["TaskGroup"], why_it_stays(a)]
+        for a in found.get("Allocations") or []
+    ]
+    if rows:
+        section("Drain Waiting For", table("ID|Job ID|Task Group|Reason", rows))
+    if hidden := found.get("Hidden"):
+        say(f"{hidden} more in namespaces that your token cannot read")
+
+
+def _allocated(node: Row, allocs: list[Row]) -> str:
+    cpu = memory = disk = 0
+    for alloc in allocs:
+        granted = alloc.get("AllocatedResources")
+        if not granted or alloc["ClientStatus"] in CLIENT_TERMINAL:
+            continue
+        disk += granted["Shared"]["DiskMB"]
+        for task in (granted["Tasks"] or {}).values():
+            cpu += task["Cpu"]["CpuShares"]
+            memory += task["Memory"]["MemoryMB"]
+    have, kept = node.get("NodeResources") or {}, node.get("ReservedResources") or {}
+
+    def usable(part: str, field: str) -> int:
+        return int((have.get(part) or {}).get(field) or 0) - int(
+            (kept.get(part) or {}).get(field) or 0
+        )
+
+    mebibyte = 1024 * 1024
+    return table(
+        "CPU|Memory|Disk",
+        [
+            [
+                f"{cpu}/{usable('Cpu', 'CpuShares')} MHz",
+                f"{size(memory * mebibyte)}/{size(usable('Memory', 'MemoryMB') * mebibyte)}",
+                f"{size(disk * mebibyte)}/{size(usable('Disk', 'DiskMB') * mebibyte)}",
+            ]
+        ],
+    )
+
+
+def _host(found: Row) -> str:
+    memory, disk = found.get("Memory") or {}, found.get("AllocDirStats") or {}
+    return table(
+        "CPU|Memory|Disk",
+        [
+            [
+                f"{found.get('CPUTicksConsumed', 0):.0f} MHz",
+                f"{size(memory.get('Used', 0))}/{size(memory.get('Total', 0))}",
+                f"{size(disk.get('Used', 0))}/{size(disk.get('Size', 0))}",
+            ]
+        ],
+    )

@@ -1,0 +1,277 @@
+"""The `operator debug` command, which collects cluster diagnostics into an archive.
+
+The archive contains object lists, metrics, logs, stack traces, and host information. It contains no job definitions,
+variables, or tokens.
+"""
+
+from __future__ import annotations
+
+import re
+import tarfile
+import tempfile
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import urlencode
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.alloc.files import frames
+from nomadpy.cli.core.command import VERBOSE, Call, command
+from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
+from nomadpy.cli.core.output import now_ns, parse_duration, say, stamp
+from nomadpy.runtime.clock import SystemClock
+
+MOST_NODES = 10
+MOST_LOG_BYTES = 64 << 20
+
+ONCE = {
+    "agent-self.json": "/v1/agent/self",
+    "members.json": "/v1/agent/members",
+    "leader.json": "/v1/status/leader",
+    "regions.json": "/v1/regions",
+    "namespaces.json": "/v1/namespaces",
+    "node-pools.json": "/v1/node/pools",
+    "raft.json": "/v1/operator/raft/configuration",
+    "autopilot.json": "/v1/operator/autopilot/configuration",
+    "autopilot-health.json": "/v1/operator/autopilot/health",
+    "scheduler.json": "/v1/operator/scheduler/configuration",
+}
+AGAIN = {
+    "jobs.json": "/v1/jobs",
+    "allocations.json": "/v1/allocations",
+    "evaluations.json": "/v1/evaluations",
+    "deployments.json": "/v1/deployments",
+    "nodes.json": "/v1/nodes",
+    "metrics.json": "/v1/metrics",
+}
+OF_AGENTS = {
+    "agent-host.json": "/v1/agent/host",
+    "cmdline.txt": "/v1/agent/pprof/cmdline",
+    "goroutine.txt": "/v1/agent/pprof/goroutine",
+}
+
+
+class Target(NamedTuple):
+    """One agent. `query` selects it in the API, and `folder` is its directory in the archive."""
+
+    query: dict[str, str]
+    folder: Path
+
+
+@command(
+    "operator debug [options]",
+    "Collect object lists, metrics, logs, and stack traces from servers and clients into an archive for "
+    "troubleshooting. The archive contains no job definitions, variables, or tokens. "
+    "Anything that could not be collected is listed in errors.txt.",
+    flags=(
+        text(
+            "duration",
+            "How long to capture logs. Use 0s to skip log capture. Defaults to 2m.",
+            "time",
+        ),
+        text("interval", "How often to collect object lists and metrics. Defaults to 30s.", "time"),
+        text("log-level", "The log level to capture. Defaults to debug.", "level"),
+        Flag("log-include-location", "Include the source file and line in each log message."),
+        number(
+            "event-index",
+            "With -event-topic, also capture past events starting at this index.",
+            "index",
+        ),
+        many(
+            "event-topic",
+            "Capture events for this topic, such as Job or Job:web. Use * for all topics.",
+            "topic",
+        ),
+        Flag("log-file-export", "Include the agents' log files."),
+        number(
+            "max-nodes", f"The maximum number of nodes to collect from. Defaults to {MOST_NODES}."
+        ),
+        text("node-class", "Collect only from nodes in this class.", "class"),
+        text(
+            "node-id", "A comma-separated list of node IDs or ID prefixes to collect from.", "ids"
+        ),
+        text("server-id", "A comma-separated list of server names to collect from.", "names"),
+        Flag("stale", "Allow any server to respond, even if there is no leader."),
+        text("output", "Write the files to this directory instead of an archive.", "path"),
+        VERBOSE,
+    ),
+    examples=("nomadpy operator debug -duration 5m",),
+)
+def debug(call: Call) -> int:
+    """Collect a debug archive."""
+    duration_s = _seconds(call, "duration", 120.0)
+    interval_s = _seconds(call, "interval", 30.0)
+    if interval_s <= 0:
+        raise UsageError("-interval must be greater than zero")
+    name = f"nomad-debug-{stamp(now_ns()).replace('T', '-').replace(':', '')}"
+    place = call.options.text("output")
+    with tempfile.TemporaryDirectory(prefix="nomadpy-debug-") as temporary:
+        root = Path(place or temporary) / name
+        root.mkdir(parents=True, mode=0o700)
+        bundle = Bundle(call, root)
+        bundle.gather(duration_s, interval_s)
+        if place:
+            say(f"Created debug directory: {root}")
+        else:
+            archive = Path(f"{name}.tar.gz")
+            with tarfile.open(archive, "w:gz") as file:
+                file.add(root, name)
+            archive.chmod(0o600)
+            say(f"Created debug archive: {archive}")
+    if bundle.errors:
+        say(f"{len(bundle.errors)} requests failed. See errors.txt for details.")
+    return 0
+
+
+class Bundle:
+    """The files collected by one run."""
+
+    def __init__(self, call: Call, root: Path) -> None:
+        self._call = call
+        self._client = call.client
+        self._root = root
+        self._clock = SystemClock()
+        self.errors: list[str] = []
+
+    def gather(self, duration_s: float, interval_s: float) -> None:
+        """Collect everything once, then collect lists and metrics at each interval while capturing logs."""
+        # Fail if no agent is reachable, because an empty archive is useless.
+        members = self._client.get("/v1/agent/members", doing="querying the servers")["Members"]
+        nodes = self._client.get("/v1/nodes", doing="querying the nodes")
+        targets = self._targets(members or [], nodes)
+        say(f"Collecting from {len(targets)} agent{'s' * (len(targets) != 1)} for {duration_s:g}s")
+        end_s = self._clock.monotonic() + duration_s
+        readers = [
+            threading.Thread(target=self._follow, args=(target, end_s), daemon=True)
+            for target in targets
+            if duration_s > 0
+        ]
+        if duration_s > 0 and self._call.options.many("event-topic"):
+            readers.append(threading.Thread(target=self._events, args=(end_s,), daemon=True))
+        for reader in readers:
+            reader.start()
+        self._take(self._root / "cluster", ONCE)
+        for target in targets:
+            self._take(target.folder, OF_AGENTS, target.query)
+            if self._call.options.on("log-file-export"):
+                query = {**target.query, "on_disk": "true", "plain": "true"}
+                self._take(target.folder, {"agent.log": "/v1/agent/monitor/export"}, query)
+        taken = 0
+        while True:
+            self._take(self._root / "interval" / f"{taken:04d}", AGAIN, {"namespace": "*"})
+            taken += 1
+            left_s = end_s - self._clock.monotonic()
+            if left_s <= 0:
+                break
+            threading.Event().wait(min(interval_s, left_s))
+        for reader in readers:
+            reader.join()
+        if self.errors:
+            (self._root / "errors.txt").write_text("".join(f"{one}\n" for one in self.errors))
+
+    def _targets(self, members: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> list[Target]:
+        options = self._call.options
+        servers, wanted = _list(options.text("server-id")), _list(options.text("node-id"))
+        kind = options.text("node-class")
+        chosen = [
+            node["ID"]
+            for node in nodes
+            if (not wanted or any(node["ID"].startswith(one) for one in wanted))
+            and (not kind or node["NodeClass"] == kind)
+            and node["Status"] == "ready"
+        ]
+        most = options.number("max-nodes")
+        return [
+            *(
+                Target({"server_id": name}, self._root / "server" / _file_name(name))
+                for name in (member["Name"] for member in members if member["Status"] == "alive")
+                if not servers or name in servers or name.partition(".")[0] in servers
+            ),
+            *(
+                Target({"node_id": node_id}, self._root / "client" / node_id)
+                for node_id in chosen[: MOST_NODES if most is None else most]
+            ),
+        ]
+
+    def _take(
+        self, folder: Path, paths: dict[str, str], query: dict[str, str] | None = None
+    ) -> None:
+        """Write each response to its file."""
+        folder.mkdir(parents=True, exist_ok=True)
+        if self._call.options.on("stale"):
+            query = {**(query or {}), "stale": "true"}
+        for name, path in paths.items():
+            if self._call.options.on("verbose"):
+                say(f"  {path} {query or ''}".rstrip())
+            try:
+                answer = self._client.raw("GET", path, query=query)
+            except CliError as error:
+                self.errors.append(f"{path} {query or ''}: {error}")
+                continue
+            if answer.status in (200, 429):  # autopilot health returns 429 when unhealthy
+                (folder / name).write_bytes(answer.body)
+            else:
+                reason = answer.body.decode("utf-8", "replace")
+                self.errors.append(f"{path} {query or ''}: {answer.status} {reason}")
+
+    def _follow(self, target: Target, end_s: float) -> None:
+        """Capture a log to its file for the duration, using a dedicated thread and connection."""
+        options = self._call.options
+        query = {
+            **target.query,
+            "log_level": options.text("log-level") or "debug",
+            "log_include_location": "true" if options.on("log-include-location") else None,
+        }
+        self._record(target.folder / "monitor.log", "/v1/agent/monitor", query, frames, end_s)
+
+    def _events(self, end_s: float) -> None:
+        """Capture events to their file for the duration, one JSON object per line."""
+        options = self._call.options
+        topics = urlencode([("topic", topic) for topic in options.many("event-topic")])
+        query = {"index": options.number("event-index"), "namespace": "*"}
+        path = f"/v1/event/stream?{topics}"
+        self._record(self._root / "cluster" / "events.ndjson", path, query, iter, end_s)
+
+    def _record(
+        self,
+        target: Path,
+        path: str,
+        query: dict[str, Any],
+        decoded: Callable[[Iterator[bytes]], Iterator[bytes]],
+        end_s: float,
+    ) -> None:
+        """Write a stream to a file, using a dedicated thread and connection."""
+        target.parent.mkdir(parents=True, exist_ok=True)
+        client, written = Client(self._client.settings), 0
+        try:
+            with (
+                target.open("wb") as file,
+                client.stream(path, query, doing="reading the stream") as chunks,
+            ):
+                for data in decoded(chunks):
+                    written += file.write(data)
+                    if self._clock.monotonic() >= end_s or written > MOST_LOG_BYTES:
+                        return
+        except (CliError, OSError) as error:
+            self.errors.append(f"{path} {query}: {error}")
+
+
+def _seconds(call: Call, flag: str, default: float) -> float:
+    said = call.options.text(flag)
+    if not said:
+        return default
+    found = parse_duration(said)
+    if found is None or found < 0:
+        raise UsageError(f'-{flag} must be a duration such as 30s, not "{said}"')
+    return found / 1e9
+
+
+def _list(said: str) -> list[str]:
+    return [one.strip() for one in said.split(",") if one.strip() not in ("", "all")]
+
+
+def _file_name(name: str) -> str:
+    """Convert a member name to a file name that cannot escape the archive."""
+    return re.sub(r"[^A-Za-z0-9_.-]|^\.+", "_", name)

@@ -1,0 +1,152 @@
+"""The `operator fault` commands, which inject, list, and stop temporary faults on nodes."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import threading
+from typing import Any
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.node.faults import FORMS, FaultApi, parse_fault
+from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.core.flags import Flag, UsageError, many, text
+from nomadpy.cli.core.output import duration, parse_duration, say, table
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.printable import one_line
+
+LENGTH = "NOMADPY_FAULT_S"
+"""The environment variable that `nomadpy chaos` uses to pass the fault duration, in seconds."""
+LOOK_EVERY_S = 0.2
+LOOK_S = 2.0
+LEAD_S = 0.5
+"""Some faults take effect this long after the node responds."""
+OVERDUE_S = 70.0
+"""How long a fault can stay listed past its duration. A restarting agent has a minute to exit."""
+_STOPS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+@command(
+    "operator fault [options] <fault>",
+    "Inject a temporary fault on a node. The node reverts the fault when its timer expires.\n\n"
+    f"The fault is one of {FORMS}. NODE can be `leader`.\n\n"
+    "The chaos block in the node's configuration must allow the fault, and your token needs the "
+    "inject-faults capability.",
+    flags=(
+        text("for", "The fault's duration, from 1s to 5m. Defaults to 5s.", "duration"),
+        Flag("wait", "Wait for the fault to end. Pressing Ctrl-C stops the fault."),
+        many("fallback", "Another agent to try if the one at -address does not respond.", "addr"),
+    ),
+    operands=(1, 1),
+)
+def fault(call: Call) -> int:
+    """Inject a temporary fault on a node."""
+    wanted = parse_fault(call.operand())
+    if wanted is None:
+        raise UsageError(f'Unknown fault "{call.operand()}". Use {FORMS}')
+    words = call.options.text("for") or f"{os.environ.get(LENGTH, '5')}s"
+    duration_ns = parse_duration(words)
+    if duration_ns is None or duration_ns <= 0:
+        raise UsageError(f'-for must be a duration such as 5s, not "{words}"')
+    signals: list[int] = []
+    if call.options.on("wait"):
+        for number in _STOPS:
+            signal.signal(number, lambda got, _: signals.append(got))
+    settings, fallbacks = call.client.settings, call.options.many("fallback")
+    asked_at = SystemClock().monotonic()
+    begun = FaultApi(settings, fallbacks).begin(wanted, duration_ns)
+    # A fault can take effect before the node responds, so `nomadpy chaos` measures from the request.
+    say(_named(begun) + (f", asked at {asked_at:.6f}" if LENGTH in os.environ else ""))
+    if call.options.on("wait"):
+        _await_end(FaultApi(settings, fallbacks, LOOK_S), begun, duration_ns / 1e9, signals)
+        if LENGTH in os.environ:
+            # Python removes its signal handlers during exit. `nomadpy chaos` would treat death by signal as a fault
+            # that is still active.
+            for number in _STOPS:
+                signal.signal(number, signal.SIG_IGN)
+    return 0
+
+
+def _await_end(api: FaultApi, begun: Any, for_s: float, signals: list[int]) -> None:
+    """Wait until the fault is no longer listed, or for its duration if no server lists it. A signal stops the fault."""
+    clock, pause = SystemClock(), threading.Event()
+    due = clock.monotonic() + LEAD_S + for_s
+    listed_by = ""
+    while clock.monotonic() < due + OVERDUE_S:
+        try:
+            listed = any(one["ID"] == begun.get("ID") for one in api.listed()["Faults"])
+        except CliError:
+            listed, listed_by = False, ""
+        if listed:
+            listed_by = api.address
+        elif listed_by == api.address or clock.monotonic() >= due:
+            return
+        if signals and begun["Fault"] == "kill-task":
+            return
+        if signals and listed:
+            with contextlib.suppress(CliError):
+                api.stop(begun["ID"])
+                return
+        pause.wait(LOOK_EVERY_S)
+    raise CliError(
+        f"{_named(begun)} is still active {OVERDUE_S:g}s after it should have ended. Check the node's log."
+    )
+
+
+@command(
+    "operator fault list [options]",
+    "List active faults.",
+    flags=(JSON, VERBOSE),
+)
+def list_faults(call: Call) -> int:
+    """List active faults."""
+    found = FaultApi(call.client.settings).listed()["Faults"]
+    if not call.formatted(found):
+        rows = [
+            [
+                f["ID"][: call.id_length],
+                f["Node"],
+                f["Fault"],
+                f["Amount"] or "-",
+                duration(f["Remaining"]),
+            ]
+            for f in found
+        ]
+        say(table("ID|Node|Fault|Amount|Ends in", rows) if rows else "No active faults")
+    return 0
+
+
+@command(
+    "operator fault stop [options] [<fault-id>]",
+    "Stop an active fault early, by ID or ID prefix. Your token needs the inject-faults capability.",
+    flags=(Flag("all", "Stop all active faults."),),
+    operands=(0, 1),
+)
+def stop(call: Call) -> int:
+    """Stop the selected faults, continuing past any failures."""
+    prefix = call.operand()
+    if bool(prefix) == call.options.on("all"):
+        raise UsageError("Specify either a fault ID or -all")
+    api = FaultApi(call.client.settings)
+    found = [one for one in api.listed()["Faults"] if one["ID"].startswith(prefix)]
+    if prefix and len(found) != 1:
+        raise CliError(
+            f'{len(found)} active faults match the ID prefix "{prefix}". To list faults, run: '
+            "nomadpy operator fault list"
+        )
+    failures = []
+    for one in found:
+        try:
+            say(f"{_named(api.stop(one['ID']))} was stopped")
+        except CliError as error:
+            failures.append(str(error))
+    if failures:
+        raise CliError("\n".join(failures))
+    if not found:
+        say("No active faults")
+    return 0
+
+
+def _named(found: Any) -> str:
+    return one_line(f"{found['Node']}: {found['Fault']}")

@@ -1,0 +1,99 @@
+"""The `operator root keyring` commands, which manage the keys that sign identities and encrypt variables."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.api_client.client import escaped
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.output import now_ns, parse_duration, say, short, stamp, table
+
+_KEYS = "/v1/operator/keyring/keys"
+
+
+@command("operator root keyring list [options]", "List root keys.", flags=(JSON, VERBOSE))
+def list_(call: Call) -> int:
+    """List root keys."""
+    rows = call.client.get(_KEYS, doing="listing keys")
+    if call.formatted(rows):
+        return 0
+    say(_table(rows, call.id_length))
+    return 0
+
+
+@command(
+    "operator root keyring rotate [options]",
+    "Generate a new root key and use it for all future signing and encryption.",
+    flags=(
+        Flag("full", "Also re-encrypt all existing variables in the background."),
+        Flag("now", "Activate the new key immediately. This is the default."),
+        text(
+            "prepublish",
+            "Publish the new key now and activate it after this duration, so that signature verifiers "
+            "have time to fetch it.",
+            "duration",
+        ),
+        VERBOSE,
+    ),
+)
+def rotate(call: Call) -> int:
+    """Rotate the root key."""
+    options = call.options
+    after = options.text("prepublish")
+    if after and (options.on("now") or options.on("full")):
+        raise UsageError("-prepublish cannot be used with -now or -full")
+    query: dict[str, Any] = {"full": options.on("full") or None}
+    if after:
+        wait_ns = parse_duration(after)
+        if wait_ns is None or wait_ns <= 0:
+            raise UsageError(f'-prepublish must be a duration such as 48h, not "{after}"')
+        query["publish_time"] = now_ns() + wait_ns
+    key = call.client.put("/v1/operator/keyring/rotate", None, query, doing="rotating key")["Key"]
+    say(_table([key], 36))
+    return 0
+
+
+@command(
+    "operator root keyring remove [options] <key>",
+    "Remove an inactive root key. With -force, any variables encrypted with it are lost.",
+    flags=(
+        Flag(
+            "force",
+            "Remove the key even if variables are encrypted with it. Those variables become permanently unreadable.",
+        ),
+    ),
+    operands=(1, 1),
+)
+def remove(call: Call) -> int:
+    """Remove a root key."""
+    wanted = call.operand()
+    rows = call.client.get(_KEYS, doing="listing keys")
+    found = [row["KeyID"] for row in rows if row["KeyID"].startswith(wanted)]
+    if len(found) != 1:
+        raise CliError(
+            f'No root key matches the ID prefix "{wanted}"'
+            if not found
+            else f'Multiple root keys match the ID prefix "{wanted}": {", ".join(found)}'
+        )
+    query = {"force": "true"} if call.options.on("force") else None
+    call.client.delete(f"/v1/operator/keyring/key/{escaped(found[0])}", query, doing="removing key")
+    say(f"Removed root key {found[0]}")
+    return 0
+
+
+def _table(rows: list[dict[str, Any]], length: int) -> str:
+    header = "Key|State|Create Time|Publish Time"
+    return table(
+        header,
+        [
+            [
+                short(row["KeyID"], length),
+                row["State"],
+                stamp(row["CreateTime"]),
+                stamp(row["PublishTime"]),
+            ]
+            for row in rows
+        ],
+    )

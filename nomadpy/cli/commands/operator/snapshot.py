@@ -1,0 +1,231 @@
+"""`operator snapshot save`, `restore`, `inspect`, `state`, `redact`."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.backups.encryption import MAGIC
+from nomadpy.cli.commands.operator.snapshot_source import SOURCE_FLAGS, SOURCE_HELP, SnapshotSource
+from nomadpy.cli.commands.restore_warnings import restore_warning
+from nomadpy.cli.core.command import JSON, Call, command
+from nomadpy.cli.core.flags import Flag, text
+from nomadpy.cli.core.output import pairs, say, section, table, warn
+from nomadpy.models.base import wire_name
+from nomadpy.runtime.errors import CorruptionError, NomadError
+from nomadpy.server.reads.filter_expression import parse
+from nomadpy.state.persistence import archive, persist
+
+UPLOAD_S = 3600.0
+"""A new cluster first extends its log past the snapshot's index, at about 10,000 entries a second."""
+
+
+@command(
+    "operator snapshot save [options] <file>",
+    "Save the cluster's state to a file. The file is not encrypted, and contains tokens, variables, and keys.",
+    flags=(
+        Flag("stale", "Save the queried server's state, even if the cluster has no leader."),
+        Flag("redact", "Omit keys and tokens, for sharing. The file cannot be restored."),
+    ),
+    operands=(1, 1),
+    examples=("nomadpy operator snapshot save monday.snap",),
+)
+def save(call: Call) -> int:
+    """Save atomically."""
+    path = Path(call.operand())
+    if path.exists():
+        raise CliError(f"{path} already exists. Choose another name.")
+    query = {"stale": "true" if call.options.on("stale") else None}
+    answer = call.client.raw("GET", "/v1/operator/snapshot", query=query)
+    if answer.status != 200:
+        raise call.client.failed(answer, "saving snapshot")
+    digest = base64.b64encode(hashlib.sha256(answer.body).digest()).decode()
+    if answer.headers.get("digest") != f"sha-256={digest}":
+        raise CliError("The downloaded snapshot does not match its checksum. Try again.")
+    aside = path.with_name(path.name + ".unverified")
+    try:
+        with open(os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+            file.write(answer.body)
+            file.flush()
+            os.fsync(file.fileno())
+        if call.options.on("redact"):
+            _redact(aside)
+        _open(aside).state.close()
+        aside.rename(path)
+    except OSError as error:
+        raise CliError(f"Error saving snapshot to {path}: {error.strerror}") from error
+    finally:
+        aside.unlink(missing_ok=True)
+    say(f"State file written to {path}")
+    return 0
+
+
+@command(
+    "operator snapshot restore [options] <snapshot>",
+    f"Replace the cluster's state with a snapshot. Every change made since it was saved is lost.\n\n{SOURCE_HELP}",
+    flags=SOURCE_FLAGS,
+    operands=(1, 1),
+    examples=("nomadpy operator snapshot restore monday.snap",),
+)
+def restore(call: Call) -> int:
+    """Restore."""
+    source = source_of(call)
+    with source.open() as file:
+        contents = source.check(file)
+        data = file.read()
+    warning = restore_warning(call.client, contents)
+    headers = {"Content-Type": "application/octet-stream"}
+    uploader = Client(call.client.settings, answer_s=UPLOAD_S)
+    answer = uploader.raw("PUT", "/v1/operator/snapshot", data=data, headers=headers)
+    if answer.status != 200:
+        raise call.client.failed(answer, "restoring snapshot")
+    say("Snapshot Restored")
+    if warning:
+        warn(warning)
+    return 0
+
+
+@command(
+    "operator snapshot inspect [options] <snapshot>",
+    f"Check a snapshot's integrity and summarize its contents.\n\n{SOURCE_HELP}",
+    flags=(*SOURCE_FLAGS, JSON),
+    operands=(1, 1),
+)
+def inspect(call: Call) -> int:
+    """Inspect."""
+    found = source_of(call).read()
+    found.state.close()
+    meta = found.meta
+    rows = [[name, count] for name, count in sorted(found.counts.items()) if count]
+    facts = {
+        "ID": meta.id,
+        "Size": found.size,
+        "Index": meta.index,
+        "Term": meta.term,
+        "Version": meta.version,
+        "Created": meta.created,
+        "By": meta.by,
+        "SHA256": found.sha256,
+        "Tables": {name: count for name, count in found.counts.items() if count},
+    }
+    if call.formatted(facts):
+        return 0
+    say(
+        pairs(
+            [
+                ("ID", meta.id),
+                ("Size", found.size),
+                ("Index", meta.index),
+                ("Term", meta.term),
+                ("Version", meta.version),
+                ("Created", meta.created),
+                ("Taken by", meta.by),
+                ("SHA256", found.sha256),
+            ]
+        )
+    )
+    section("Tables", table("Table|Rows", rows))
+    return 0
+
+
+@command(
+    "operator snapshot state [options] <snapshot>",
+    f"Print a snapshot's tables as JSON. Keys and tokens are omitted, but secrets in jobs are not.\n\n{SOURCE_HELP}",
+    flags=(
+        text("filter", "Print only rows that match this expression.", "expression"),
+        *SOURCE_FLAGS,
+    ),
+    operands=(1, 1),
+)
+def state(call: Call) -> int:
+    """State."""
+    expression = call.options.text("filter")
+    wanted = _filter(expression) if expression else None
+    snapshot = archive.without_secrets(archive.state_of(source_of(call).read()))
+    shown: dict[str, Any] = {"Index": snapshot.index}
+    for name, rows in sorted(snapshot.tables.items()):
+        found = [rows.get(key) for key in rows.keys()]  # noqa: SIM118 - in order, by name
+        if wanted is not None:
+            found = [row for row in found if wanted(row)]
+        shown[wire_name(name)] = found
+    say(msgspec.json.format(msgspec.json.encode(shown), indent=4).decode())
+    return 0
+
+
+@command(
+    "operator snapshot redact <file>",
+    "Remove keys and token secrets from a snapshot file, in place, so that it can be shared. It can no longer be restored.",
+    operands=(1, 1),
+)
+def redact(call: Call) -> int:
+    """Redact."""
+    path = Path(call.operand())
+    _redact(path)
+    say(f"Redacted keys and tokens in {path}")
+    return 0
+
+
+def _redact(path: Path) -> None:
+    """Atomically replace a file with a copy that has no keys or tokens."""
+    contents = _open(path)
+    meta, snapshot = contents.meta, archive.without_secrets(archive.state_of(contents))
+    aside = path.with_name(path.name + ".redacting")
+    try:
+        with open(os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+            archive.write(file, meta, persist.write(snapshot))
+            file.flush()
+            os.fsync(file.fileno())
+        _open(aside).state.close()
+        aside.rename(path)
+    except OSError as error:
+        raise CliError(f"Error redacting {path}: {error.strerror}") from error
+    finally:
+        aside.unlink(missing_ok=True)
+
+
+def _filter(expression: str) -> Callable[[Any], bool]:
+    try:
+        predicate = parse(expression)
+    except NomadError as error:
+        raise CliError(f"Error in -filter: {error.message}") from error
+
+    def holds(row: Any) -> bool:
+        try:
+            return predicate(row)
+        except NomadError:
+            # The filter names a field that this table lacks.
+            return False
+
+    return holds
+
+
+def source_of(call: Call) -> SnapshotSource:
+    """Return the snapshot that a command with SOURCE_FLAGS names."""
+    return SnapshotSource(
+        call.operand(),
+        key_file=call.options.text("backup-key"),
+        config_path=call.options.text("config"),
+    )
+
+
+def _open(path: Path) -> archive.Contents:
+    try:
+        with path.open("rb") as file:
+            if file.peek(len(MAGIC)).startswith(MAGIC):
+                raise CliError(
+                    f"{path} is encrypted, and redacting it in place would destroy the backup. "
+                    "Use `nomadpy operator snapshot save -redact`, or decrypt a copy with `age`."
+                )
+            return archive.read(file)
+    except OSError as error:
+        raise CliError(f"Error reading {path}: {error.strerror}") from error
+    except CorruptionError as error:
+        raise CliError(f"Error reading {path}: {error.message}") from error

@@ -1,0 +1,240 @@
+"""The `quota` commands."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.command import JSON, Call, command
+from nomadpy.cli.core.flags import Flag
+from nomadpy.cli.core.output import pairs, say, say_json, section, table
+from nomadpy.cli.files.spec_file import Field, Part, Schema, mebibytes, number, read_spec, text
+from nomadpy.cli.files.text_input import write_new
+
+Row = dict[str, Any]
+
+SCHEMA: Schema = {
+    "name": Field("Name", text),
+    "description": Field("Description", text),
+    "limit": Part(
+        "Limits",
+        {
+            "region": Field("Region", text),
+            "variables_limit": Field("VariablesLimit", number),
+            "region_limit": Part(
+                "RegionLimit",
+                {
+                    "cpu": Field("CPU", number),
+                    "cores": Field("Cores", number),
+                    "memory": Field("MemoryMB", number),
+                    "memory_max": Field("MemoryMaxMB", number),
+                    "allocations": Field("Allocations", number),
+                    "device": Part("Devices", {"count": Field("Count", number)}, "Name", many=True),
+                    "storage": Part(
+                        "Storage",
+                        {
+                            "variables": Field("VariablesMB", mebibytes),
+                            "host_volumes": Field("HostVolumesMB", mebibytes),
+                        },
+                    ),
+                },
+            ),
+        },
+        many=True,
+    ),
+}
+EXAMPLE = """name        = "default-quota"
+description = "Limit the shared default namespace"
+
+# Limits for this cluster's region. 0 means unlimited, and -1 disallows the resource.
+limit {
+  region = "global"
+  region_limit {
+    cores       = 0
+    cpu         = 2500 # MHz
+    memory      = 1000 # MiB
+    memory_max  = 1000 # MiB
+    allocations = 50
+
+    device "nvidia/gpu" {
+      count = 1
+    }
+
+    storage {
+      variables    = 1000 # MiB
+      host_volumes = "100 GiB"
+    }
+  }
+}
+"""
+EXAMPLE_JSON: Row = {
+    "Name": "default-quota",
+    "Description": "Limit the shared default namespace",
+    "Limits": [
+        {
+            "Region": "global",
+            "RegionLimit": {
+                "Cores": 0,
+                "CPU": 2500,
+                "MemoryMB": 1000,
+                "MemoryMaxMB": 1000,
+                "Allocations": 50,
+                "Devices": [{"Name": "nvidia/gpu", "Count": 1}],
+                "Storage": {"VariablesMB": 1000, "HostVolumesMB": 102400},
+            },
+        }
+    ],
+}
+
+
+@command(
+    "quota apply [options] <input>",
+    "Create or update a quota from an HCL or JSON specification. Use - to read from stdin.\n\n"
+    "To attach the quota to a namespace, run `nomadpy namespace apply -quota=QUOTA NAMESPACE`.",
+    flags=(
+        Flag("json", "Parse the file as JSON. The format is detected automatically by default."),
+    ),
+    operands=(1, 1),
+    examples=("nomadpy quota apply quota.hcl",),
+)
+def apply(call: Call) -> int:
+    """Create or update a quota."""
+    quota = read_spec(call.operand(), SCHEMA)
+    call.client.put("/v1/quota", quota, doing="applying quota specification")
+    say(f'Successfully applied quota specification "{quota.get("Name")}"!')
+    return 0
+
+
+@command(
+    "quota delete [options] <quota>",
+    "Delete a quota. It must not be attached to any namespace.",
+    operands=(1, 1),
+)
+def delete(call: Call) -> int:
+    """Delete a quota."""
+    name = call.operand()
+    call.client.delete(f"/v1/quota/{escaped(name)}", doing="deleting quota")
+    say(f'Successfully deleted quota "{name}"!')
+    return 0
+
+
+@command(
+    "quota init [options] [<filename>]",
+    "Create an example quota specification. The file name defaults to spec.hcl or spec.json.",
+    flags=(Flag("json", "Write the specification as JSON."),),
+    operands=(0, 1),
+    general=False,
+)
+def init(call: Call) -> int:
+    """Create an example quota specification."""
+    as_json = call.options.on("json")
+    path = call.operand() or ("spec.json" if as_json else "spec.hcl")
+    write_new(path, json.dumps(EXAMPLE_JSON, indent=2) + "\n" if as_json else EXAMPLE)
+    say(f"Example quota specification written to {path}")
+    return 0
+
+
+@command("quota list [options]", "List quotas.", flags=(JSON,))
+def list_(call: Call) -> int:
+    """List quotas."""
+    rows = call.client.get("/v1/quotas", doing="retrieving quotas")
+    if not call.formatted(rows):
+        say(_table(rows) if rows else "No quotas found")
+    return 0
+
+
+@command(
+    "quota inspect [options] <quota>",
+    "Print a quota and its usage as JSON.",
+    flags=(JSON,),
+    operands=(1, 1),
+)
+def inspect(call: Call) -> int:
+    """Print a quota and its usage as JSON."""
+    quota = _find(call.client, call.operand())
+    usage = _usage(call.client, quota["Name"])
+    usages = {limit["Region"]: usage for limit in (quota["Limits"] or [])[:1]}
+    found = {"Spec": quota, "Usages": usages}
+    if not call.formatted(found):
+        say_json(found)
+    return 0
+
+
+@command(
+    "quota status [options] <quota>",
+    "Show a quota's limits and current usage.",
+    flags=(JSON,),
+    operands=(1, 1),
+)
+def status(call: Call) -> int:
+    """Show a quota's limits and usage."""
+    quota = _find(call.client, call.operand())
+    if call.formatted(quota):
+        return 0
+    spaces = call.client.get("/v1/namespaces", doing="retrieving namespaces")
+    users = [row["Name"] for row in spaces if row["Quota"] == quota["Name"]]
+    rows = [
+        ("Name", quota["Name"]),
+        ("Description", quota["Description"]),
+        ("Namespaces", ", ".join(users)),
+    ]
+    say(pairs(rows))
+    show_limits(call.client, quota)
+    return 0
+
+
+def show_limits(client: Client, quota: Row) -> None:
+    """Print each limit with its current usage."""
+    used = _usage(client, quota["Name"])["Used"] or {}
+    lines: list[list[object]] = []
+    for limit in (quota["Limits"] or [])[:1]:  # the rest belong to other regions
+        taken = (used.get(limit["Hash"]) or {}).get("RegionLimit") or {}
+        lines += _lines(limit["RegionLimit"] or {}, taken)
+    section("Quota Limits", table("Resource|Used|Limit", lines))
+
+
+_RESOURCES = (
+    ("CPU (MHz)", "CPU"),
+    ("Cores", "Cores"),
+    ("Memory (MiB)", "MemoryMB"),
+    ("Memory Max (MiB)", "MemoryMaxMB"),
+    ("Allocations", "Allocations"),
+)
+_STORAGE = (("Variables (MiB)", "VariablesMB"), ("Host Volumes (MiB)", "HostVolumesMB"))
+
+
+def _lines(limit: Row, used: Row) -> list[list[object]]:
+    lines = [[name, used.get(key, 0), _most(limit.get(key))] for name, key in _RESOURCES]
+    counts = {one["Name"]: one["Count"] for one in used.get("Devices") or []}
+    lines += [
+        [f"Device {one['Name']}", counts.get(one["Name"], 0), _most(one["Count"])]
+        for one in limit.get("Devices") or []
+    ]
+    allowed, taken = limit.get("Storage") or {}, used.get("Storage") or {}
+    return [*lines, *([name, taken.get(key, 0), _most(allowed.get(key))] for name, key in _STORAGE)]
+
+
+def _most(limit: int | None) -> str:
+    return "inf" if not limit else str(max(0, limit))
+
+
+def _usage(client: Client, name: str) -> Row:
+    usage: Row = client.get(f"/v1/quota/usage/{escaped(name)}", doing="retrieving quota usage")
+    return usage
+
+
+def _table(rows: list[Row]) -> str:
+    return table("Name|Description", [[row["Name"], row["Description"]] for row in rows])
+
+
+def _find(client: Client, wanted: str) -> Row:
+    """Return the quota with this name or unique prefix. Raises CliError."""
+    rows: list[Row] = client.get("/v1/quotas", {"prefix": wanted}, doing="retrieving quotas")
+    found = [row for row in rows if row["Name"] == wanted] or rows
+    if not found:
+        raise CliError(f'Quota "{wanted}" not found. To list quotas, run: nomadpy quota list')
+    if len(found) > 1:
+        raise CliError(f"Prefix matched multiple quotas\n\n{_table(found)}")
+    return found[0]

@@ -1,0 +1,66 @@
+"""The `rebalance` command, which proposes and applies allocation moves that improve cluster balance."""
+
+from __future__ import annotations
+
+from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.core.flags import Flag, UsageError, number, text
+from nomadpy.cli.core.output import say, section, short, table
+
+
+@command(
+    "rebalance [options]",
+    "Show which allocations should move to balance the cluster. Use -run to move them.\n\n"
+    "Only stable, stateless allocations of service jobs are moved. Each move is a migration: "
+    "the allocation is stopped, and the scheduler places a replacement.",
+    flags=(
+        Flag("run", "Apply the moves. Without this flag, the command is a dry run."),
+        text(
+            "goal",
+            "The goal: pack (use fewer nodes) or spread. Defaults to the scheduler's algorithm.",
+            "goal",
+        ),
+        number("max-moves", "The maximum number of moves. Defaults to 10.", "num"),
+        number("max-per-job", "The maximum number of moves per job. Defaults to 1.", "num"),
+        text("job", "Move only this job's allocations.", "job"),
+        JSON,
+        VERBOSE,
+    ),
+    examples=("nomadpy rebalance", "nomadpy rebalance -run -max-moves 5"),
+)
+def rebalance(call: Call) -> int:
+    """Rebalance allocations across nodes."""
+    options = call.options
+    goal = options.text("goal")
+    if goal not in ("", "pack", "spread"):
+        raise UsageError(f'invalid value "{goal}" for flag -goal: use pack or spread')
+    body = {
+        "Goal": goal,
+        "MaxMoves": options.number("max-moves") or 10,
+        "MaxPerJob": options.number("max-per-job") or 1,
+        "JobID": options.text("job"),
+        "Namespace": call.client.settings.namespace if options.text("job") else "",
+        "DryRun": not options.on("run"),
+    }
+    found = call.client.put("/v1/rebalance", body, doing="rebalancing")
+    if call.formatted(found):
+        return 0
+    moves = found["Moves"] or []
+    if not moves:
+        say(f"No moves would improve the cluster's balance (goal: {found['Goal']}).")
+        return 0
+    verb = "Moving" if options.on("run") else "Would move"
+    noun = "allocation" if len(moves) == 1 else "allocations"
+    say(f"{verb} {len(moves)} {noun} (goal: {found['Goal']}).")
+    rows = [
+        [short(one["AllocID"], call.id_length), one["Name"], one["FromNode"], one["ToNode"]]
+        for one in moves
+    ]
+    section("Moves", table("Alloc|Name|From|To", rows))
+    say("")
+    say(
+        f"Nodes in use: {found['NodesUsedBefore']} -> {found['NodesUsedAfter']}; "
+        f"{found['Goal']} score: {found['ScoreBefore']:.3f} -> {found['ScoreAfter']:.3f}"
+    )
+    if not options.on("run"):
+        say("To apply these moves, run: nomadpy rebalance -run")
+    return 0

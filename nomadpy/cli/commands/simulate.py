@@ -1,0 +1,98 @@
+"""The `simulate nodes` command, which registers simulated nodes to test or benchmark servers."""
+
+from __future__ import annotations
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.command import Call, command
+from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
+from nomadpy.cli.core.output import say
+
+FLAGS: tuple[Flag, ...] = (
+    number("count", "The number of nodes. Defaults to 100, or to every row of a trace.", "num"),
+    text(
+        "shape",
+        "The node profile: uniform, big, hetero, or openb:FILE to load nodes from a trace.",
+        "shape",
+    ),
+    text(
+        "mode",
+        "The mode: static only sends heartbeats, and live also reports allocations as running.",
+        "mode",
+    ),
+    many("address", "A server's RPC address, as host:port. Can be repeated.", "addr"),
+    text("dc", "The nodes' datacenter. Defaults to dc1.", "datacenter"),
+    text("ca", "The cluster's CA certificate file.", "path"),
+    text("cert", "The client certificate file.", "path"),
+    text("key", "The private key file for the client certificate.", "path"),
+)
+
+
+@command(
+    "simulate nodes [options]",
+    "Register simulated nodes with a server and keep them alive until interrupted.\n\n"
+    "The nodes accept allocations but do not run tasks. "
+    "Without -ca, -cert, and -key, they connect without TLS, which servers allow only on loopback.",
+    flags=FLAGS,
+    general=False,
+)
+def nodes(call: Call) -> int:
+    """Register simulated nodes to load test the servers."""
+    options = call.options
+    mode = options.text("mode", "static")
+    if mode not in ("static", "live"):
+        raise UsageError(f'invalid value "{mode}" for flag -mode: use static or live')
+    wanted = options.number("count")
+    if wanted is not None and wanted < 1:
+        raise UsageError("flag -count must be at least 1")
+    files = [options.text(name) for name in ("ca", "cert", "key")]
+    if any(files) and not all(files):
+        raise UsageError("flags -ca, -cert, and -key must be used together")
+
+    import asyncio
+    from pathlib import Path
+
+    from nomadpy.pki.tls import load_material
+    from nomadpy.rpc.tls_network import TLSNetwork
+    from nomadpy.runtime.clock import SystemClock
+    from nomadpy.runtime.entropy import SystemEntropy
+    from nomadpy.runtime.errors import NomadError
+    from nomadpy.runtime.event_loop.timeouts import repair_timeouts
+    from nomadpy.simulator.nodes import SimulatedNodes, simulated
+
+    clock, entropy = SystemClock(), SystemEntropy()
+    try:
+        material = load_material(*map(Path, files)) if all(files) else None
+        crowd = SimulatedNodes(
+            simulated(
+                options.text("shape", "uniform"),
+                wanted,
+                datacenter=options.text("dc", "dc1"),
+                entropy=entropy,
+            ),
+            options.many("address") or ["127.0.0.1:4647"],
+            live=mode == "live",
+            network=TLSNetwork(material, role="client"),
+            clock=clock,
+            entropy=entropy,
+        )
+        repair_timeouts()
+        asyncio.run(crowd.run(_tell))
+    except KeyboardInterrupt:
+        return 0
+    except NomadError as error:
+        raise CliError(f"Error simulating nodes: {error.message}") from error
+    except ExceptionGroup as group:
+        raise CliError(f"Error simulating nodes: {_first(group)}") from group
+    return 0
+
+
+def _tell(count: int, seconds: float) -> None:
+    say(f"{count} nodes registered in {seconds:.2f} s. Press Ctrl-C to stop.")
+
+
+def _first(group: ExceptionGroup[Exception]) -> str:
+    """Return the message of the first error in an exception group."""
+    fault: Exception = group
+    while isinstance(fault, ExceptionGroup):
+        fault = fault.exceptions[0]
+    return str(fault)

@@ -1,0 +1,219 @@
+"""Applies and removes stacks. All possible validation happens before the first write."""
+
+from __future__ import annotations
+
+import shlex
+from typing import Any
+
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands.volume import wait_until_offered
+from nomadpy.cli.core.command import Call
+from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.output import say, warn
+from nomadpy.cli.progress.follow import Follower
+from nomadpy.importers.jobs.stack import STACK_KEY, JobText, Stack
+from nomadpy.importers.jobs.tasks import Variables
+from nomadpy.importers.jobs.volumes import VolumeSet
+from nomadpy.runtime.printable import one_line
+
+Row = dict[str, Any]
+
+
+def listed_jobs(client: Client, namespace: str = "") -> list[Row]:
+    """Return the jobs in a namespace, including their metadata."""
+    query = {"meta": True, **({"namespace": namespace} if namespace else {})}
+    return client.get("/v1/jobs", query, doing="listing jobs") or []
+
+
+def stack_name(job: Row) -> str:
+    """Return a job's stack name, or ""."""
+    return str((job.get("Meta") or {}).get(STACK_KEY, ""))
+
+
+def supply_command(variables: Variables) -> str:
+    """Return the command that stores the secrets the files reference but do not define."""
+    where = (
+        ""
+        if variables.namespace == "default"
+        else f"-namespace={shlex.quote(variables.namespace)} "
+    )
+    items = " ".join(f"{key}=@FILE" for key in sorted(variables.supplied))
+    return f"nomadpy var put {where}{variables.supplied_path} {items}"
+
+
+def apply(call: Call, stack: Stack) -> int:
+    """Create or update a stack. Returns the exit code of `job run`. Raises CliError."""
+    client = call.client
+    namespaces = sorted({job.namespace for job in stack.jobs})
+    new = [one for one in namespaces if _find(client, f"/v1/namespace/{escaped(one)}", one) is None]
+    present = [job for one in namespaces if one not in new for job in listed_jobs(client, one)]
+    left = _left_over(stack, present)
+    pruned = left if call.options.on("prune") else []
+    _check_secrets(client, stack, new)
+    for job in stack.jobs:
+        if job.namespace not in new:
+            _check_job(client, job, pruned)
+    try:
+        _prepare(client, stack, new)
+        remove(client, pruned)
+        answers = [(job, _register(client, job)) for job in stack.jobs]
+    except CliError as error:
+        raise CliError(
+            f"{error}\nOnly the steps above were completed. Run the same command again to finish."
+        ) from error
+    for stub in left:
+        if not pruned and not stub.get("ParentID"):
+            warn(
+                f'Job "{one_line(stub["ID"])}" is no longer defined in the files. Use -prune to remove it.'
+            )
+    followed = [] if call.options.on("detach") else answers
+    statuses = {_follow(call, job, answer) for job, answer in followed if answer.get("EvalID")}
+    for one in namespaces:
+        say(
+            "To list the stack's allocations, run: "
+            f"{proposed(client.settings, 'stack ps', [stack.name], namespace=one)}"
+        )
+    return 1 if 1 in statuses else max(statuses, default=0)
+
+
+def remove(client: Client, jobs: list[Row]) -> None:
+    """Purge jobs and their imported secrets. Remove parents first so that they launch no more children."""
+    for stub in sorted(jobs, key=lambda one: bool(one.get("ParentID"))):
+        path, where = f"/v1/job/{escaped(stub['ID'])}", {"namespace": stub["Namespace"]}
+        job = None if stub.get("ParentID") else _find(client, path, stub["Namespace"])
+        client.delete(path, {**where, "purge": True}, doing="removing job")
+        for group in job["TaskGroups"] if job else ():
+            variable = Variables(stub["Namespace"], stub["ID"], group["Name"]).imported_path
+            if variable in str(group["Tasks"]):
+                client.delete(f"/v1/var/{variable}", where, doing="removing secrets")
+        say(f'Removed job "{one_line(stub["ID"])}"')
+
+
+def _find(client: Client, path: str, namespace: str) -> Row | None:
+    try:
+        found: Row = client.get(path, {"namespace": namespace}, doing=f"reading {path}")
+    except ApiError as error:
+        if error.code != 404:
+            raise
+        return None
+    return found
+
+
+def _left_over(stack: Stack, present: list[Row]) -> list[Row]:
+    """Return the stack's jobs that are no longer in the files. Raises CliError if a job name is taken outside the stack."""
+    wanted = {(job.namespace, job.id) for job in stack.jobs}
+    for job in present:
+        if (
+            (job["Namespace"], job["ID"]) in wanted
+            and stack_name(job) != stack.name
+            and not job["Stop"]
+        ):
+            owner = f'stack "{stack_name(job)}"' if stack_name(job) else "no stack"
+            raise CliError(
+                f'No changes were made: job "{job["ID"]}" already exists and belongs to {owner}, not to '
+                f'"{stack.name}". Stop it, or use a different name or namespace.'
+            )
+    own = [job for job in present if stack_name(job) == stack.name]
+    return [
+        job for job in own if (job["Namespace"], job.get("ParentID") or job["ID"]) not in wanted
+    ]
+
+
+def _check_secrets(client: Client, stack: Stack, new_namespaces: list[str]) -> None:
+    commands = []
+    for one in (one for one in stack.variables if one.supplied):
+        stored = _find(client, f"/v1/var/{one.supplied_path}", one.namespace)
+        if stored is None or not one.supplied <= set(stored["Items"]):
+            if one.namespace in new_namespaces:
+                commands.append(f"nomadpy namespace apply {shlex.quote(one.namespace)}")
+            commands.append(supply_command(one))
+    if commands:
+        head = (
+            "No changes were made: the files reference secrets that they do not define. "
+            "Store the secrets, then try again:"
+        )
+        raise CliError("\n  ".join([head, *dict.fromkeys(commands)]))
+
+
+def _check_job(client: Client, job: JobText, pruned: list[Row]) -> None:
+    try:
+        client.put(
+            f"/v1/job/{job.id}/plan",
+            {"Job": job.job},
+            {"namespace": job.namespace},
+            doing=f'checking job "{job.id}"',
+        )
+    except ApiError as error:
+        # A renamed service requests the same port as the job that is about to be removed.
+        if not any(f'of job "{one["ID"]}"' in error.body for one in pruned):
+            raise CliError(f"{error}\nNo changes were made.") from error
+
+
+def _prepare(client: Client, stack: Stack, new_namespaces: list[str]) -> None:
+    for name in new_namespaces:
+        client.put(f"/v1/namespace/{escaped(name)}", {"Name": name}, doing="creating namespace")
+        say(f'Created namespace "{name}"')
+    for together in stack.volumes:
+        _create_volumes(client, together)
+    for one in stack.variables:
+        if one.imported:
+            client.put(
+                f"/v1/var/{one.imported_path}",
+                {"Items": one.imported},
+                {"namespace": one.namespace},
+                doing="storing secrets",
+            )
+            say(f'Stored variable "{one.imported_path}"')
+
+
+def _create_volumes(client: Client, together: VolumeSet) -> None:
+    where = {"namespace": together.namespace}
+    listed = client.get("/v1/volumes", {**where, "type": "host"}, doing="listing volumes") or []
+    present = [(one["Name"], one["NodeID"]) for one in listed if one["Name"] in together.names]
+    if together.everywhere:
+        nodes = [
+            one["ID"]
+            for one in client.get("/v1/nodes", doing="listing nodes")
+            if one["Status"] == "ready"
+        ]
+    else:
+        nodes = [present[0][1] if present else ""]
+    for node in nodes:
+        # A second volume with the same name would let a task start without its data.
+        there = {name for name, its_node in present if its_node == node or not together.everywhere}
+        for name in sorted(together.names - there):
+            place = {"NodeID": node} if node else {"NodePool": _pool_of(client, together.namespace)}
+            body = {"Volume": {**together.request(name), **place}}
+            made = client.put(
+                "/v1/volume/host/create", body, where, doing=f'creating volume "{name}"'
+            )
+            node = made["Volume"]["NodeID"]
+            wait_until_offered(client, made["Volume"])
+            say(f'Created volume "{name}" on node {node[:8]}')
+
+
+def _pool_of(client: Client, namespace: str) -> str:
+    """Return the node pool for imported jobs, which do not specify one."""
+    found = _find(client, f"/v1/namespace/{escaped(namespace)}", namespace) or {}
+    return str((found.get("NodePoolConfiguration") or {}).get("Default") or "default")
+
+
+def _register(client: Client, job: JobText) -> Row:
+    body = {"Job": job.job, "Submission": {"Source": job.text, "Format": "hcl2"}}
+    answer = client.put(
+        "/v1/jobs", body, {"namespace": job.namespace}, doing=f'registering job "{job.id}"'
+    )
+    say(f'Registered job "{job.id}"')
+    if answer.get("Warnings"):
+        warn(answer["Warnings"])
+    return dict(answer)
+
+
+def _follow(call: Call, job: JobText, answer: Row) -> int:
+    """Monitor a job. One with dependencies may have gained a deployment since its first evaluation, which only waits."""
+    if any(group.get("DependsOn") for group in job.job["TaskGroups"]):
+        latest = _find(call.client, f"/v1/job/{job.id}/deployment", job.namespace)
+        if latest and latest["CreateIndex"] > answer["EvalCreateIndex"]:
+            return Follower.of(call).deployment(latest["ID"])
+    return Follower.of(call).evaluation(answer["EvalID"])

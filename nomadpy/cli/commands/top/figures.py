@@ -1,0 +1,127 @@
+"""Collects node and allocation usage cheaply, with one request per client and limited concurrency."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.runtime.clock import Clock, SystemClock
+
+Row = dict[str, Any]
+MOST_ASKED = 50
+"""The number of clients queried per round. In larger clusters, those with the oldest data go first."""
+ROUND_S = 1.0
+"""Stop querying more clients once a round has taken this long."""
+LIST_SHARE = 0.05
+"""The maximum fraction of time to spend refreshing the node and allocation lists."""
+_MIB = 1 << 20
+
+
+class Use(NamedTuple):
+    """The usage and capacity of an allocation or node, in MHz and bytes. -1 means unknown."""
+
+    cpu_mhz: float = -1
+    memory: float = -1
+    cpu_given: float = 0
+    memory_given: float = 0
+
+
+class Sample(NamedTuple):
+    """The latest metrics. `used` is keyed by node or allocation ID, and `silent` lists unresponsive nodes."""
+
+    nodes: list[Row]
+    allocs: list[Row]
+    used: dict[str, Use]
+    silent: dict[str, str]
+
+
+class Gatherer:
+    """Collects all metrics through one agent, which forwards requests to the others."""
+
+    def __init__(self, client: Client, clock: Clock | None = None) -> None:
+        self._client = client
+        self._clock = clock or SystemClock()
+        self._nodes: list[Row] = []
+        self._allocs: list[Row] = []
+        self._used: dict[str, Use] = {}
+        self._silent: dict[str, str] = {}
+        self._asked_s: dict[str, float] = {}
+        self._lists_due_s = 0.0
+
+    def round(self) -> Sample:
+        """Query the clients that are due. Raises CliError if no list can be read."""
+        began_s = self._clock.monotonic()
+        if began_s >= self._lists_due_s:
+            self._read_lists()
+            took_s = self._clock.monotonic() - began_s
+            self._lists_due_s = began_s + took_s / LIST_SHARE
+        rows = [node for node in self._nodes if node["Status"] == "ready"] or self._allocs
+        ask = self._ask if self._nodes else self._ask_alloc
+        began_s = self._clock.monotonic()
+        for row in sorted(rows, key=lambda one: self._asked_s.get(one["ID"], 0))[:MOST_ASKED]:
+            if self._clock.monotonic() - began_s > ROUND_S:
+                break
+            self._asked_s[row["ID"]] = self._clock.monotonic()
+            ask(row)
+        return Sample(self._nodes, self._allocs, dict(self._used), dict(self._silent))
+
+    def _read_lists(self) -> None:
+        shared = {"resources": True, "stale": ""}
+        try:
+            self._nodes = self._client.get("/v1/nodes", shared, doing="querying nodes")
+        except ApiError as error:
+            if error.code != 403:
+                raise
+            # Users who cannot read nodes can still see their own jobs' usage.
+            self._nodes = []
+        self._allocs = self._client.get(
+            "/v1/allocations",
+            {**shared, "task_states": False, "filter": 'ClientStatus == "running"'},
+            doing="querying allocations",
+        )
+        there = {row["ID"] for rows in (self._nodes, self._allocs) for row in rows}
+        self._used = {identity: use for identity, use in self._used.items() if identity in there}
+
+    def _ask(self, node: Row) -> None:
+        query = {"node_id": node["ID"], "allocations": True}
+        try:
+            found = self._client.get("/v1/client/stats", query, doing="querying a node")
+        except CliError as error:
+            self._silent[node["ID"]] = str(error).splitlines()[0]
+            self._used.pop(node["ID"], None)
+            return
+        self._silent.pop(node["ID"], None)
+        memory = found.get("Memory") or {}
+        self._used[node["ID"]] = Use(found.get("CPUTicksConsumed", -1), memory.get("Used", -1))
+        for identity, use in (found.get("Allocations") or {}).items():
+            self._used[identity] = Use(use["CPUMHz"], use["MemoryBytes"])
+
+    def _ask_alloc(self, alloc: Row) -> None:
+        try:
+            found = self._client.get(f"/v1/client/allocation/{alloc['ID']}/stats")
+        except CliError:
+            self._used.pop(alloc["ID"], None)
+            return
+        usage = found.get("ResourceUsage") or {}
+        memory = usage.get("MemoryStats") or {}
+        cpu = (usage.get("CpuStats") or {}).get("TotalTicks", -1)
+        self._used[alloc["ID"]] = Use(cpu, memory.get("Usage") or memory.get("RSS", -1))
+
+
+def given_to(alloc: Row) -> tuple[float, float]:
+    """Return the MHz and bytes reserved for an allocation."""
+    tasks = ((alloc.get("AllocatedResources") or {}).get("Tasks") or {}).values()
+    return (
+        sum(task["Cpu"]["CpuShares"] for task in tasks),
+        sum(task["Memory"]["MemoryMB"] for task in tasks) * _MIB,
+    )
+
+
+def had_by(node: Row) -> tuple[float, float]:
+    """Return a node's capacity in MHz and bytes."""
+    has = node.get("NodeResources") or {}
+    return (
+        (has.get("Cpu") or {}).get("CpuShares", 0),
+        (has.get("Memory") or {}).get("MemoryMB", 0) * _MIB,
+    )

@@ -1,0 +1,361 @@
+"""The `volume` commands, which manage dynamic host volumes and sticky volume claims."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.job.status import allocs_table
+from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.core.flags import Flag, UsageError, number, text
+from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.id_lookup import Row, in_namespace, say_none
+from nomadpy.cli.core.output import pairs, say, section, short, size, stamp, table
+from nomadpy.cli.files.text_input import read_file, write_new
+from nomadpy.cli.files.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
+
+_TYPE = text("type", "The volume type. Only host is supported.", "type")
+_COLUMNS = "ID|Name|Namespace|Plugin ID|Node ID|Node Pool|State"
+_WAITS, _WAIT = 7, "10s"
+"""The first response returns immediately."""
+
+
+@command(
+    "volume init [options] [<filename>]",
+    "Create an example host volume specification. The file name defaults to volume.hcl or volume.json.",
+    flags=(Flag("json", "Write the specification as JSON."), _TYPE),
+    operands=(0, 1),
+    general=False,
+)
+def init(call: Call) -> int:
+    """Create an example host volume specification."""
+    _check_type(call)
+    as_json = call.options.on("json")
+    path = call.operand() or ("volume.json" if as_json else "volume.hcl")
+    content = json.dumps(EXAMPLE_JSON, indent=2) + "\n" if as_json else EXAMPLE_HCL
+    write_new(path, content)
+    say(f"Example volume specification written to {path}")
+    return 0
+
+
+@command(
+    "volume create [options] <file>",
+    "Create a host volume with one of a node's plugins, and wait until it is ready.\n\n"
+    "The specification is an HCL or JSON file, or - for stdin. "
+    "If you give the ID of an existing volume, its plugin updates it.",
+    flags=(
+        Flag(
+            "detach",
+            "Exit once the volume is created instead of waiting for the node to report it.",
+        ),
+        text("id", "The ID of an existing volume to update.", "id"),
+        VERBOSE,
+    ),
+    operands=(1, 1),
+    examples=("nomadpy volume create data.volume.hcl",),
+)
+def create(call: Call) -> int:
+    """Create a host volume on a node."""
+    return _write(call, "create", "Created", "creating volume")
+
+
+@command(
+    "volume register [options] <file>",
+    "Register an existing directory on a node as a host volume.\n\n"
+    "The specification is an HCL or JSON file, or - for stdin. It must set node_id and host_path.",
+    flags=(
+        Flag("detach", "Exit immediately instead of waiting for the node to report the volume."),
+        text("id", "The ID of an existing volume to update.", "id"),
+        VERBOSE,
+    ),
+    operands=(1, 1),
+)
+def register(call: Call) -> int:
+    """Register an existing directory as a host volume."""
+    return _write(call, "register", "Registered", "registering volume")
+
+
+@command(
+    "volume status [options] [<volume>]",
+    "List host volumes, or show one volume by ID, ID prefix, or name.",
+    flags=(
+        _TYPE,
+        text("node", "List only volumes on this node.", "node"),
+        text("node-pool", "List only volumes in this node pool.", "pool"),
+        Flag("short", "When showing one volume, omit its allocations."),
+        number("per-page", "The number of results per page."),
+        text("page-token", "The pagination token to start from.", "token"),
+        JSON,
+        VERBOSE,
+    ),
+    operands=(0, 1),
+    examples=("nomadpy volume status",),
+)
+def status(call: Call) -> int:
+    """List host volumes or show a volume's status."""
+    _check_type(call)
+    if call.operand():
+        volume = _whole(call.client, find_volume(call.client, call.operand()))
+        if not call.formatted(volume):
+            _show(volume, call.id_length, allocations=not call.options.on("short"))
+        return 0
+    rows = _list(call)
+    if call.formatted(rows):
+        return 0
+    if not rows:
+        say_none(call.client, "No dynamic host volumes")
+    else:
+        say(table(_COLUMNS, [_row(row, call.id_length) for row in rows]))
+    return 0
+
+
+@command(
+    "volume delete [options] <volume>",
+    "Delete a host volume and the storage that its plugin created. "
+    "For a registered volume, only the registration is removed, and the directory is kept.\n\n"
+    "Specify the volume by ID, ID prefix, or name. It must not be in use by any allocation.",
+    flags=(
+        _TYPE,
+        Flag(
+            "force",
+            "Remove the volume from the cluster even if its node is unreachable. The data stays on the node.",
+        ),
+    ),
+    operands=(1, 1),
+)
+def delete(call: Call) -> int:
+    """Delete a host volume."""
+    _check_type(call)
+    volume = find_volume(call.client, call.operand())
+    query = {**in_namespace(volume), "force": "true" if call.options.on("force") else None}
+    call.client.delete(f"/v1/volume/host/{volume['ID']}/delete", query, doing="deleting volume")
+    say(f'Successfully deleted volume "{volume["ID"]}"!')
+    return 0
+
+
+@command(
+    "volume claim list [options] [<claim>]",
+    "List task groups' claims on sticky host volumes, optionally limited to a claim ID prefix.",
+    flags=(
+        text("job", "Show only claims for this job.", "id"),
+        text("group", "Show only claims for this task group.", "name"),
+        text("volume-name", "Show only claims on volumes with this name.", "name"),
+        JSON,
+        VERBOSE,
+    ),
+    operands=(0, 1),
+)
+def claim_list(call: Call) -> int:
+    """List task group volume claims."""
+    options = call.options
+    query = {
+        "prefix": call.operand() or None,
+        "job_id": options.text("job") or None,
+        "task_group": options.text("group") or None,
+        "volume_name": options.text("volume-name") or None,
+    }
+    rows: list[Row] = call.client.get("/v1/volumes/claims", query, doing="querying volume claims")
+    if call.formatted(rows):
+        return 0
+    if not rows:
+        say("No volume claims")
+    else:
+        length = call.id_length
+        say(
+            table(
+                "ID|Namespace|Job ID|Task Group|Volume Name|Volume ID|Alloc ID",
+                [
+                    [
+                        short(row["ID"], length),
+                        row["Namespace"],
+                        row["JobID"],
+                        row["TaskGroupName"],
+                        row["VolumeName"],
+                        short(row["VolumeID"], length),
+                        short(row["AllocID"], length),
+                    ]
+                    for row in rows
+                ],
+            )
+        )
+    return 0
+
+
+@command(
+    "volume claim delete [options] <claim>",
+    "Delete a volume claim. The group's next allocation can then use any volume with the same name, "
+    "which may not have its existing data.",
+    flags=(Flag("y", "Ignored. This command does not prompt."),),
+    operands=(1, 1),
+)
+def claim_delete(call: Call) -> int:
+    """Delete a task group's volume claim."""
+    prefix = call.operand()
+    rows: list[Row] = call.client.get(
+        "/v1/volumes/claims", {"prefix": prefix}, doing="querying volume claims"
+    )
+    if len(rows) != 1:
+        raise CliError(
+            f'{"Multiple volume claims" if rows else "No volume claims"} match the prefix or ID "{prefix}". '
+            f"To list claims, run: {proposed(call.client.settings, 'volume claim list')}"
+        )
+    claim = rows[0]
+    call.client.delete(
+        f"/v1/volumes/claim/{claim['ID']}", in_namespace(claim), doing="deleting volume claim"
+    )
+    say(f'Volume claim "{claim["ID"]}" successfully deleted')
+    return 0
+
+
+# -- helpers ----------------------------------------------------------------------------------------------
+
+
+def find_volume(client: Client, wanted: str) -> Row:
+    """Return the volume with this ID, name, or unique ID prefix. Raises CliError."""
+    rows: list[Row] = client.get("/v1/volumes", {"type": "host"}, doing="querying volumes")
+    for found in (
+        [row for row in rows if row["ID"] == wanted],
+        [row for row in rows if row["Name"] == wanted],
+        [row for row in rows if row["ID"].startswith(wanted)],
+    ):
+        if len(found) == 1:
+            return found[0]
+        if found:
+            lines = table(_COLUMNS, [_row(row, 36) for row in found])
+            raise CliError(
+                f"{wanted!r} matches multiple volumes. Specify the volume ID.\n\n{lines}"
+            )
+    raise CliError(
+        f'No volume matches the ID, prefix, or name "{wanted}". To list volumes, run: '
+        f"{proposed(client.settings, 'volume status')}"
+    )
+
+
+def _write(call: Call, verb: str, done: str, doing: str) -> int:
+    volume = _read(call.operand())
+    if call.options.text("id"):
+        volume["ID"] = call.options.text("id")
+    query = {} if call.client.settings.namespace else {"namespace": volume.get("Namespace")}
+    answer = call.client.put(f"/v1/volume/host/{verb}", {"Volume": volume}, query, doing=doing)
+    made: Row = answer["Volume"]
+    for warning in (answer.get("Warnings") or "").splitlines():
+        say(f"Warning: {warning}")
+    say(f"==> {done} host volume {made['Name']} with ID {made['ID']}")
+    if call.options.on("detach"):
+        return 0
+    if not wait_until_offered(call.client, made):
+        shown = proposed(
+            call.client.settings, "volume status", [made["ID"]], namespace=made["Namespace"]
+        )
+        raise CliError(
+            f"Volume {made['ID']} was created, but node {made['NodeID']} has not reported it. "
+            f"Check that the client is running. To see the volume, run: {shown}"
+        )
+    say(f'  ✓ Host volume "{short(made["ID"])}" ready\n')
+    _show(_whole(call.client, made), call.id_length, allocations=False, indent="    ")
+    return 0
+
+
+def wait_until_offered(client: Client, volume: Row) -> bool:
+    """Wait up to a minute for the node to report the volume as available."""
+    index = 0
+    for _ in range(_WAITS):
+        node, index = client.get_indexed(
+            f"/v1/node/{volume['NodeID']}",
+            {"index": index or None, "wait": _WAIT},
+            doing="querying node",
+        )
+        there = (node.get("HostVolumes") or {}).get(volume["Name"]) or {}
+        if there.get("ID") == volume["ID"]:
+            return True
+    return False
+
+
+def _read(path: str) -> dict[str, Any]:
+    return read_spec(read_file(path), name="standard input" if path == "-" else path)
+
+
+def _list(call: Call) -> list[Row]:
+    options = call.options
+    query = {
+        "type": "host",
+        "node_id": options.text("node") or None,
+        "node_pool": options.text("node-pool") or None,
+        "per_page": options.number("per-page"),
+        "next_token": options.text("page-token") or None,
+    }
+    rows: list[Row] = call.client.get("/v1/volumes", query, doing="querying volumes")
+    return rows
+
+
+def _row(row: Row, length: int) -> list[object]:
+    return [
+        short(row["ID"], length),
+        row["Name"],
+        row["Namespace"],
+        row["PluginID"],
+        short(row["NodeID"], length),
+        row["NodePool"],
+        row["State"],
+    ]
+
+
+def _whole(client: Client, row: Row) -> Row:
+    volume: Row = client.get(
+        f"/v1/volume/host/{row['ID']}", in_namespace(row), doing="querying volume"
+    )
+    return volume
+
+
+def _show(volume: Row, length: int, *, allocations: bool, indent: str = "") -> None:
+    rows = [
+        ("ID", volume["ID"] if not indent else short(volume["ID"], length)),
+        ("Name", volume["Name"]),
+        ("Namespace", volume["Namespace"]),
+        ("Plugin ID", volume["PluginID"]),
+        ("Node ID", volume["NodeID"]),
+        ("Node Pool", volume["NodePool"]),
+        ("Capacity", size(volume["CapacityBytes"])),
+        ("State", volume["State"]),
+        ("Host Path", volume["HostPath"]),
+    ]
+    if indent:
+        lines = [stamp(), *pairs(rows).splitlines()]
+        say("\n".join(f"{indent}{line}" for line in lines))
+        return
+    rows[8:8] = [("Created", stamp(volume["CreateTime"]))]
+    say(pairs(rows))
+    section(
+        "Capabilities",
+        table(
+            "Access Mode|Attachment Mode",
+            [
+                [one["AccessMode"], one["AttachmentMode"]]
+                for one in volume.get("RequestedCapabilities") or []
+            ],
+        ),
+    )
+    if volume.get("Constraints"):
+        section(
+            "Constraints",
+            table(
+                "Attribute|Operator|Value",
+                [[one["LTarget"], one["Operand"], one["RTarget"]] for one in volume["Constraints"]],
+            ),
+        )
+    if volume.get("Parameters"):
+        section("Parameters", pairs(sorted(volume["Parameters"].items())))
+    if allocations:
+        users = volume.get("Allocations") or []
+        section(
+            "Allocations",
+            allocs_table(users, length) if users else "No allocations placed",
+        )
+
+
+def _check_type(call: Call) -> None:
+    kind = call.options.text("type")
+    if kind not in ("", None, "host"):
+        raise UsageError(f'Unsupported -type "{kind}". Only host volumes are supported.')

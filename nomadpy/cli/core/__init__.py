@@ -1,0 +1,1 @@
+"""The framework that commands are built on: flags, help, completion and output."""

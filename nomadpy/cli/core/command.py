@@ -1,0 +1,249 @@
+"""Command definitions and the context that commands run in."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.flags import (
+    Flag,
+    Options,
+    UnknownFlagError,
+    UsageError,
+    help_lines,
+    parse,
+    text,
+    wrapped,
+)
+from nomadpy.cli.core.output import say, say_json
+
+if TYPE_CHECKING:
+    from nomadpy.api_client.client import Client
+
+GENERAL = (
+    text(
+        "address",
+        "The agent's address. Overrides NOMAD_ADDR. Defaults to http://127.0.0.1:4646.",
+        "addr",
+    ),
+    text("region", "The target region. Overrides NOMAD_REGION.", "region"),
+    text(
+        "namespace",
+        "The target namespace. List commands accept * for all namespaces. Overrides NOMAD_NAMESPACE.",
+        "namespace",
+    ),
+    text("token", "The ACL token to authenticate with. Overrides NOMAD_TOKEN.", "token"),
+    text(
+        "ca-cert",
+        "The CA certificate file used to verify the agent. Overrides NOMAD_CACERT.",
+        "path",
+    ),
+    text(
+        "ca-path",
+        "A directory of CA certificates used to verify the agent. Overrides NOMAD_CAPATH.",
+        "path",
+    ),
+    text(
+        "client-cert",
+        "The client certificate file for mutual TLS. Overrides NOMAD_CLIENT_CERT.",
+        "path",
+    ),
+    text(
+        "client-key",
+        "The private key file for the client certificate. Overrides NOMAD_CLIENT_KEY.",
+        "path",
+    ),
+    text(
+        "tls-server-name",
+        "The server name to expect in the agent's certificate. Overrides NOMAD_TLS_SERVER_NAME.",
+        "name",
+    ),
+    Flag(
+        "tls-skip-verify",
+        "Skip verification of the agent's certificate. Overrides NOMAD_SKIP_VERIFY.",
+    ),
+    Flag("no-color", "Disable colored output. You can also set NO_COLOR or NOMAD_CLI_NO_COLOR."),
+    Flag(
+        "force-color",
+        "Use colored output even when not writing to a terminal. You can also set NOMAD_CLI_FORCE_COLOR.",
+    ),
+)
+
+JSON = Flag("json", "Print the output as JSON.")
+TEMPLATE = text("t", "Format the output with a Go template.", "template")
+VERBOSE = Flag("verbose", "Show full IDs and additional details.")
+DETACH = Flag("detach", "Print the evaluation ID and exit instead of monitoring progress.")
+
+
+class Call:
+    """A single command invocation: its flags, operands, and API client."""
+
+    def __init__(self, options: Options, operands: list[str]) -> None:
+        self.options = options
+        self.operands = operands
+
+    @cached_property
+    def client(self) -> Client:
+        """The HTTP client, created on first use."""
+        from nomadpy.api_client.client import Client
+        from nomadpy.cli.core.connection import settings_from
+
+        return Client(settings_from(self.options))
+
+    def operand(self, place: int = 0) -> str:
+        """Return the operand at an index, or "" if there is none."""
+        return self.operands[place] if place < len(self.operands) else ""
+
+    @property
+    def wants_data(self) -> bool:
+        """Whether -json or -t was given."""
+        return self.options.on("json") or "t" in self.options.given
+
+    def formatted(self, value: Any) -> bool:
+        """Print a value as -json or -t requests. Return False without printing if neither flag is set."""
+        if "t" in self.options.given:
+            if self.options.on("json"):
+                raise UsageError("-json and -t are mutually exclusive")
+            say(by_template(self.options.text("t"), value, "-t"))
+        elif self.options.on("json"):
+            say_json(value)
+        return self.wants_data
+
+    @property
+    def id_length(self) -> int:
+        """The number of ID characters to display."""
+        return 36 if self.options.on("verbose") else 8
+
+
+def by_template(template: str, value: Any, flag: str) -> str:
+    """Render a value with a Go template. `flag` is the flag to cite in errors."""
+    import gotpl
+
+    try:
+        return str(gotpl.render(template, value))
+    except gotpl.TemplateError as fault:
+        raise CliError(f"{flag}: {fault}") from fault
+
+
+class Command(NamedTuple):
+    """A command definition.
+
+    `operands` is the minimum and maximum argument count (None for no maximum). `examples` are complete command lines.
+    """
+
+    usage: str
+    help: str
+    flags: tuple[Flag, ...]
+    operands: tuple[int, int | None]
+    function: Callable[[Call], int]
+    general: bool = True
+    flags_end_after: int | None = None
+    error_status: int = 1
+    examples: tuple[str, ...] = ()
+
+    def run(self, line: list[str]) -> int:
+        """Parse the line and run. Raises CliError with the command's own error status."""
+        if any(word in ("-h", "-help", "--help") for word in self._own_words(line)):
+            say(self.help_text())
+            return 0
+        try:
+            options, operands = parse(self.all_flags, line, flags_end_after=self.flags_end_after)
+            least, most = self.operands
+            if len(operands) < least or (most is not None and len(operands) > most):
+                raise UsageError(f"This command takes {_count(least, most)}: {self.usage}")
+            return self.function(Call(options, operands))
+        except UnknownFlagError as error:
+            from nomadpy.cli.core.unsupported import flag_reason
+
+            if why := flag_reason(self.name, error.flag):
+                text_ = f"`nomadpy {self.name}` does not support -{error.flag}. {why}"
+                raise CliError(text_, status=self.error_status) from error
+            raise CliError(f"{error}\n{self._hint}", status=self.error_status) from error
+        except UsageError as error:
+            raise CliError(f"{error}\n{self._hint}", status=self.error_status) from error
+        except CliError as error:
+            if error.status == 1:
+                error.status = self.error_status
+            raise
+
+    @property
+    def _hint(self) -> str:
+        return f"For additional help try 'nomadpy {self.name} -help'"
+
+    @property
+    def name(self) -> str:
+        """The command's name, such as `job run`."""
+        return " ".join(w for w in self.usage.split() if not w.startswith(("[", "<", "-")))
+
+    @property
+    def all_flags(self) -> tuple[Flag, ...]:
+        """The command's flags, plus the general flags if it talks to an agent."""
+        own = (*self.flags, TEMPLATE) if JSON in self.flags else self.flags
+        return (*own, *GENERAL) if self.general else own
+
+    def help_text(self) -> str:
+        """Return the text that -help prints."""
+        lines = [f"Usage: nomadpy {self.usage}", "", *_indented(self.help), ""]
+        if self.examples:
+            lines += ["Examples:", "", *(f"  {example}" for example in self.examples), ""]
+        if self.flags:
+            shown = (*self.flags, TEMPLATE) if JSON in self.flags else self.flags
+            lines += ["Options:", "", *help_lines(shown)]
+        if self.general:
+            lines += ["General Options:", "", *help_lines(GENERAL)]
+        return "\n".join(lines).rstrip()
+
+    def _own_words(self, line: list[str]) -> list[str]:
+        """Return this command's own arguments, excluding anything after `--` or belonging to a nested command."""
+        own = line[: line.index("--")] if "--" in line else line
+        if self.flags_end_after is None:
+            return own
+        try:
+            _, operands = parse(
+                (*self.all_flags, Flag("h", ""), Flag("help", "")),
+                own,
+                flags_end_after=self.flags_end_after,
+            )
+        except UsageError:
+            return own
+        return own[: len(own) - max(len(operands) - self.flags_end_after, 0)]
+
+
+def command(
+    usage: str,
+    help_: str,
+    *,
+    flags: tuple[Flag, ...] = (),
+    operands: tuple[int, int | None] = (0, 0),
+    **more: Any,
+) -> Callable[[Callable[[Call], int]], Command]:
+    """Return a decorator that turns a function into a command."""
+
+    def made(function: Callable[[Call], int]) -> Command:
+        return Command(usage, help_, flags, operands, function, **more)
+
+    return made
+
+
+def _indented(text_: str) -> list[str]:
+    """Indent and wrap each paragraph. A paragraph that is already indented keeps its line breaks."""
+    lines: list[str] = []
+    for paragraph in text_.strip().split("\n\n"):
+        if paragraph.startswith(" "):
+            lines += [*(f"  {line}" for line in paragraph.splitlines()), ""]
+        else:
+            lines += [*wrapped(paragraph, indent=2), ""]
+    return lines[:-1]
+
+
+def _count(least: int, most: int | None) -> str:
+    words = {0: "no arguments", 1: "one argument", 2: "two arguments"}
+    if most is None:
+        return f"at least {words.get(least, str(least))}" if least else "any number of arguments"
+    if least == most:
+        return words.get(least, f"{least} arguments")
+    if (least, most) == (0, 1):
+        return "either no arguments or one"
+    return f"{least} to {most} arguments"

@@ -1,0 +1,42 @@
+"""Builds suggested commands that target the same cluster, region, and namespace when pasted into a shell."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Iterable
+
+from nomadpy.api_client.client import DEFAULT_ADDRESS, Settings
+
+DEFAULT_NAMESPACE = "default"
+DEFAULT_REGION = "global"
+
+
+def proposed(
+    settings: Settings,
+    command: str,
+    words: Iterable[str] = (),
+    *,
+    namespace: str | None = None,
+    usual: str = "",
+) -> str:
+    """Return `nomadpy COMMAND WORDS...`, shell-quoted, with -address, -namespace, and -region added as needed.
+
+    `namespace` is the target object's namespace and defaults to the user's. `usual` is the namespace the command would
+    use without the flag, such as the one in a job file.
+    """
+    flags: list[str] = []
+    if _place(settings.address) != _place(os.environ.get("NOMAD_ADDR") or DEFAULT_ADDRESS):
+        flags += ["-address", settings.address]
+    wanted = settings.namespace if namespace is None else namespace
+    others = {wanted, usual, os.environ.get("NOMAD_NAMESPACE", "")} - {"", DEFAULT_NAMESPACE}
+    if wanted and others:
+        flags += ["-namespace", wanted]
+    if settings.region not in ("", DEFAULT_REGION):
+        flags += ["-region", settings.region]
+    return " ".join(filter(None, ("nomadpy", command, shlex.join([*flags, *words]))))
+
+
+def _place(address: str) -> str:
+    """Normalize an address for comparison. The http:// prefix is optional."""
+    return address.removeprefix("http://").rstrip("/")

@@ -1,0 +1,71 @@
+"""Suggests existing IDs when the one the user typed matches nothing."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, NamedTuple
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.output import short
+from nomadpy.runtime.printable import one_line
+
+_NAMED = 5
+_RUNNING = 'ClientStatus == "running"'
+
+
+class _Source(NamedTuple):
+    """How to list one object type: its label, list command, display field, filter, and sort order."""
+
+    kind: str
+    command: str
+    name: str
+    chosen: str | None = None
+    by_time: bool = True
+
+
+_SOURCES = {
+    "/v1/allocations": _Source("Running", "job status", "Name", _RUNNING),
+    "/v1/nodes": _Source("Nodes", "node status", "Name", by_time=False),
+    "/v1/evaluations": _Source("Most recent", "eval list", "JobID"),
+    "/v1/deployments": _Source("Most recent", "deployment list", "JobID"),
+    "/v1/recommendations": _Source(
+        "Recommendations", "recommendation list", "JobID", by_time=False
+    ),
+    "/v1/acl/tokens": _Source("Tokens", "acl token list", "Name", by_time=False),
+}
+
+
+def known_ids(client: Client, path: str, typed: str) -> str:
+    """Return a line with the most recent IDs and the command that lists them all. `typed` is the user's input."""
+    source = _SOURCES[path]
+    see = f"To list them, run: {proposed(client.settings, source.command)}"
+    if path == "/v1/allocations" and re.fullmatch(r"[\w./-]+", typed):
+        # A job name in place of an allocation ID probably means one of that job's allocations.
+        own = source._replace(chosen=f'JobID == "{typed}" and {_RUNNING}')
+        if rows := _few(client, path, own):
+            return f'Running allocations of job "{typed}": {_named(rows, source)}'
+    rows = _few(client, path, source)
+    return f"{source.kind}: {_named(rows, source)}. {see}" if rows else see
+
+
+def _few(client: Client, path: str, source: _Source) -> list[dict[str, Any]]:
+    query = {
+        "namespace": client.settings.namespace or "*",
+        "per_page": _NAMED,
+        "filter": source.chosen,
+        "reverse": source.by_time or None,
+    }
+    try:
+        rows = client.get(path, query)
+    except CliError:
+        return []  # do not mask the original error
+    return rows or []
+
+
+def _named(rows: list[dict[str, Any]], source: _Source) -> str:
+    return ", ".join(
+        f"{short(row.get('ID') or row['AccessorID'])} ({one_line(str(row[source.name]))})"
+        for row in rows
+    )

@@ -1,0 +1,31 @@
+"""The -ui flag, which also opens the matching page in the web UI."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.api_client.client import escaped
+from nomadpy.cli.core.command import Call
+from nomadpy.cli.core.flags import Flag
+from nomadpy.cli.core.output import warn
+
+UI = Flag("ui", "Also open the matching page in the web UI.")
+
+
+def open_page(call: Call, page: str) -> None:
+    """Open a page under /ui/ if -ui is set. A failure does not stop the command."""
+    if not call.options.on("ui"):
+        return
+    address = call.client.settings.address.rstrip("/")
+    if not address.startswith(("http://", "https://")):
+        warn(f"A browser cannot open {address}. Specify the agent's HTTP address with -address.")
+        return
+    from nomadpy.cli.commands.acl.login_callback import open_browser
+
+    url = f"{address}/ui/{page}"
+    warn(f'Opening URL "{url}"' if open_browser(url) else f"View it in a browser: {url}")
+
+
+def job_page(job: dict[str, Any]) -> str:
+    """Return the page path for a job or job stub."""
+    return f"jobs/{escaped(job['ID'])}@{escaped(job.get('Namespace') or 'default')}"

@@ -1,0 +1,173 @@
+"""Plain text formatting for tables, key-value pairs, times, sizes, and durations.
+
+All command output goes through `say` and `warn`, which escape terminal control sequences. Only task output (`alloc
+logs`, `alloc exec`, and `alloc fs`) bypasses them.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
+from typing import Any, TextIO
+
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.printable import one_line, printable
+
+_UNITS = (
+    (86_400_000_000_000, "d"),
+    (3_600_000_000_000, "h"),
+    (60_000_000_000, "m"),
+    (1_000_000_000, "s"),
+)
+_AGES = ((365 * 86400, "y"), (30 * 86400, "mo"), (86400, "d"), (3600, "h"), (60, "m"), (1, "s"))
+ZERO_TIME = "0001-01-01T00:00:00Z"
+
+
+def say(text: str = "") -> None:
+    """Print to stdout and flush, because the reader may be a pipe."""
+    print(_shown(text, sys.stdout), flush=True)
+
+
+def warn(text: str) -> None:
+    """Print to stderr."""
+    print(_shown(text, sys.stderr), file=sys.stderr, flush=True)
+
+
+def each_line(texts: Iterable[str]) -> str:
+    """Join strings one per line, even if they contain line breaks."""
+    return "\n".join(map(one_line, texts))
+
+
+def say_json(value: Any) -> None:
+    """Print a value as indented JSON."""
+    say(json.dumps(value, indent=4, ensure_ascii=False))
+
+
+def table(header: str, rows: Iterable[Sequence[object]]) -> str:
+    """Format a table with two spaces between columns. `header` is pipe-separated. Empty cells show as <none>."""
+    lines = [header.split("|")]
+    lines += [[_cell(cell) for cell in row] for row in rows]
+    widths = [max(len(line[i]) for line in lines) for i in range(len(lines[0]))]
+    return "\n".join(
+        "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
+        for line in lines
+    )
+
+
+def pairs(rows: Iterable[tuple[str, object]]) -> str:
+    """Format `Name = value` lines with the equals signs aligned."""
+    listed = [(name, _cell(value)) for name, value in rows]
+    width = max((len(name) for name, _ in listed), default=0)
+    return "\n".join(f"{name.ljust(width)} = {value}" for name, value in listed)
+
+
+def section(title: str, body: str) -> None:
+    """Format a titled section, set off by a blank line."""
+    say(f"\n{title}\n{body}")
+
+
+def now_ns() -> int:
+    """Return the local wall clock time."""
+    return SystemClock().now_ns()
+
+
+def stamp(ns: int | None = None) -> str:
+    """Format a time as RFC 3339 in UTC, to the second. Defaults to now, and returns N/A for 0."""
+    if ns == 0:
+        return "N/A"
+    moment = (now_ns() if ns is None else ns) / 1e9
+    return datetime.fromtimestamp(moment, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+def stamp_text(text: str | None) -> str:
+    """Truncate an RFC 3339 string to the second. Returns N/A if it is empty or Go's zero time."""
+    if not text or text.startswith("0001-"):
+        return "N/A"
+    return text[:19] + "Z"
+
+
+def age(ns: int) -> str:
+    """Format a past time with at most two units, such as "2h5m ago"."""
+    if not ns:
+        return "N/A"
+    return f"{_span(now_ns() - ns)} ago"
+
+
+def until(ns: int) -> str:
+    """Format a future time, such as "2h5m from now"."""
+    return f"{_span(ns - now_ns())} from now"
+
+
+def _span(ns: int) -> str:
+    seconds = max(0, ns // 1_000_000_000)
+    words: list[str] = []
+    for size, unit in _AGES:
+        if len(words) == 2:
+            break
+        count, rest = divmod(seconds, size)
+        if count:
+            words.append(f"{count}{unit}")
+        elif words:
+            break
+        seconds = rest
+    return "".join(words) or "0s"
+
+
+def duration(ns: int) -> str:
+    """Format a duration in Go's style, to the second, such as 1h30m0s."""
+    if abs(ns) < 1_000_000_000:
+        return f"{ns // 1_000_000}ms" if ns else "0s"
+    sign, left = ("-", -ns) if ns < 0 else ("", ns)
+    hours, left = divmod(left, _UNITS[1][0])
+    minutes, left = divmod(left, _UNITS[2][0])
+    seconds = left // _UNITS[3][0]
+    head = f"{hours}h" if hours else ""
+    middle = f"{minutes}m" if hours or minutes else ""
+    return f"{sign}{head}{middle}{seconds}s"
+
+
+def parse_duration(text: str) -> int | None:
+    """Parse a duration such as 1h30m, 90s, or 200ms into nanoseconds. Returns None if it is invalid."""
+    import re
+
+    if not re.fullmatch(r"-?(\d+(\.\d+)?(h|m|s|ms))+", text):
+        return 0 if text == "0" else None
+    sizes = {"h": 3600, "m": 60, "s": 1, "ms": 0.001}
+    total = sum(
+        float(n) * sizes[unit] for n, _, unit in re.findall(r"(\d+(\.\d+)?)(h|ms|m|s)", text)
+    )
+    return int(total * 1e9) * (-1 if text.startswith("-") else 1)
+
+
+def size(count: float) -> str:
+    """Format a byte count in binary units."""
+    for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
+        if abs(count) < 1024 or unit == "TiB":
+            return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
+        count /= 1024
+    raise AssertionError("unreachable")
+
+
+def short(identity: str | None, length: int = 8) -> str:
+    """Truncate an ID for display."""
+    return (identity or "")[:length]
+
+
+def _cell(value: object) -> str:
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    text = "" if value is None else one_line(str(value))
+    return text if text else "<none>"
+
+
+def _shown(text: str, stream: TextIO) -> str:
+    """Escape characters that the stream cannot encode, using escapes that are also valid in JSON."""
+    text = printable(text)
+    encoding = stream.encoding or "utf-8"
+    try:
+        text.encode(encoding)
+    except UnicodeEncodeError:
+        return "".join(one if one.isascii() else json.dumps(one)[1:-1] for one in text)
+    return text

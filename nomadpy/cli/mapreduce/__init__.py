@@ -1,1 +1,0 @@
-"""The `mapreduce` command, its in-process coordinator, and its worker sessions."""

@@ -1,0 +1,59 @@
+"""Retries reads through agent restarts and leader elections so that monitoring can continue."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import Any
+
+from nomadpy.api_client.client import Client, Query
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.runtime.clock import SystemClock
+
+AWAY_S = 60.0
+"""How long to keep retrying an unresponsive agent."""
+_PAUSE_S = 1.0
+_PASSING = (502, 503, 504)
+
+
+class SteadyReader:
+    """Blocking reads that survive restarts and elections. `tell` is called once per outage and once on recovery."""
+
+    def __init__(self, client: Client, tell: Callable[[str], None]) -> None:
+        self._client = client
+        self._tell = tell
+        self._now = SystemClock().monotonic
+
+    def get_indexed(self, path: str, query: Query | None = None, *, doing: str) -> tuple[Any, int]:
+        """Like Client.get_indexed. Raises CliError if the error is permanent or lasts too long."""
+        since_s: float | None = None
+        while True:
+            try:
+                found = self._client.get_indexed(path, query, doing=doing)
+            except CliError as error:
+                if not passes(error):
+                    raise
+                now_s = self._now()
+                if since_s is None:
+                    since_s = now_s
+                    self._tell(f"{str(error).splitlines()[0]} Retrying for up to {AWAY_S:.0f}s")
+                if now_s - since_s >= AWAY_S:
+                    raise
+                # The index is meaningless if the agent has lost its state.
+                query = {**(query or {}), "index": None}
+                threading.Event().wait(_PAUSE_S)
+                continue
+            if since_s is not None:
+                self._tell("Reconnected to the agent")
+            return found
+
+    def get(self, path: str, *, doing: str) -> Any:
+        """Like `get_indexed`, without the index."""
+        return self.get_indexed(path, doing=doing)[0]
+
+
+def passes(error: CliError) -> bool:
+    """Return whether an error is likely to be temporary."""
+    if isinstance(error, ApiError):
+        return error.code in _PASSING or error.body == "No cluster leader"
+    return error.away

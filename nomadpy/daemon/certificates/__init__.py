@@ -1,0 +1,1 @@
+"""Keep a running agent's certificates and trust bundle current."""

@@ -1,0 +1,57 @@
+"""Keep a copy of the CA next to a server's Raft log, so that servers can restart after their
+certificates expire.
+
+If all servers were offline until their certificates expired, they cannot connect to each other,
+so none has a state to sign from. This copy lets each one sign its own new certificate. The key
+is wrapped the same way as in the log (pki/keyring.py).
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+
+from nomadpy.daemon.setup.server_process import ServerProcess
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.raft.files import RealFiles
+from nomadpy.runtime import logs
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.schema import NODE_AUTHORITY
+
+log = logs.get(__name__)
+
+FILE = "node-authority"
+
+
+def keep_authority(process: ServerProcess, folder: Path) -> None:
+    """Read the CA copy in `folder`, and rewrite it whenever the state's CA changes."""
+    file = folder / FILE
+    try:
+        process.server.core.kept_authority = msgspec.msgpack.decode(file.read_bytes(), type=RootKey)
+    except FileNotFoundError:
+        pass
+    except (OSError, msgspec.DecodeError) as error:
+        log.warning("cannot read the local copy of the CA", error=str(error))
+
+    def follow(changes: ChangeSet) -> None:
+        if changes.restored or any(one.table == NODE_AUTHORITY.name for one in changes.changes):
+            kept = process.server.core.kept_authority
+            # Replaying the log after a restart passes through CAs that were rotated out.
+            if kept is None or changes.index > kept.modify_index:
+                _write(file, process.store.snapshot().node_authority())
+
+    process.store.subscribe(follow)
+
+
+def _write(file: Path, authority: RootKey | None) -> None:
+    if authority is None:
+        return
+    aside = file.with_suffix(".new")
+    try:
+        aside.touch(mode=0o600)
+        aside.write_bytes(msgspec.msgpack.encode(authority))
+        aside.replace(file)
+        RealFiles().sync_directory(str(file.parent))
+    except OSError as error:
+        log.warning("cannot write the local copy of the CA", error=str(error))

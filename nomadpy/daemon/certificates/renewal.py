@@ -1,0 +1,141 @@
+"""Renew this agent's cluster-issued certificate before it expires (tls.auto_renew).
+
+The key is reused, so renewal atomically replaces a single file and a crash cannot separate a
+certificate from its key. A new certificate must pass the startup checks before it replaces the
+old one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Callable
+
+import msgspec
+
+from nomadpy.config.addresses import split_host_port
+from nomadpy.config.interfaces import SERVICES, HostNetwork
+from nomadpy.models.cluster.joining import Renewal
+from nomadpy.pki.issuing import read_pem
+from nomadpy.pki.requests import Names, names_of_certificate, signing_request
+from nomadpy.pki.tls import TLSMaterial
+from nomadpy.raft.files import RealFiles
+from nomadpy.rpc.caller import Caller
+from nomadpy.rpc.methods import joining
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.errors import NomadError
+
+log = logs.get(__name__)
+
+LOOK_S = 3600.0
+"""The maximum sleep, because there is no notification when the host suspends or its clock is
+changed.
+"""
+RETRY_S = 60.0
+ANSWER_S = 15.0
+_NS = 1_000_000_000
+
+
+def due_in_s(begins_ns: int, ends_ns: int, now_ns: int) -> float:
+    """Seconds until a certificate is to be renewed: at two thirds of its life."""
+    return (begins_ns + (ends_ns - begins_ns) * 2 // 3 - now_ns) / _NS
+
+
+class CertificateRenewal:
+    """Keeps one agent's certificate current. `run` runs until canceled."""
+
+    def __init__(
+        self,
+        caller: Caller,
+        material: Callable[[], TLSMaterial],
+        reload: Callable[[], object],
+        clock: Clock,
+        network: HostNetwork | None = None,
+    ) -> None:
+        """material: what is in use. reload: reads the files again, raises ConfigError when they cannot be used.
+
+        network: the addresses that the certificate must cover; None keeps the names that it has.
+        """
+        self._network = network
+        self._caller = caller
+        self._material = material
+        self._reload = reload
+        self._clock = clock
+
+    async def run(self) -> None:
+        """Renew immediately if the host's address has changed, and then whenever renewal is due."""
+        await self._follow_address()
+        while True:
+            material = self._material()
+            wait_s = due_in_s(material.not_before_ns, material.not_after_ns, self._clock.now_ns())
+            if wait_s > 0:
+                await asyncio.sleep(min(wait_s, LOOK_S))
+                continue
+            try:
+                await self.renew()
+            except (NomadError, OSError) as error:
+                left_s = (material.not_after_ns - self._clock.now_ns()) / _NS
+                log.warning(
+                    "certificate renewal failed; retrying",
+                    error=str(error),
+                    expires_in_s=int(left_s),
+                )
+                await asyncio.sleep(max(1.0, min(RETRY_S, left_s / 10)))
+
+    async def _follow_address(self) -> None:
+        """Succeeds at most once, because the servers may withhold an address, such as a server's from a client."""
+        backoff_s = 1.0
+        while True:
+            try:
+                current = names_of_certificate(read_pem(self._material().certificate_file))
+                if self._wanted(current) != current:
+                    await self.renew()
+            except (NomadError, OSError) as error:
+                log.warning("certificate does not cover the new address yet", error=str(error))
+                await asyncio.sleep(backoff_s)
+                backoff_s = min(backoff_s * 2, RETRY_S / 4)
+            else:
+                return
+
+    def _wanted(self, current: Names) -> Names:
+        """Return the names to request. They stay the same while they cover the advertised addresses."""
+        if self._network is None:
+            return current
+        advertised = {split_host_port(self._network.advertise(one))[0] for one in SERVICES}
+        dns, ips = self._network.certificate_names()
+        if advertised & {*dns, *ips} <= {*current.dns, *current.ips}:
+            return current
+        return Names(dns=tuple(dict.fromkeys((*current.dns, *dns))), ips=ips)
+
+    async def renew(self) -> None:
+        """Request and install a new certificate. Raises NomadError or OSError, keeping the old one."""
+        material = self._material()
+        key = read_pem(material.key_file)
+        names = self._wanted(names_of_certificate(read_pem(material.certificate_file)))
+        reply = await self._caller.call(
+            joining.RENEW, Renewal(signing_request=signing_request(key, names)), timeout_s=ANSWER_S
+        )
+        self._replace(material, reply.certificate)
+        self._reload()
+        log.info("certificate renewed", file=str(material.certificate_file))
+
+    def _replace(self, material: TLSMaterial, certificate: bytes) -> None:
+        target = material.certificate_file
+        aside = target.with_suffix(".new")
+        try:
+            with aside.open("wb") as file:
+                file.write(certificate)
+                file.flush()
+                os.fsync(file.fileno())
+            aside.chmod(0o644)
+            # A server that lags behind may have signed with a CA that this agent does not trust.
+            candidate = msgspec.structs.replace(self._material(), certificate_file=aside)
+            candidate.read_again(now_ns=self._clock.now_ns())
+            aside.replace(target)
+            # After a CA rotation, a power failure must not bring back the old certificate.
+            RealFiles().sync_directory(str(target.parent))
+        finally:
+            with contextlib.suppress(FileNotFoundError):
+                aside.unlink()

@@ -1,0 +1,1 @@
+"""What an agent reports about itself: configuration, logs, profiles and host details."""

@@ -1,0 +1,1 @@
+"""Build an agent's components from its configuration."""

@@ -1,0 +1,42 @@
+"""List the ports that an agent and its proxy process listen on, so that the servers keep jobs off them."""
+
+from __future__ import annotations
+
+from nomadpy.agent.dns.settings import PORT, DnsSettings
+from nomadpy.agent.proxy.table import Table
+from nomadpy.config.addresses import split_host_port
+from nomadpy.config.check import listen_addresses_for
+from nomadpy.config.model import Config
+from nomadpy.models.nodes.host_ports import (
+    ANY_ADDRESS,
+    BRIDGES,
+    DNS,
+    HTTP,
+    INGRESS,
+    PEERS,
+    RPC,
+    AgentPort,
+)
+
+
+def own_ports(config: Config, proxy: Table, dns: DnsSettings | None) -> list[AgentPort]:
+    """Return the ports. `proxy` holds the node's proxy settings, and `dns` is None if cluster DNS
+    is disabled.
+    """
+    ports = [
+        # An address template could resolve to any address.
+        AgentPort(
+            use,
+            ANY_ADDRESS if "{{" in address else split_host_port(address)[0],
+            getattr(config.ports, use),
+        )
+        for use in ((HTTP, RPC) if config.server.enabled else (HTTP,))
+        for address in listen_addresses_for(config, use)
+        if not address.startswith("unix://")
+    ]
+    if proxy.peers is not None:
+        ports.append(AgentPort(PEERS, ANY_ADDRESS, proxy.peers.port))
+    ports.append(AgentPort(INGRESS, ANY_ADDRESS, proxy.web_port))
+    if dns is not None:
+        ports += [AgentPort(DNS, *place) for place in ((BRIDGES, PORT), *dns.listen)]
+    return ports

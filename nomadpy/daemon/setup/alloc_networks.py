@@ -1,0 +1,45 @@
+"""Build this node's allocation networking from its configuration."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from nomadpy.agent.fingerprint.run import FINGERPRINTERS, Fingerprinter
+from nomadpy.agent.hooks.network import NetworkHook
+from nomadpy.agent.network.alloc_networks import AllocNetworks
+from nomadpy.agent.network.fingerprint import NetworkFingerprint
+from nomadpy.agent.network.firewall import Firewall
+from nomadpy.agent.network.plugins import Plugins
+from nomadpy.agent.proxy.controller.local_allocations import Residents
+from nomadpy.config.model import Config
+from nomadpy.daemon.settings import network_settings
+from nomadpy.models.nodes.node import Node
+from nomadpy.runtime.clock import Clock
+
+
+class NodeNetworks:
+    """Network state shared by a client's fingerprinters and hooks, which use the same plugins and
+    firewall tool.
+    """
+
+    def __init__(self, config: Config, clock: Clock) -> None:
+        self._settings = network_settings(config)
+        self._region = config.region
+        self._plugins = Plugins(self._settings.plugin_dirs)
+        self._firewall = Firewall(self._settings.run_dir)
+        self._networks = AllocNetworks(self._settings.run_dir, self._plugins, self._firewall, clock)
+
+    def fingerprinters(self) -> dict[str, Fingerprinter]:
+        """Return all of the node's fingerprinters, including the one that probes allocation
+        networking.
+        """
+        look = NetworkFingerprint(self._settings, self._plugins, self._firewall)
+        return {"alloc-networks": look, **FINGERPRINTERS}
+
+    def hook(self, node: Callable[[], Node], residents: Residents) -> NetworkHook:
+        """Return the hook that creates allocation networks. `node` is as the servers know it; see
+        NetworkHook for `residents`.
+        """
+        return NetworkHook(
+            self._settings, self._networks, node, region=self._region, residents=residents
+        )

@@ -1,0 +1,56 @@
+"""Build the audit log from the configuration."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+from nomadpy.acl.principal import Principal
+from nomadpy.api.audit import AuditLog, Filter
+from nomadpy.config.blocks import AuditSink
+from nomadpy.config.model import Config
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.rotating_file import RotatingFile
+
+
+def audit_log(
+    config: Config,
+    who: Callable[[str], Awaitable[Principal | None]],
+    *,
+    address: str,
+    clock: Clock,
+    entropy: Entropy,
+) -> AuditLog | None:
+    """Open the log; None when the configuration wants none. who, address: see AuditLog. Raises ConfigError."""
+    if not config.audit.enabled:
+        return None
+    sink = next(iter(config.audit.sink.values()), AuditSink())
+    path = Path(sink.path or f"{config.data_dir}/audit/audit.log")
+    try:
+        file = RotatingFile(
+            path,
+            clock,
+            max_bytes=sink.rotate_bytes,
+            max_age_ns=sink.rotate_duration,
+            keep=sink.rotate_max_files,
+            mode=int(sink.mode, 8),
+            ignore_umask=True,
+        )
+    except OSError as cause:
+        place = config.origin("audit.enabled")
+        raise ConfigError(f"{place}cannot open the audit log {path}: {cause}") from cause
+    filters = tuple(
+        Filter(tuple(one.endpoints), tuple(one.stages), tuple(one.operations))
+        for one in config.audit.filter.values()
+    )
+    return AuditLog(
+        file,
+        filters,
+        who,
+        address=address,
+        enforced=sink.delivery_guarantee == "enforced",
+        clock=clock,
+        entropy=entropy,
+    )

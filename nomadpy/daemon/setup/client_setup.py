@@ -1,0 +1,198 @@
+"""Build the client from its configuration, including drivers, the proxy and server connections."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from nomadpy.agent.agent import Agent
+from nomadpy.agent.alloc_dir.task_dir import let_through
+from nomadpy.agent.dns.feed import NameFeed
+from nomadpy.agent.dns.settings import dns_settings, with_gateways
+from nomadpy.agent.drivers.registry import build
+from nomadpy.agent.fingerprint.cpu import core_mhz
+from nomadpy.agent.fingerprint.run import HostFingerprint
+from nomadpy.agent.hooks.order import HookOrder
+from nomadpy.agent.hooks.task_api import TaskApiHook
+from nomadpy.agent.proxy.controller.client import ProxyClient
+from nomadpy.agent.proxy.controller.local_allocations import Residents
+from nomadpy.agent.proxy.controller.node_proxy import NodeProxy, attribute_of
+from nomadpy.agent.proxy.listen_addresses import addresses_of, local_addresses, settings_of
+from nomadpy.agent.servers.known_servers import remember_servers
+from nomadpy.agent.servers.link import Attachments, caller_of_servers
+from nomadpy.agent.servers.server_list import ServerList
+from nomadpy.agent.services.certificates import NodeProof
+from nomadpy.agent.task_logs.reader import RotatedLogs
+from nomadpy.agent.usage.stats import HostSampler
+from nomadpy.api.listener.task_sockets import TaskSockets
+from nomadpy.config.interfaces import host_ip_addresses
+from nomadpy.config.model import Config
+from nomadpy.daemon.gauges.collect import (
+    HostFigures,
+)
+from nomadpy.daemon.settings import (
+    agent_config,
+    fingerprint_config,
+    network_settings,
+    rpc_address,
+)
+from nomadpy.daemon.setup.agent_ports import own_ports
+from nomadpy.daemon.setup.alloc_networks import NodeNetworks
+from nomadpy.daemon.setup.devices import build_devices, driver_plugins
+from nomadpy.daemon.setup.held_allocations import HeldAllocations
+from nomadpy.daemon.setup.private_paths import private_paths
+from nomadpy.daemon.setup.server_process import ServerProcess
+from nomadpy.models.nodes.host_ports import agent_ports_attribute
+from nomadpy.models.nodes.node import Node as NodeFacts
+from nomadpy.rpc.acl_guard import Guard
+from nomadpy.rpc.caller import Caller
+from nomadpy.rpc.dispatch import Dispatcher
+from nomadpy.rpc.network import Network
+from nomadpy.rpc.pool import Pool
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import ConfigError
+
+
+class ClientParts:
+    """A client's components. `servers`, `pool` and `attachments` are None if the agent is also a
+    server.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        *,
+        server: ServerProcess | None,
+        http: str,
+        network: Network,
+        calls: Dispatcher,
+        task_sockets: TaskSockets,
+        clock: Clock,
+        entropy: Entropy,
+    ) -> None:
+        """Nothing is started. The agent's endpoints are registered with `calls`. Raises ConfigError."""
+        self._config = config
+        self._server = server
+        self._http = http
+        self._network = network
+        self._calls = calls
+        self._task_sockets = task_sockets
+        self._clock = clock
+        self._entropy = entropy
+        self.servers: ServerList | None = None
+        self.pool: Pool | None = None
+        self.attachments: Attachments | None = None
+        self.agent = self._build_agent()
+
+    def _server_caller(self) -> tuple[Caller, list[str]]:
+        """How the agent reaches the servers, and their configured addresses."""
+        if self._server is not None:
+            return self._server.server, []
+        config = self._config
+        named = [*config.client.servers, *config.client.server_join.retry_join]
+        addresses = [rpc_address(a, config.ports) for a in named]
+        if not addresses:
+            raise ConfigError(
+                "the client has no server addresses: set at least one in client { servers = [...] }"
+            )
+        self.servers = ServerList(addresses, self._entropy)
+        remember_servers(self.servers, Path(config.client.state_dir))
+        self.pool = Pool(self._network, self._calls, self._entropy)
+        return caller_of_servers(self.pool, self.servers), addresses
+
+    def _build_agent(self) -> Agent:
+        config = self._config
+        caller, addresses = self._server_caller()
+        settings = agent_config(config, self._http, addresses)
+        for folder in (settings.data_dir, settings.alloc_dir):
+            Path(folder).mkdir(mode=0o711, parents=True, exist_ok=True)
+        let_through(Path(config.data_dir), Path(settings.alloc_dir))
+        speed, users = core_mhz(), config.client.users
+        drivers = self.drivers = build(
+            driver_plugins(config.plugins),
+            self._clock,
+            core_mhz=speed,
+            options=config.client.options,
+            mock=config.dev_mode or "mock_driver" in config.plugin,
+            state_dir=settings.data_dir,
+            alloc_dir=settings.alloc_dir,
+            chroot=config.client.chroot_env,
+            dynamic_ids=range(users.dynamic_user_min, users.dynamic_user_max + 1),
+            private=private_paths(config),
+        )
+        self.host = HostFigures(
+            HostSampler(self._clock, alloc_dir=settings.alloc_dir, core_mhz=speed), self._clock
+        )
+        networks = NodeNetworks(config, self._clock)
+        try:
+            chosen = addresses_of(config.client.options)
+            kept = (config.ports.http, config.ports.rpc)
+            node_settings = settings_of(config.client.options, kept)
+            dns = dns_settings(config.client.options, node_settings.kept)
+        except ValueError as error:
+            raise ConfigError(f"client {{ options }}: {error}") from error
+        residents = Residents(config.region, settings.alloc_dir, names=dns is not None)
+        agent = Agent(
+            settings,
+            caller=caller,
+            drivers=drivers,
+            fingerprint=HostFingerprint(
+                fingerprint_config(config, self._http),
+                drivers,
+                self._clock,
+                networks.fingerprinters(),
+            ),
+            host_stats=self.host.fresh,
+            task_logs=RotatedLogs(),
+            clock=self._clock,
+            entropy=self._entropy,
+            servers=self.servers,
+            devices=build_devices(config, self._clock, self._entropy),
+            inside=residents.inside_of,
+            local_addresses=host_ip_addresses,
+            more_hooks=HookOrder(
+                allocs=(networks.hook(self._known_node, residents),),
+                tasks=(TaskApiHook(self._task_sockets),),
+            ),
+        )
+        agent.say("ports", agent_ports_attribute(own_ports(config, node_settings, dns)))
+        agent.register_endpoints(self._calls)
+        self._calls.guard = Guard(agent.tokens, self._held_allocations)
+        bridge = network_settings(config).bridge
+        self.proxy = NodeProxy(
+            ProxyClient(str(Path(settings.data_dir) / "proxy")),
+            caller,
+            lambda: _proof(agent),
+            self._entropy,
+            registered=agent.registration.registered,
+            settled=agent.settled,
+            addresses=lambda: chosen or local_addresses(bridge),
+            residents=residents,
+            names=NameFeed(
+                caller,
+                lambda: _proof(agent),
+                self._entropy,
+                registered=agent.registration.registered,
+                residents=residents,
+                settings=dns,
+                places=lambda found: with_gateways(found, local_addresses(bridge)),
+            ),
+            region=config.region,
+            settings=node_settings,
+            faults_changed=lambda faults: agent.say("proxy", attribute_of(faults)),
+            end_with_agent=settings.destroy_on_exit,
+        )
+        if self.pool is not None and self.servers is not None:
+            self.attachments = Attachments(self.pool, self.servers, agent.credentials)
+        return agent
+
+    def _known_node(self) -> NodeFacts:
+        return self.agent.registration.node
+
+    def _held_allocations(self) -> HeldAllocations:
+        return HeldAllocations(self.agent.sync.runners)
+
+
+def _proof(agent: Agent) -> NodeProof:
+    node_id, secret_id = agent.credentials()
+    return NodeProof(node_id=node_id, secret_id=secret_id)

@@ -1,0 +1,116 @@
+"""Build a disk-backed server from the agent's configuration."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import os
+import re
+from collections.abc import Callable
+from pathlib import Path
+
+from nomadpy.config.keyring import keyring_settings
+from nomadpy.config.model import Config
+from nomadpy.daemon.certificates.ca_copy import keep_authority
+from nomadpy.daemon.settings import (
+    raft_config,
+    server_settings,
+)
+from nomadpy.daemon.setup.http_client import provider_web
+from nomadpy.daemon.setup.metrics_source_cas import with_authorities
+from nomadpy.daemon.setup.server_process import ServerProcess
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.pki.keyring import Keyring, load_key_file
+from nomadpy.pki.keys import create_root_key
+from nomadpy.raft.files import RealFiles
+from nomadpy.rpc.revocation_gate import PeerGate
+from nomadpy.rpc.tls_network import TLSNetwork
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.metrics import Registry
+
+log = logs.get(__name__)
+
+SERVER_ID_FILE = "server-id"
+_SERVER_ID = re.compile(rb"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+
+
+def build_server(
+    config: Config,
+    *,
+    rpc: str,
+    http: str,
+    listen: str,
+    network: TLSNetwork,
+    metrics: Registry,
+    clock: Clock,
+    entropy: Entropy,
+    gate: PeerGate | None = None,
+) -> ServerProcess:
+    """rpc, http: the advertised addresses. Nothing is started. Raises ConfigError and CorruptionError."""
+    _check_node_scripts(config)
+    # The ID is stored next to the log, so a server that loses its log also loses its ID and cannot vote
+    # twice.
+    home = Path(config.server.data_dir) / "raft"
+    RealFiles().make_directory(str(home))
+    server_id = _persistent_id(home / SERVER_ID_FILE, entropy.uuid)
+    process = ServerProcess(
+        with_authorities(server_settings(config, server_id, rpc, http)),
+        raft_config(config, server_id, rpc),
+        network=network,
+        listen=listen,
+        files=RealFiles(),
+        clock=clock,
+        entropy=entropy,
+        make_root_key=functools.partial(_make_root_key, config, entropy, clock),
+        run_scheduler=asyncio.to_thread,
+        metrics=metrics,
+        keyring=_keyring(config),
+        web=provider_web,
+        gate=gate,
+    )
+    keep_authority(process, home)
+    return process
+
+
+def _check_node_scripts(config: Config) -> None:
+    """Warn at startup instead of on first election. A missing script must not take a server down."""
+    for name, pool in config.server.autoscaler.node_pool.items():
+        if not os.access(pool.command, os.X_OK):
+            log.warning("node script is missing or not executable", pool=name, script=pool.command)
+
+
+def _keyring(config: Config) -> Keyring:
+    said = keyring_settings(config)
+    if not said.file:
+        return Keyring()
+    return Keyring(load_key_file(Path(said.file)), wrap_with_file=said.active == "file")
+
+
+async def _make_root_key(config: Config, entropy: Entropy, clock: Clock) -> RootKey:
+    # Generating an RSA key takes at least 100 ms, which is too long for the event loop.
+    return await asyncio.to_thread(create_root_key, config.region, entropy, clock)
+
+
+def _persistent_id(path: Path, make: Callable[[], str]) -> str:
+    """The ID in the file, made at the first start and durable before it is used."""
+    with contextlib.suppress(FileNotFoundError):
+        found = path.read_bytes().strip()
+        if _SERVER_ID.fullmatch(found):
+            return found.decode()
+        raise ConfigError(
+            f"{path} does not contain a server ID. Restore it, or rename the raft directory to "
+            "keep a copy and restart to join as a new server"
+        )
+    identity = make()
+    aside = path.with_suffix(".new")
+    with aside.open("w", encoding="ascii") as file:
+        file.write(identity + "\n")
+        file.flush()
+        os.fsync(file.fileno())
+    aside.rename(path)
+    RealFiles().sync_directory(str(path.parent))
+    return identity

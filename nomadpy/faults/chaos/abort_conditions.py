@@ -1,0 +1,85 @@
+"""Parse and evaluate abort conditions, such as `errors > 5 % over 10s` or `p99 > 500ms`. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+
+import msgspec
+
+from nomadpy.faults.history import Call
+from nomadpy.faults.reports.statistics import quantile
+from nomadpy.hcl.durations import SECOND, parse_duration
+
+WINDOW_S = 10.0
+"""The time over which a condition is judged when it does not say."""
+LONGEST_WINDOW_S = 3600.0
+FEWEST = 10
+"""Requests that must have ended in the window: one failed request of two says nothing."""
+
+_FORM = re.compile(
+    r"\s*(errors|p\d{1,2}(?:\.\d+)?)\s*>\s*([0-9.]+)\s*(%|[a-z]+)\s*(?:over\s+(\S+)\s*)?",
+    re.ASCII | re.IGNORECASE,
+)
+
+
+class Condition(msgspec.Struct, frozen=True, kw_only=True):
+    """An abort condition. `quantile` is None for the error rate. `most` is the threshold, as a fraction or in milliseconds."""
+
+    text: str
+    quantile: float | None
+    most: float
+    window_s: float = WINDOW_S
+
+
+def parse_condition(text: str) -> Condition:
+    """Read a condition. Raises ValueError that says how one is written."""
+    form = _FORM.fullmatch(text)
+    how = "write it as 'errors > 5 %', 'errors > 5 % over 30s' or 'p99 > 500ms'"
+    if form is None:
+        raise ValueError(f'"{text[:80]}" is not a valid condition: {how}')
+    what, number, unit, over = form[1].lower(), form[2], form[3], form[4]
+    if (what == "errors") != (unit == "%"):
+        raise ValueError(
+            f'"{text[:80]}": errors take a percentage, and percentiles take a duration; {how}'
+        )
+    try:
+        window_s = parse_duration(over) / SECOND if over else WINDOW_S
+        if what == "errors":
+            asked, most = None, float(number) / 100
+        else:
+            asked, most = float(what[1:]) / 100, parse_duration(number + unit) / 1e6
+    except ValueError as cause:
+        raise ValueError(f'"{text[:80]}": {cause}; {how}') from cause
+    if what == "errors" and most >= 1:
+        raise ValueError(f'"{text[:80]}": the error rate cannot exceed 100 %')
+    if not 1 <= window_s <= LONGEST_WINDOW_S:
+        raise ValueError(f'"{text[:80]}": the window must be between 1s and 1h')
+    return Condition(text=text.strip(), quantile=asked, most=most, window_s=window_s)
+
+
+class Watch:
+    """The requests that completed within a condition's window."""
+
+    def __init__(self, condition: Condition) -> None:
+        self.condition = condition
+        self._ended: deque[tuple[int, bool, float]] = deque()
+
+    def add(self, call: Call) -> None:
+        """Add a request that has just ended."""
+        now = call.done.time
+        self._ended.append((now, call.done.type == "ok", (now - call.start_ns) / 1e6))
+        while self._ended[0][0] < now - self.condition.window_s * SECOND:
+            self._ended.popleft()
+
+    def too_much(self) -> str:
+        """What was found, in words, when it is more than the condition allows; else ""."""
+        if len(self._ended) < FEWEST:
+            return ""
+        count = f"of {len(self._ended)} requests"
+        if self.condition.quantile is None:
+            share = sum(not good for _, good, _ in self._ended) / len(self._ended)
+            return f"{share:.1%} {count} failed" if share > self.condition.most else ""
+        # A failed request counts with the time that it took, so that timeouts are seen.
+        found = quantile(sorted(ms for _, _, ms in self._ended), self.condition.quantile)
+        return f"{found:.0f} ms {count}" if found > self.condition.most else ""

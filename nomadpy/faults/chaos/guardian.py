@@ -1,0 +1,269 @@
+"""The helper process that injects faults and always undoes them, even if the CLI dies.
+
+It runs in its own session, so Ctrl-C and a closed terminal do not reach it. The CLI writes one JSON line per fault and keeps
+the pipe open. When the pipe closes, the keeper undoes all active faults and exits. Each fault also has its own timer, in case
+the CLI hangs. If the keeper is killed, the CLI undoes the faults instead (keeping.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import contextlib
+import os
+import re
+import signal
+import sys
+import tempfile
+from typing import IO, Literal
+
+import msgspec
+
+from nomadpy.runtime.clock import Clock, SystemClock
+from nomadpy.runtime.event_loop.timeouts import repair_timeouts
+
+END_S = 5.0
+"""How long a start command that still runs may take to end after SIGTERM, before SIGKILL."""
+UNDO_S = 60.0
+"""How long a stop command may take. It is left running after that, for half an undo may be worse than a slow one."""
+MOST_OUTPUT = 2000
+"""Characters of a failed command's output that are told, from its end."""
+MOST_LINE = 1 << 20
+LENGTH = "NOMADPY_FAULT_S"
+"""The variable that tells a start command how many seconds its fault lasts."""
+READY = b"ready\n"
+"""The first line that the keeper writes."""
+_ASKED_AT = re.compile(rb"asked at (\d+\.\d+)$")
+
+
+class Fault(msgspec.Struct, frozen=True):
+    """A fault's shell commands. `stop` is "" for a fault that ends on its own.
+
+    With `own_timer`, a node injects and undoes the fault. The start command then prints a line when the fault begins, runs
+    until it ends, and stops it on SIGTERM. That line ends with "asked at" and the monotonic time just before the request.
+    """
+
+    name: str
+    start: str
+    stop: str = ""
+    own_timer: bool = False
+
+
+class Begin(msgspec.Struct, frozen=True):
+    """A request to inject a fault for a given duration."""
+
+    fault: Fault
+    for_s: float
+
+
+class Told(msgspec.Struct, frozen=True, kw_only=True):
+    """A fault's status change. `at` is monotonic time, and `group` is the start command's process group.
+
+    - began: the start command is running, and `at` precedes any effect.
+    - missed: the start command failed, and the fault is undone immediately.
+    - ended: the fault was undone.
+    - stuck: the stop command failed or timed out, so the fault may still be active.
+    """
+
+    name: str
+    event: Literal["began", "missed", "ended", "stuck"]
+    at: float
+    text: str = ""
+    group: int = 0
+
+
+def shell() -> str:
+    """The user's shell, which runs the commands as the user typed them."""
+    return os.environ.get("SHELL") or "/bin/sh"
+
+
+async def launch(
+    command: str, output: IO[bytes], for_s: float = 0.0, *, piped: bool = False
+) -> asyncio.subprocess.Process:
+    """Start a command in a session of its own. Its output goes to a file: what it leaves running would hold a pipe open.
+
+    for_s: how long the fault lasts, which a start command finds in its environment. piped: stdout is a pipe.
+    """
+    return await asyncio.create_subprocess_exec(
+        shell(),
+        "-c",
+        command,
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.PIPE if piped else output,
+        stderr=output,
+        start_new_session=True,
+        env={**os.environ, LENGTH: f"{for_s:g}"} if for_s else None,
+    )
+
+
+async def undo(fault: Fault) -> str:
+    """Run the stop command; return in words why the fault may still be at work, or ""."""
+    if not fault.stop:
+        return ""
+    with tempfile.TemporaryFile() as output:
+        try:
+            process = await launch(fault.stop, output)
+            code = await asyncio.wait_for(process.wait(), UNDO_S)
+        except TimeoutError:
+            return f"the stop command did not finish within {UNDO_S:g} s and was left running"
+        except OSError as cause:
+            return f"cannot run {shell()}: {cause.strerror}"
+        return "" if code == 0 else f"the stop command failed with {_told(code, output)}"
+
+
+def end_group(group: int, number: int) -> None:
+    """Signal a process group that may be gone."""
+    with contextlib.suppress(ProcessLookupError, PermissionError):
+        os.killpg(group, number)
+
+
+def end_command(pid: int) -> None:
+    """Kill a start command that still runs, with all that it started; leave alone what it left behind."""
+    with contextlib.suppress(ProcessLookupError, PermissionError):
+        if os.getsid(pid) == pid:
+            os.killpg(pid, signal.SIGKILL)
+
+
+def _told(code: int, output: IO[bytes]) -> str:
+    """A command's exit code and the end of what it printed."""
+    size = output.seek(0, os.SEEK_END)
+    output.seek(max(0, size - 4 * MOST_OUTPUT))
+    text = output.read().decode("utf-8", "replace").strip()[-MOST_OUTPUT:]
+    how = f"exit code {code}" if code >= 0 else f"signal {-code}"
+    return f"{how}: {text}" if text else how
+
+
+class Keeper:
+    """Injects faults until its input is closed."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._over = asyncio.Event()
+        self._turns: dict[str, asyncio.Lock] = collections.defaultdict(asyncio.Lock)
+
+    async def run(self, lines: asyncio.StreamReader) -> None:
+        """Until the input ends or a signal comes; return when everything is undone."""
+        loop = asyncio.get_running_loop()
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+            loop.add_signal_handler(number, self._over.set)
+        os.write(1, READY)
+        async with asyncio.TaskGroup() as tasks:
+            over = tasks.create_task(self._over.wait(), name="over")
+            while not self._over.is_set():
+                line = tasks.create_task(lines.readline(), name="read")
+                await asyncio.wait((line, over), return_when=asyncio.FIRST_COMPLETED)
+                if not line.done():
+                    line.cancel()
+                elif (raw := line.result()).endswith(b"\n"):
+                    asked = msgspec.json.decode(raw, type=Begin)
+                    work = self._ask_node if asked.fault.own_timer else self._carry_out
+                    tasks.create_task(work(asked), name=asked.fault.name)
+                else:
+                    # The end, maybe within a line that the tool was killed over.
+                    self._over.set()
+
+    async def _carry_out(self, asked: Begin) -> None:
+        fault = asked.fault
+        try:
+            with tempfile.TemporaryFile() as output:
+                at = self._clock.monotonic()
+                process = await launch(fault.start, output, asked.for_s)
+                self._tell(fault, "began", group=process.pid, at=at)
+                await self._last(process, asked)
+                code = process.returncode
+                if code is None:
+                    await self._end(process)
+                elif code != 0:
+                    why = f"the start command failed with {_told(code, output)}"
+                    self._tell(fault, "missed", why)
+        except OSError as cause:
+            self._tell(fault, "missed", f"cannot run {shell()}: {cause.strerror}")
+        why = await undo(fault)
+        self._tell(fault, "stuck" if why else "ended", why)
+
+    async def _ask_node(self, asked: Begin) -> None:
+        fault = asked.fault
+        # A node's fault ends a little after its time, when the schedule may have asked for the same one again.
+        async with self._turns[fault.name]:
+            try:
+                why = "" if self._over.is_set() else await self._follow_node(asked)
+            except OSError as cause:
+                why = ""
+                self._tell(fault, "missed", f"cannot run {shell()}: {cause.strerror}")
+            self._tell(fault, "stuck" if why else "ended", why)
+
+    async def _follow_node(self, asked: Begin) -> str:
+        """Run the command of a node's fault; return why the fault may still be at work, or ""."""
+        with tempfile.TemporaryFile() as output:
+            launched = self._clock.monotonic()
+            process = await launch(asked.fault.start, output, asked.for_s, piped=True)
+            assert process.stdout is not None
+            async with asyncio.TaskGroup() as tasks:
+                stopping = tasks.create_task(self._stop_when_over(process), name="stop")
+                if began := await process.stdout.readline():
+                    said = _ASKED_AT.search(began)
+                    at = float(said[1]) if said else launched
+                    self._tell(asked.fault, "began", group=process.pid, at=at)
+                code = await process.wait()
+                stopping.cancel()
+            why = f"the request to the cluster failed with {_told(code, output)}"
+        if not began:
+            self._tell(asked.fault, "missed", why)
+        return why if began and code else ""
+
+    async def _stop_when_over(self, process: asyncio.subprocess.Process) -> None:
+        await self._over.wait()
+        end_group(process.pid, signal.SIGTERM)
+
+    async def _last(self, process: asyncio.subprocess.Process, asked: Begin) -> None:
+        """Until the fault's time is up, or all are to end, or the start command fails."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(asked.for_s), asyncio.TaskGroup() as tasks:
+                started = tasks.create_task(process.wait(), name="start command")
+                over = tasks.create_task(self._over.wait(), name="over")
+                await asyncio.wait((started, over), return_when=asyncio.FIRST_COMPLETED)
+                if started.done() and started.result() != 0:
+                    over.cancel()
+                elif not started.done():
+                    started.cancel()
+
+    async def _end(self, process: asyncio.subprocess.Process) -> None:
+        end_group(process.pid, signal.SIGTERM)
+        try:
+            await asyncio.wait_for(process.wait(), END_S)
+        except TimeoutError:
+            end_group(process.pid, signal.SIGKILL)
+            await process.wait()
+
+    def _tell(
+        self,
+        fault: Fault,
+        event: Literal["began", "missed", "ended", "stuck"],
+        text: str = "",
+        group: int = 0,
+        at: float | None = None,
+    ) -> None:
+        at = self._clock.monotonic() if at is None else at
+        told = Told(name=fault.name, event=event, at=at, text=text, group=group)
+        try:
+            os.write(1, msgspec.json.encode(told) + b"\n")
+        except OSError:
+            # The tool is gone; whoever looks at its terminal learns what became of its faults.
+            if event in ("ended", "stuck"):
+                words = "was undone" if event == "ended" else f"may still be active: {text}"
+                with contextlib.suppress(OSError):
+                    sys.stderr.write(f"nomadpy chaos exited; its fault {fault.name} {words}\n")
+                    sys.stderr.flush()
+
+
+async def _main() -> None:
+    lines = asyncio.StreamReader(limit=MOST_LINE)
+    await asyncio.get_running_loop().connect_read_pipe(
+        lambda: asyncio.StreamReaderProtocol(lines), sys.stdin
+    )
+    await Keeper(SystemClock()).run(lines)
+
+
+if __name__ == "__main__":
+    repair_timeouts()
+    asyncio.run(_main())

@@ -1,0 +1,121 @@
+"""The CLI's side of the keeper: request faults, track their status, and undo them if the keeper is killed."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+import sys
+from collections.abc import Callable
+from types import TracebackType
+
+import msgspec
+
+from nomadpy.faults.chaos.guardian import (
+    MOST_LINE,
+    READY,
+    UNDO_S,
+    Begin,
+    Fault,
+    Told,
+    end_command,
+    end_group,
+    undo,
+)
+from nomadpy.runtime.clock import Clock
+
+READY_S = 60.0
+"""How long the keeper may take to start, and to end when all is undone."""
+LONGEST_UNDO_S = 300.0 + 2 * UNDO_S
+"""A node that reaches no server ends its fault only when its time is up."""
+
+
+class Keeping:
+    """A keeper process. Exiting the context undoes all active faults and waits for the process."""
+
+    def __init__(
+        self, clock: Clock, tell: Callable[[Told], None], lost: Callable[[], None]
+    ) -> None:
+        """tell: is given whatever became of a fault. lost: is called when the keeper was killed, and no fault can begin."""
+        self._clock = clock
+        self._tell = tell
+        self._lost = lost
+        self._is_over = False
+        self._open: dict[str, tuple[Fault, int]] = {}
+        self._process: asyncio.subprocess.Process | None = None
+        self._hearing: asyncio.Task[None] | None = None
+        self._tasks = asyncio.TaskGroup()
+
+    async def __aenter__(self) -> Keeping:
+        self._process = await asyncio.create_subprocess_exec(
+            sys.executable,
+            "-P",
+            "-m",
+            "nomadpy.faults.chaos.guardian",
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            start_new_session=True,
+            limit=MOST_LINE,
+        )
+        assert self._process.stdout is not None
+        async with asyncio.timeout(READY_S):
+            if await self._process.stdout.readline() != READY:
+                raise RuntimeError("the fault cleanup process did not start")
+        await self._tasks.__aenter__()
+        self._hearing = self._tasks.create_task(self._hear(self._process), name="keeper")
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        await self.undo_all()
+        await self._tasks.__aexit__(None, None, None)
+
+    def begin(self, fault: Fault, for_s: float) -> None:
+        """Ask for a fault."""
+        assert self._process is not None
+        assert self._process.stdin is not None
+        self._open[fault.name] = (fault, 0)
+        self._process.stdin.write(msgspec.json.encode(Begin(fault, for_s)) + b"\n")
+
+    async def undo_all(self) -> None:
+        """Undo every open fault; return when that is done. No fault can begin afterwards."""
+        assert self._process is not None
+        assert self._process.stdin is not None
+        assert self._hearing is not None
+        self._is_over = True
+        self._process.stdin.close()
+        await asyncio.wait((self._hearing,), timeout=LONGEST_UNDO_S)
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._process.wait(), READY_S)
+
+    async def _hear(self, process: asyncio.subprocess.Process) -> None:
+        assert process.stdout is not None
+        while line := await process.stdout.readline():
+            told = msgspec.json.decode(line, type=Told)
+            if told.event == "began" and told.name in self._open:
+                self._open[told.name] = (self._open[told.name][0], told.group)
+            elif told.event in ("ended", "stuck"):
+                self._open.pop(told.name, None)
+            self._tell(told)
+        if not self._is_over:
+            self._lost()
+        # Nothing is open now, unless the keeper was killed.
+        for name, (fault, group) in list(self._open.items()):
+            if group and fault.own_timer:
+                end_group(group, signal.SIGTERM)
+            elif group:
+                end_command(group)
+            why = await undo(fault)
+            del self._open[name]
+            self._tell(
+                Told(
+                    name=name,
+                    event="stuck" if why else "ended",
+                    at=self._clock.monotonic(),
+                    text=why,
+                )
+            )

@@ -1,0 +1,183 @@
+"""Send requests to a service at a fixed rate, whether or not it responds.
+
+Each request is sent on schedule and timed from that moment. A client that waited for each response would send fewer requests to
+a slow service and hide its failures (coordinated omission).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import resource
+import ssl
+from collections.abc import Callable, Collection
+from urllib.parse import urlsplit
+
+import aiohttp
+import msgspec
+
+from nomadpy.faults.history import Call, Op
+from nomadpy.pki.pem import system_context
+from nomadpy.runtime.clock import Clock
+
+MOST_OPEN = 5000
+"""The maximum number of requests in flight, across all probes."""
+OWN_FILES = 100
+_CHUNK = 1 << 16
+
+
+class Target(msgspec.Struct, frozen=True, kw_only=True):
+    """A probe's URL and its successful statuses. An empty `statuses` accepts anything below 400."""
+
+    url: str
+    timeout_s: float
+    statuses: frozenset[int] = frozenset()
+
+    @property
+    def name(self) -> str:
+        """The URL without what may be a secret: user, password, query."""
+        return shown_url(self.url)
+
+
+def shown_url(url: str) -> str:
+    """A URL without user, password and query."""
+    parts = urlsplit(url)
+    host = parts.netloc.rpartition("@")[2]
+    return f"{parts.scheme}://{host}{parts.path}{'?...' if parts.query else ''}"
+
+
+def checked_url(url: str) -> str:
+    """Return a URL that can be asked. Raises ValueError that says what is wrong with it."""
+    try:
+        parts = urlsplit(url)
+        port = parts.port
+    except ValueError as cause:
+        raise ValueError(f'"{url[:80]}" is not a valid URL: {cause}') from cause
+    if parts.scheme not in ("http", "https") or not parts.hostname or port == 0:
+        raise ValueError(
+            f'"{url[:80]}" is not a valid URL; use one such as http://127.0.0.1:8080/health'
+        )
+    return url
+
+
+def allow_files(count: int) -> None:
+    """Let this process have as many connections. Raises ValueError when the machine's limit is lower."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = count + OWN_FILES
+    if soft == resource.RLIM_INFINITY or soft >= wanted:
+        return
+    if hard != resource.RLIM_INFINITY and hard < wanted:
+        raise ValueError(
+            f"up to {count} requests could be in flight, but this process can open only {hard} files; lower the "
+            "rate or the timeout, or raise `ulimit -Hn`"
+        )
+    resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
+def session() -> aiohttp.ClientSession:
+    """Return a session without connection reuse or DNS caching, so that each request behaves like a new client."""
+    connector = aiohttp.TCPConnector(
+        limit=0, force_close=True, use_dns_cache=False, ssl=system_context()
+    )
+    return aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
+
+
+async def ask(client: aiohttp.ClientSession, target: Target) -> str:
+    """Send one request and read the answer; return in few words why it failed, or ""."""
+    try:
+        async with (
+            asyncio.timeout(target.timeout_s),
+            client.get(
+                target.url, allow_redirects=False, timeout=aiohttp.ClientTimeout(total=None)
+            ) as answer,
+        ):
+            async for _ in answer.content.iter_chunked(_CHUNK):
+                pass
+            good = answer.status in target.statuses if target.statuses else answer.status < 400
+            return "" if good else f"status {answer.status}"
+    except TimeoutError:
+        return "timeout"
+    except (aiohttp.ClientError, OSError, ValueError) as error:
+        return reason(error)
+
+
+def reason(error: Exception) -> str:
+    """The kind of a failure, in words that are the same for all of its kind."""
+    if isinstance(error, aiohttp.ClientConnectorDNSError):
+        return "name not found"
+    if isinstance(error, (aiohttp.ClientSSLError, ssl.SSLError)):
+        return "TLS failed"
+    number = error.errno if isinstance(error, OSError) else None
+    if number in (errno.EMFILE, errno.ENFILE, errno.EADDRNOTAVAIL):
+        return "not sent: this host ran out of file descriptors or ports"
+    if number == errno.ECONNREFUSED:
+        return "connection refused"
+    if isinstance(error, aiohttp.ClientConnectorError):
+        return "no connection"
+    if isinstance(error, (aiohttp.ClientConnectionError, aiohttp.ClientPayloadError, OSError)):
+        return "connection lost"
+    return "not HTTP"
+
+
+class Prober:
+    """Sends and records the requests of all probes."""
+
+    def __init__(self, clock: Clock, began: float, record: Callable[[Call], None]) -> None:
+        """began: the run's beginning by the monotonic clock. record: is given each request when it has ended."""
+        self._clock = clock
+        self._began = began
+        self._record = record
+        self._count = 0
+
+    async def run(self, targets: Collection[Target], rate: float, over: asyncio.Event) -> None:
+        """Ask each target `rate` times a second until it is over; return when all have answered or timed out."""
+        async with session() as client, asyncio.TaskGroup() as tasks:
+            for place, target in enumerate(targets):
+                # Stagger the probes, so that they do not all send at the same moment.
+                first = place / len(targets) / rate
+                tasks.create_task(self._pace(client, target, rate, first, over), name=target.name)
+
+    async def _pace(
+        self,
+        client: aiohttp.ClientSession,
+        target: Target,
+        rate: float,
+        first: float,
+        over: asyncio.Event,
+    ) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            number = 0
+            while not over.is_set():
+                due = self._began + first + number / rate
+                wait = due - self._clock.monotonic()
+                if wait > 0:
+                    with_end = asyncio.wait_for(over.wait(), wait)
+                    try:
+                        await with_end
+                    except TimeoutError:
+                        pass
+                    else:
+                        return
+                tasks.create_task(self._one(client, target, due), name="request")
+                number += 1
+                if wait <= 0:
+                    # Late: let the requests that are due begin, and the end be seen.
+                    await asyncio.sleep(0)
+
+    async def _one(self, client: aiohttp.ClientSession, target: Target, due: float) -> None:
+        self._count += 1
+        process = self._count
+        why = await ask(client, target)
+        invoke = Op(time=self._ns(due), type="invoke", process=process, f="get", key=target.name)
+        done = Op(
+            time=self._ns(self._clock.monotonic()),
+            type="fail" if why else "ok",
+            process=process,
+            f="get",
+            key=target.name,
+            error=why,
+        )
+        self._record(Call(invoke=invoke, done=done))
+
+    def _ns(self, moment: float) -> int:
+        return int((moment - self._began) * 1e9)

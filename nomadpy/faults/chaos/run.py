@@ -1,0 +1,199 @@
+"""Run a chaos test: probe continuously, inject faults on schedule, and undo everything at the end."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+from collections.abc import Callable, Mapping, Sequence
+
+import msgspec
+
+from nomadpy.faults.chaos.abort_conditions import Condition, Watch
+from nomadpy.faults.chaos.consistency import Consistency
+from nomadpy.faults.chaos.guardian import Fault, Told
+from nomadpy.faults.chaos.guardian_client import Keeping
+from nomadpy.faults.chaos.probe import Prober, Target, ask, session
+from nomadpy.faults.chaos.verdict import Strike
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import NEMESIS, Call, History, Op
+from nomadpy.faults.schedule import MOST_S, Step
+from nomadpy.runtime.clock import Clock
+
+AFTER_S = 5.0
+"""How long a run that was given up goes on asking, to see whether the service is well again."""
+JUDGED_EVERY_S = 0.2
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    """A run's settings. `rate` is requests per second per target, and `cleaning` is the command that removes the workload's data."""
+
+    targets: tuple[Target, ...]
+    rate: float
+    time_limit_s: float
+    faults: Mapping[str, Fault] = {}
+    steps: tuple[Step, ...] = ()
+    conditions: tuple[Condition, ...] = ()
+    consistency: Consistency | None = None
+    cleaning: str = ""
+
+
+class Outcome(msgspec.Struct, frozen=True, kw_only=True):
+    """A run's results. `given_up` describes the abort condition that triggered, `checks` are the workload's verdicts, and
+    `left_behind` says why its data was not removed.
+    """
+
+    calls: list[Call]
+    strikes: list[Strike]
+    given_up: str = ""
+    interrupted: bool = False
+    checks: list[Result] = []
+    left_behind: str = ""
+
+    def history(self) -> History:
+        """The same as records, which pictures are drawn from."""
+        ops = [op for call in self.calls for op in (call.invoke, call.done)]
+        for strike in self.strikes:
+            for f, at in (("start", strike.begin_ns), ("stop", strike.end_ns)):
+                ops.append(Op(time=at, type="info", process=NEMESIS, f=f, key=strike.fault))
+        return History(ops)
+
+
+async def not_answering(targets: Sequence[Target]) -> str:
+    """Ask each target once; name the first that does not answer as it should, with the reason, or return ""."""
+    async with session() as client:
+        for target in targets:
+            if why := await ask(client, target):
+                return f"{target.name}: {why}"
+    return ""
+
+
+class ChaosRun:
+    """Executes one run, and calls `say` with a line for each fault event."""
+
+    def __init__(self, settings: Settings, clock: Clock, say: Callable[[str], None]) -> None:
+        self._settings = settings
+        self._clock = clock
+        self._say = say
+        self._calls: list[Call] = []
+        self._strikes: dict[str, Strike] = {}
+        self._past: list[Strike] = []
+        self._watches = [Watch(condition) for condition in settings.conditions]
+        self._given_up = ""
+        self._interrupted = False
+        self._began = clock.monotonic()
+        self._halt = asyncio.Event()
+        """Set when no further fault may begin, and all are to be undone."""
+
+    async def run(self) -> Outcome:
+        """Until the time limit, an interrupt, or a condition is met. Every fault is undone when this returns."""
+        self._catch_signals()
+        consistency = self._settings.consistency
+        if consistency is None:
+            return await self._probe_and_strike()
+        heard: list[Told] = []
+        # A keeper of its own removes the workload's data, also when this process is killed.
+        async with Keeping(self._clock, heard.append, self._lost) as keeping:
+            keeping.begin(Fault("workload", "true", self._settings.cleaning), 2 * MOST_S)
+            try:
+                outcome = await self._probe_and_strike()
+            finally:
+                await asyncio.to_thread(consistency.stop)
+            checks = [] if outcome.interrupted else await asyncio.to_thread(consistency.check)
+        left_behind = "".join(told.text for told in heard if told.event == "stuck")
+        return msgspec.structs.replace(outcome, checks=checks, left_behind=left_behind)
+
+    async def _probe_and_strike(self) -> Outcome:
+        over = asyncio.Event()
+        async with asyncio.TaskGroup() as tasks:
+            try:
+                async with Keeping(self._clock, self._hear, self._lost) as keeping:
+                    self._began = self._clock.monotonic()
+                    if self._settings.consistency is not None:
+                        self._settings.consistency.start(self._began)
+                    prober = Prober(self._clock, self._began, self._record)
+                    asking = prober.run(self._settings.targets, self._settings.rate, over)
+                    tasks.create_task(asking, name="probes")
+                    judging = tasks.create_task(self._judge(), name="conditions")
+                    await self._strike(keeping)
+                    judging.cancel()
+                if self._given_up and not self._interrupted:
+                    await asyncio.sleep(AFTER_S)
+            finally:
+                over.set()
+        return Outcome(
+            calls=self._calls,
+            strikes=sorted(self._past, key=lambda strike: strike.begin_ns),
+            given_up=self._given_up,
+            interrupted=self._interrupted,
+        )
+
+    async def _strike(self, keeping: Keeping) -> None:
+        for step in self._settings.steps:
+            if not await self._until(step.start_s):
+                return
+            keeping.begin(self._settings.faults[step.nemesis], step.end_s - step.start_s)
+        await self._until(self._settings.time_limit_s)
+
+    async def _until(self, moment_s: float) -> bool:
+        """Wait for a moment of the run; False when the run is over before."""
+        left = self._began + moment_s - self._clock.monotonic()
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._halt.wait(), max(0.0, left))
+        return not self._halt.is_set()
+
+    async def _judge(self) -> None:
+        while self._watches and not self._halt.is_set():
+            await asyncio.sleep(JUDGED_EVERY_S)
+            for watch in self._watches:
+                found = watch.too_much()
+                if found and not self._given_up:
+                    self._given_up = f"{watch.condition.text}: {found}"
+                    self._say(f"{self._now()}  aborted, {self._given_up}")
+                    self._halt.set()
+
+    def _record(self, call: Call) -> None:
+        self._calls.append(call)
+        for watch in self._watches:
+            watch.add(call)
+
+    def _hear(self, told: Told) -> None:
+        at = int((told.at - self._began) * 1e9)
+        now = int((self._clock.monotonic() - self._began) * 1e9)
+        strike = self._strikes.get(told.name) or Strike(
+            fault=told.name, begin_ns=at, end_ns=at, confirmed_ns=now
+        )
+        words = {"began": "begins", "missed": "failed to start", "ended": "was undone"}
+        word = words.get(told.event, "may still be active")
+        self._say(f"{at / 1e9:7.1f} s  {told.name} {word}{told.text and ': '}{told.text}")
+        trouble = "; ".join(filter(None, (strike.trouble, told.text)))
+        strike = msgspec.structs.replace(
+            strike, end_ns=at, trouble=trouble, stuck=told.event == "stuck"
+        )
+        if told.event in ("ended", "stuck"):
+            self._strikes.pop(told.name, None)
+            self._past.append(strike)
+        else:
+            self._strikes[told.name] = strike
+
+    def _lost(self) -> None:
+        self._interrupted = True
+        self._halt.set()
+        self._say(f"{self._now()}  the fault injection process was killed: ending the run")
+
+    def _now(self) -> str:
+        return f"{self._clock.monotonic() - self._began:7.1f} s"
+
+    def _catch_signals(self) -> None:
+        loop = asyncio.get_running_loop()
+
+        def interrupted(number: int) -> None:
+            self._interrupted = True
+            self._halt.set()
+            # A second signal exits immediately, and the keeper undoes the active faults.
+            loop.remove_signal_handler(number)
+            signal.signal(number, signal.SIG_DFL)
+            self._say(f"{self._now()}  interrupted: undoing all faults")
+
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            loop.add_signal_handler(number, interrupted, number)

@@ -1,0 +1,129 @@
+"""Check append-only lists for lost, duplicated and reordered elements.
+
+The longest list that was read defines each element's position, and every shorter read must be a prefix of it. That puts all
+appends and reads in a known order, which must be consistent with real time.
+"""
+
+from __future__ import annotations
+
+from nomadpy.faults.checkers import timeline
+from nomadpy.faults.checkers.result import Fault, Result, refuted
+from nomadpy.faults.history import Call, History, by_key
+
+
+def check_append(history: History) -> Result:
+    """`append` of unique elements, `read` of the list, per key; versions are checked where they are known."""
+    appended = perhaps = reads = 0
+    for key, calls in by_key(history.calls("append", "read")):
+        fault = _fault(calls)
+        if fault is not None:
+            return refuted("append", key, fault)
+        for call in calls:
+            ok = call.done.type == "ok"
+            reads += call.invoke.f == "read" and ok
+            appended += call.invoke.f == "append" and ok
+            perhaps += call.invoke.f == "append" and call.done.type == "info"
+    facts = {"appended": appended, "perhaps": perhaps, "reads": reads}
+    if not (appended and reads):
+        return Result(
+            checker="append", valid=None, summary="nothing was appended and read", facts=facts
+        )
+    return Result(
+        checker="append",
+        valid=True,
+        summary=f"{appended} elements, none lost, duplicated or reordered; {reads} reads",
+        facts=facts,
+    )
+
+
+def _fault(calls: list[Call]) -> Fault | None:
+    reads = [c for c in calls if c.invoke.f == "read" and c.done.type == "ok"]
+    appends = {str(c.invoke.value): c for c in calls if c.invoke.f == "append"}
+    longest = max(reads, key=lambda c: len(c.done.value), default=None)
+    places: dict[str, int] = {}
+    if longest is not None:
+        fault = _same_order(reads, longest, appends)
+        if fault is not None:
+            return fault
+        places = {str(element): place for place, element in enumerate(longest.done.value, 1)}
+    every = {**places, **_unseen(appends, places)}
+    is_order = len(set(every.values())) == len(every)
+    return _times(reads, appends, every, len(places)) or _versions(
+        reads, appends, every if is_order else places
+    )
+
+
+def _same_order(reads: list[Call], longest: Call, appends: dict[str, Call]) -> Fault | None:
+    """Whether every element was appended once, and every read is the beginning of the longest."""
+    order = [str(e) for e in longest.done.value]
+    places = {element: place for place, element in enumerate(order, 1)}
+    if len(places) < len(order):
+        twice = next(e for place, e in enumerate(order, 1) if places[e] != place)
+        return f"{twice} appears twice", [*_known(appends, twice), longest]
+    for element in order:
+        call = appends.get(element)
+        if call is None or call.done.type == "fail":
+            what = "was never appended" if call is None else "was rejected"
+            return f"{element} {what} but is present", [*_known(appends, element), longest]
+    for read in reads:
+        if read.done.value != longest.done.value[: len(read.done.value)]:
+            return "two reads disagree about the order", [read, longest]
+    return None
+
+
+def _known(appends: dict[str, Call], element: str) -> list[Call]:
+    return [appends[element]] if element in appends else []
+
+
+def _unseen(appends: dict[str, Call], places: dict[str, int]) -> dict[str, int]:
+    """Places of acknowledged elements that nobody saw: after all others, in the order of versions if there are any."""
+    left = [e for e, call in appends.items() if call.done.type == "ok" and e not in places]
+    if any(appends[element].done.version is None for element in left):
+        return dict.fromkeys(left, len(places) + 1)
+    left.sort(key=lambda element: appends[element].done.version or 0)
+    return {element: place for place, element in enumerate(left, len(places) + 1)}
+
+
+def _times(
+    reads: list[Call], appends: dict[str, Call], places: dict[str, int], seen: int
+) -> Fault | None:
+    """seen: how many elements the longest list had."""
+    placed = [timeline.state(len(read.done.value), read) for read in reads]
+    placed += [timeline.change(place, appends[element]) for element, place in places.items()]
+    wrong = timeline.contradiction(placed)
+    if wrong is None:
+        return None
+    earlier, later = (one.call for one in wrong)
+    involved = [earlier, later]
+    if earlier.invoke.f == "read":
+        if later.invoke.f == "read":
+            missing = earlier.done.value[len(later.done.value)]
+            return f"{missing} was read before a later read that lacks it", involved
+        return f"{later.invoke.value} was read before it was appended", involved
+    element = earlier.invoke.value
+    if later.invoke.f == "append":
+        return (
+            f"{later.invoke.value} precedes {element}, which was acknowledged before it was appended",
+            involved,
+        )
+    if places[str(element)] > seen:
+        return f"{element} was acknowledged and is lost", involved
+    return f"{element} was acknowledged before a read that lacks it", involved
+
+
+def _versions(reads: list[Call], appends: dict[str, Call], places: dict[str, int]) -> Fault | None:
+    """Whether every length of the list has one version, and a longer list a higher one."""
+    known: dict[int, Call] = {}
+    found = [(len(c.done.value), c) for c in reads if c.done.value]
+    found += [(place, appends[e]) for e, place in places.items() if appends[e].done.type == "ok"]
+    for place, call in found:
+        if call.done.version is not None:
+            other = known.setdefault(place, call)
+            if other.done.version != call.done.version:
+                return f"the list of {place} elements has two versions", [other, call]
+    before: Call | None = None
+    for _, call in sorted(known.items()):
+        if before is not None and (before.done.version or 0) >= (call.done.version or 0):
+            return "a longer list has no higher version", [before, call]
+        before = call
+    return None

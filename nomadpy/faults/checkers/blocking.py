@@ -1,0 +1,185 @@
+"""Check that blocking queries never go backward and never miss a change.
+
+Each response is checked against the writes to the same key:
+- X-Nomad-Index never decreases for one client at one node.
+- A response that arrives before the timeout has a higher index than the one requested.
+- A body matches its version, and includes every write up to its index.
+- A body includes everything that was acknowledged or observed before the query began.
+- A query does not time out long after a change was acknowledged, except during a fault, when its node may be partitioned.
+"""
+
+from __future__ import annotations
+
+import bisect
+
+import msgspec
+
+from nomadpy.faults.checkers import timeline
+from nomadpy.faults.checkers.result import Fault, Result, refuted
+from nomadpy.faults.history import OBSERVER, Call, History, by_key
+from nomadpy.faults.reports.statistics import faults
+
+S = 1_000_000_000
+LATE_S = 1.5
+"""A wake-up on a busy machine takes this long at most."""
+AFTERMATH_S = 6.0
+"""After a fault, until all nodes know each other again."""
+
+
+class Wait(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of a `wait`. `index` is the requested index (0 returns immediately), and `found` is X-Nomad-Index.
+
+    `version` and `element` identify the write whose body was returned, and are 0 and None if there was none.
+    """
+
+    index: int
+    wait_s: float
+    found: int = 0
+    version: int = 0
+    element: int | None = None
+
+
+class _Writes:
+    """A key's writes with known versions, in version order."""
+
+    def __init__(self, calls: list[Call]) -> None:
+        done = [c for c in calls if c.done.type == "ok" and c.done.version]
+        done.sort(key=lambda c: c.done.version or 0)
+        self._versions = [c.done.version or 0 for c in done]
+        # The earliest end among a version and all later ones.
+        self._earliest: list[Call] = []
+        for call in reversed(done):
+            best = self._earliest[-1] if self._earliest else call
+            self._earliest.append(call if call.end_ns < best.end_ns else best)
+        self._earliest.reverse()
+
+    def first_after(self, index: int) -> Call | None:
+        """The write of a version above `index` that was acknowledged first."""
+        place = bisect.bisect_right(self._versions, index)
+        return self._earliest[place] if place < len(self._earliest) else None
+
+
+def check_blocking(history: History) -> Result:
+    """`write` (version: as acknowledged, value: {"element": n}) and `wait` (value: as Wait), per key."""
+    calm = _Calm(history)
+    waits = woken = 0
+    for key, calls in by_key(history.calls("write", "wait")):
+        writes = [c for c in calls if c.invoke.f == "write"]
+        answered = [c for c in calls if c.invoke.f == "wait" and c.done.type == "ok"]
+        fault = (
+            _gone_back(answered)
+            or _indexes(answered)
+            or _bodies(writes, answered)
+            or _slept(answered, _Writes(writes), calm)
+        )
+        if fault is not None:
+            return refuted("blocking", key, fault)
+        waits += len(answered)
+        woken += sum(0 < _wait(c).index < _wait(c).found for c in answered)
+    facts = {"waits": waits, "woken": woken}
+    if not woken:
+        return Result(checker="blocking", valid=None, summary="no query was woken", facts=facts)
+    return Result(
+        checker="blocking",
+        valid=True,
+        summary=f"{woken} of {waits} queries were woken, and none missed a change or saw stale data",
+        facts=facts,
+    )
+
+
+def _wait(call: Call) -> Wait:
+    return msgspec.convert(call.done.value, Wait)
+
+
+def _gone_back(answered: list[Call]) -> Fault | None:
+    newest: dict[tuple[int, str], Call] = {}
+    for call in answered:
+        session = (call.done.process, call.done.node)
+        before = newest.get(session)
+        if before is not None and _wait(call).found < _wait(before).found:
+            was, now = _wait(before).found, _wait(call).found
+            return f"the index went back from {was} to {now}", [before, call]
+        newest[session] = call
+    return None
+
+
+def _indexes(answered: list[Call]) -> Fault | None:
+    for call in answered:
+        got = _wait(call)
+        early = (call.end_ns - call.start_ns) / S < got.wait_s
+        if got.index and early and got.found <= got.index:
+            return "a query was woken without a newer index", [call]
+        if got.found < got.version:
+            return "the index is older than the body", [call]
+    return None
+
+
+def _bodies(writes: list[Call], answered: list[Call]) -> Fault | None:
+    """Check what the bodies say: of one version, of their index, and of the time."""
+    writers = {c.invoke.value["element"]: c for c in writes}
+    versions: dict[int, tuple[int, Call]] = {}
+    elements: dict[int, tuple[int, Call]] = {}
+    found = [(c.done.version or 0, c.invoke.value["element"], c) for c in writes if c.done.type == "ok"]  # fmt: skip
+    found += [(w.version, w.element, c) for w, c in ((_wait(c), c) for c in answered) if w.version]
+    for version, element, call in found:
+        known = versions.setdefault(version, (element, call))
+        if known[0] != element:
+            return "the body does not match what was written at its version", [known[1], call]
+        other = elements.setdefault(element, (version, call))
+        if other[0] != version:
+            return f"{element} was written once and has two versions", [other[1], call]
+        writer = writers.get(element)
+        if writer is None or writer.done.type == "fail":
+            refused = [writer] if writer is not None else []
+            return f"{element} is present but was never written", [*refused, call]
+    ordered = sorted(versions)
+    for call in answered:
+        got = _wait(call)
+        place = bisect.bisect_right(ordered, got.version)
+        if place < len(ordered) and ordered[place] <= got.found:
+            reason = f"the body of index {got.found} lacks the write of version {ordered[place]}"
+            return reason, [versions[ordered[place]][1], call]
+    wrong = timeline.contradiction(
+        [
+            *(timeline.change(elements[e][0], c) for e, c in writers.items() if e in elements),
+            *(timeline.state(_wait(c).version, c) for c in answered),
+        ]
+    )
+    if wrong is None:
+        return None
+    earlier, later = (one.call for one in wrong)
+    if later.invoke.f == "wait":
+        return "the body is older than what was known before the query", [earlier, later]
+    return "a write has an older version than what was known before it", [earlier, later]
+
+
+def _slept(answered: list[Call], writes: _Writes, calm: _Calm) -> Fault | None:
+    for call in answered:
+        got = _wait(call)
+        if not got.index or (call.end_ns - call.start_ns) / S < got.wait_s:
+            continue
+        change = writes.first_after(got.index)
+        if change is None:
+            continue
+        since = max(change.end_ns, call.start_ns)
+        if call.end_ns - since > LATE_S * S and calm.throughout(change.start_ns, call.end_ns):
+            return "a query slept through a change", [change, call]
+    return None
+
+
+class _Calm:
+    """The periods without a fault, a recovery or a leader change."""
+
+    def __init__(self, history: History) -> None:
+        after = int(AFTERMATH_S * S)
+        self._unrest = [(start, end + after) for start, end, _ in faults(history)]
+        seen: set[str] = set()
+        for op in history.events(OBSERVER):
+            # What a node says first is no change.
+            if op.node in seen or op.value in ("", "?"):
+                self._unrest.append((op.time, op.time + after))
+            seen.add(op.node)
+
+    def throughout(self, start_ns: int, end_ns: int) -> bool:
+        """Whether the whole time was calm."""
+        return not any(start < end_ns and start_ns < end for start, end in self._unrest)

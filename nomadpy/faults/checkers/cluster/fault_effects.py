@@ -1,0 +1,67 @@
+"""Check that every requested fault was injected and took effect."""
+
+from __future__ import annotations
+
+import collections
+from collections.abc import Mapping, Sequence
+
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import NEMESIS, History
+
+ANY = ("any fault", "combined")
+"""Requests that every fault meets."""
+
+UNVERIFIED = "unverified"
+"""The event for an operation that failed or had no effect. Its value is the reason."""
+
+TOO_SHORT = "the run was too short"
+
+
+def meets(request: str, nemesis: str) -> bool:
+    """Whether a fault is what was asked for: `kill` asks for any of its targets, `kill-leader` for this one."""
+    return request in ANY or nemesis == request or nemesis.startswith(f"{request}-")
+
+
+def check_struck(
+    history: History, requested: Sequence[str], off: Mapping[str, str], too_short: str = TOO_SHORT
+) -> Result:
+    """Return invalid if an operation failed verification, and unknown if a requested fault was never injected.
+
+    off: faults that were switched off, with the reason. too_short: what is said of those that had no time.
+    """
+    events = history.events(NEMESIS)
+    struck = collections.Counter(op.key for op in events if op.f == "start")
+    missed = {op.key: str(op.value) for op in events if op.f == "missed"}
+    facts = {"struck": dict(sorted(struck.items())), "off": dict(off)}
+    if failed := [op for op in events if op.f == UNVERIFIED]:
+        return Result(
+            checker="faults",
+            valid=False,
+            summary=f"{failed[0].key} failed verification",
+            offending=[f"{op.time / 1e9:.2f} s: {op.value}" for op in failed],
+            moments=[op.time for op in failed],
+            facts=facts,
+        )
+    absent = [r for r in requested if not any(meets(r, nemesis) for nemesis in struck)]
+    if absent:
+        reasons = [
+            f"{request} was never injected ({_reason(request, off, missed) or too_short})"
+            for request in absent
+        ]
+        return Result(checker="faults", valid=None, summary="; ".join(reasons), facts=facts)
+    told = ", ".join(f"{nemesis} {count}x" for nemesis, count in sorted(struck.items()))
+    without = f"; unavailable: {', '.join(sorted(off))}" if off else ""
+    return Result(
+        checker="faults",
+        valid=True,
+        summary=f"injected: {told}{without}" if requested else "no faults were requested",
+        facts=facts,
+    )
+
+
+def _reason(request: str, off: Mapping[str, str], missed: Mapping[str, str]) -> str:
+    for reasons in (missed, off):
+        found = [reason for nemesis, reason in reasons.items() if meets(request, nemesis)]
+        if found:
+            return found[0]
+    return ""

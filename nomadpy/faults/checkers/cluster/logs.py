@@ -1,0 +1,76 @@
+"""Check that node logs contain no internal errors or secrets."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Mapping, Sequence
+
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.workloads.base import CANARY
+
+ACCEPT_RACE_VERSION = "0.1.0"
+TRACEBACK = "Traceback (most recent call last)"
+SIGNS = (
+    TRACEBACK,
+    "AssertionError",
+    "raft cannot continue",
+    "raft cannot go on",  # The same message in older releases.
+    "Task exception was never retrieved",
+    "This is a bug in nomadpy",
+    "a server's state has diverged",
+)
+
+# What the kernel refuses when a node starves. Whether the node gets over it is for other checkers to see.
+REFUSED = ("Cannot allocate memory", "Too many open files", "MemoryError")
+
+
+def check_logs(texts: Mapping[str, str], *, starved: bool = False) -> Result:
+    """texts: each node's log by its name. starved: nodes were denied memory or processes on purpose; if not, a refusal is a leak."""
+    for node, whole in sorted(texts.items()):
+        lines = whole.splitlines()
+        version = ""
+        for number, line in enumerate(lines):
+            if line.lstrip().startswith("Version: "):
+                version = line.split()[-1]
+            if (
+                version == ACCEPT_RACE_VERSION
+                and TRACEBACK in line
+                and _is_accept_race(lines[number + 1 :])
+            ):
+                continue
+            if starved and TRACEBACK in line and _is_refusal(lines[number + 1 :]):
+                continue
+            if any(sign in line for sign in SIGNS):
+                return Result(
+                    checker="logs",
+                    valid=False,
+                    summary=f"{node} logged an internal error",
+                    offending=[
+                        f"{node}: {text}" for text in lines[max(0, number - 1) : number + 30]
+                    ],
+                )
+            if CANARY in line:
+                return Result(
+                    checker="logs",
+                    valid=False,
+                    summary=f"{node} logged a secret",
+                    # The report is no place for it either.
+                    offending=[f"{node}: {line.replace(CANARY, '(redacted)')}"],
+                )
+    return Result(
+        checker="logs",
+        valid=True if texts else None,
+        summary=f"{len(texts)} logs contain no internal errors or secrets",
+    )
+
+
+def _is_accept_race(after: Sequence[str]) -> bool:
+    """Whether a traceback is the harmless one that ACCEPT_RACE_VERSION logs if a connection arrives as it exits."""
+    frames = list(itertools.takewhile(lambda line: line.startswith("    "), after))
+    return any(line.endswith("in _sock_accept") for line in frames)
+
+
+def _is_refusal(after: Sequence[str]) -> bool:
+    """Whether a traceback, whose lines are indented, ends with what the kernel refused."""
+    end = next((line for line in after if line and not line.startswith(" ")), "")
+    return any(refused in end for refused in REFUSED)

@@ -1,0 +1,158 @@
+"""Compute latency, throughput and write outages, and check liveness after the faults."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+
+import msgspec
+
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import NEMESIS, OBSERVER, OUTCOMES, Call, History, Op
+from nomadpy.faults.reports.statistics import faults, quantile
+
+QUANTILES = (0.5, 0.95, 0.99, 1.0)
+AWAY = ("", "?")
+"""What a server that knows no leader, or does not answer, is noted with."""
+NOTICED_NS = 500_000_000
+
+
+def faults_until_answers(history: History) -> list[tuple[int, int, str]]:
+    """The same, but a fault lasts until the servers that it silenced answer again and know a leader.
+
+    A killed server is started when its fault is undone, and answers only seconds later.
+    """
+    seen: dict[str, list[Op]] = {}
+    for op in history.events(OBSERVER):
+        if op.f == "leader":
+            seen.setdefault(op.node, []).append(op)
+    last = history.ops[-1].time if history.ops else 0
+    found = []
+    for begin, end, what in faults(history):
+        back = end
+        for said in seen.values():
+            # Servers are asked some times a second, so the last silence may be seen only after the end.
+            before = [op for op in said if op.time <= end + NOTICED_NS]
+            if before and before[-1].value in AWAY and before[-1].time >= begin:
+                back = max(
+                    back, next((o.time for o in said[len(before) :] if o.value not in AWAY), last)
+                )
+        found.append((begin, back, what))
+    return found
+
+
+READS = frozenset({"read", "wait", "look", "settle", "end", "measure", "drain", "sample", "rows"})
+
+
+def is_write(call: Call) -> bool:
+    """Whether an operation changes something."""
+    return call.invoke.f not in READS
+
+
+def longest_outage(calls: Sequence[Call]) -> tuple[int, int]:
+    """The longest time without the end of a successful write, from the first call to the end of the last: (from, to)."""
+    if not calls:
+        return 0, 0
+    ends = sorted(c.done.time for c in calls if is_write(c) and c.done.type == "ok")
+    borders = [min(c.start_ns for c in calls), *ends, max(c.done.time for c in calls)]
+    return max(itertools.pairwise(borders), key=lambda gap: gap[1] - gap[0])
+
+
+def check_perf(history: History) -> Result:
+    """Figures; valid unless nothing succeeded."""
+    calls = history.calls()
+    worked = [c for c in calls if c.invoke.phase == "safety"]
+    facts: dict[str, object] = {}
+    for f in sorted({c.invoke.f for c in worked}):
+        mine = [c for c in worked if c.invoke.f == f]
+        latencies = sorted((c.done.time - c.start_ns) / 1e6 for c in mine if c.done.type == "ok")
+        figures: dict[str, float] = {o: sum(c.outcome == o for c in mine) for o in OUTCOMES}
+        figures |= {f"p{q * 100:g}_ms": round(quantile(latencies, q), 1) for q in QUANTILES}
+        facts[f] = figures
+    start, end = longest_outage(worked)
+    seconds = max((c.done.time for c in worked), default=0) / 1e9
+    answered = sum(c.done.type == "ok" for c in worked)
+    facts["ok_per_s"] = round(answered / seconds, 1) if seconds else 0.0
+    facts["longest_write_outage_s"] = round((end - start) / 1e9, 2)
+    return Result(
+        checker="perf",
+        valid=True if answered else None,
+        summary=f"{facts['ok_per_s']} ok/s; longest write outage {facts['longest_write_outage_s']} s",
+        moments=[start, end] if answered else [],
+        facts=facts,
+    )
+
+
+class Failures(msgspec.Struct, frozen=True, kw_only=True):
+    """Request counts during one kind of fault. `fault` is "" for periods without one."""
+
+    fault: str
+    requests: int = 0
+    failed: int = 0
+    unknown: int = 0
+
+
+def failures(history: History) -> list[Failures]:
+    """For each kind of fault the requests that it met, in the order of first beginnings; the time without faults is last.
+
+    A fault lasts until the servers that it silenced answer again. A request that overlaps several faults counts for each
+    of them.
+    """
+    struck = faults_until_answers(history)
+    counts: dict[str, list[int]] = {what.split(" ")[0]: [0, 0, 0] for _, _, what in struck}
+    calm = [0, 0, 0]
+    active: list[tuple[int, int, str]] = []
+    following = 0
+    for call in sorted(history.calls(), key=lambda c: c.start_ns):
+        while following < len(struck) and struck[following][0] <= call.done.time:
+            active.append(struck[following])
+            following += 1
+        active = [fault for fault in active if fault[1] >= call.start_ns]
+        met = {what.split(" ")[0] for begin, _, what in active if begin <= call.done.time}
+        for count in [counts[name] for name in met] or [calm]:
+            count[0] += 1
+            count[1] += call.outcome == "fail"
+            count[2] += call.outcome == "info"
+    rows = [*counts.items(), ("", calm)]
+    return [Failures(fault=name, requests=c[0], failed=c[1], unknown=c[2]) for name, c in rows]
+
+
+def _reached(call: Call) -> bool:
+    """Whether a write was done, or refused by whoever knows what is there: both take a leader with a majority."""
+    return call.done.type == "ok" or call.done.version is not None
+
+
+def check_liveness(history: History, nodes: Sequence[str]) -> Result:
+    """After all faults are undone every node must answer a write."""
+    calls = [c for c in history.calls() if c.invoke.phase == "liveness" and is_write(c)]
+    if not calls:
+        return Result(
+            checker="liveness", valid=None, summary="the run ended before the liveness phase"
+        )
+    silent = [
+        node for node in nodes if not any(_reached(c) for c in calls if c.invoke.node == node)
+    ]
+    asked = {c.invoke.node for c in calls}
+    if not silent:
+        first = min(c.done.time for c in calls if _reached(c))
+        healed = [op.time for op in history.events(NEMESIS) if op.f == "heal"]
+        began = healed[0] if healed else min(c.start_ns for c in calls)
+        return Result(
+            checker="liveness",
+            valid=True,
+            summary=f"every node accepts writes again, starting {(first - began) / 1e9:.2f} s after healing",
+        )
+    if not asked.issuperset(silent):
+        return Result(
+            checker="liveness",
+            valid=None,
+            summary=f"too few workers: no requests were sent to {', '.join(sorted(set(silent) - asked))}",
+        )
+    last = [max((c for c in calls if c.invoke.node == n), key=lambda c: c.start_ns) for n in silent]
+    return Result(
+        checker="liveness",
+        valid=False,
+        summary=f"no write succeeded through {', '.join(silent)} after healing",
+        offending=[c.told() for c in last],
+        moments=[c.start_ns for c in last],
+    )

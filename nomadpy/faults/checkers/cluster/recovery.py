@@ -1,0 +1,218 @@
+"""Measure the write outage after each fault, and check that the cluster recovers after healing."""
+
+from __future__ import annotations
+
+import bisect
+import itertools
+import statistics
+from collections import Counter
+from collections.abc import Iterable
+
+import msgspec
+
+from nomadpy.faults.checkers.cluster.performance import is_write
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import NEMESIS, OBSERVER, Call, History
+from nomadpy.faults.reports.statistics import faults
+
+UNHEALED = "unhealed"
+"""The event of a cluster that did not come back; its error says what was missing."""
+
+SILENT = "?"
+S = 1_000_000_000
+
+# Seconds, where a promise was made: without a write from the fault's beginning, and from when all nodes answer again.
+PROMISED_S = {
+    "kill-leader": 3.0,
+    "pause-leader": 5.0,
+    "partition-leader": 5.0,
+    "partition-deaf-leader": 5.0,
+}
+PROMISED_UP_S = {"restart-all": 3.0, "kill-all": 3.0}
+
+
+class Outage(msgspec.Struct, frozen=True, kw_only=True):
+    """The effect of one fault on writes.
+
+    begin_ns, end_ns: when the fault was active. silence_ns: the longest gap between acknowledged writes, from its
+    start until the next fault or the heal phase. up_ns: when the last unresponsive node responded again, or 0 if all
+    stayed up. after_up_ns: the time from then until the next acknowledged write or fault. rest_ns: how much of either
+    duration may be the workers' own idle time.
+    """
+
+    nemesis: str
+    begin_ns: int
+    end_ns: int
+    silence_ns: int
+    up_ns: int = 0
+    after_up_ns: int = 0
+    rest_ns: int = 0
+
+
+LEAST_PAUSE_NS = S
+"""A busy machine lets so much time pass between two writes without any fault."""
+
+
+def outages(history: History) -> list[Outage]:
+    """One for each fault that struck alone, in the order of their beginnings; none when nothing was written.
+
+    A time without writes belongs to the fault that was at work when it began, and ends for it when the next fault begins.
+    A fault that begins while nobody can write is left out: what it did itself cannot be told.
+    """
+    calls = [c for c in history.calls() if is_write(c) and c.done.type == "ok"]
+    acknowledged = sorted(c.done.time for c in calls)
+    if not acknowledged:
+        return []
+    struck = faults(history)
+    healed = [op.time for op in history.events(NEMESIS) if op.f == "heal"]
+    over = healed[0] if healed else max(history.ops[-1].time, struck[-1][1] if struck else 0)
+    usual = _usual_pause(acknowledged, struck[0][0] if struck else over)
+    rest = _rest(history.calls())
+    found = []
+    for number, (begin, end, what) in enumerate(struck):
+        if any(b < end and begin < e for n, (b, e, _) in enumerate(struck) if n != number):
+            continue
+        before = bisect.bisect_right(acknowledged, begin)
+        if number and begin - (acknowledged[before - 1] if before else 0) > usual:
+            continue
+        following = struck[number + 1][0] if number + 1 < len(struck) else None
+        until = over if following is None else following
+        silence = _silence(acknowledged, begin, until, is_last=following is None)
+        up = _all_up(history, begin, max(until, end))
+        if following is not None and up >= until:
+            # They were down again before all had answered.
+            up = 0
+        after = acknowledged[bisect.bisect_right(acknowledged, up) :][:1]
+        # When the next fault comes first, it is as long as that at least.
+        after_up = min([*after, *([] if following is None else [following])], default=up) - up
+        found.append(
+            Outage(
+                nemesis=what.split(" ")[0],
+                begin_ns=begin,
+                end_ns=end,
+                silence_ns=silence,
+                up_ns=up,
+                after_up_ns=after_up if up else 0,
+                rest_ns=rest,
+            )
+        )
+    return found
+
+
+def _usual_pause(acknowledged: list[int], first_fault: int) -> int:
+    """Twice the longest time between two writes before the first fault."""
+    early = [*acknowledged[: bisect.bisect_left(acknowledged, first_fault)], first_fault]
+    return max(LEAST_PAUSE_NS, 2 * max((b - a for a, b in itertools.pairwise(early)), default=0))
+
+
+def _rest(calls: Iterable[Call]) -> int:
+    """How long a client typically sends nothing between two writes, in all; 0 for clients that ask without rest."""
+    answered: dict[int, int] = {}
+    rested: Counter[int] = Counter()
+    rests = []
+    for call in calls:
+        client = call.invoke.process
+        if client in answered:
+            rested[client] += call.start_ns - answered[client]
+            if is_write(call):
+                rests.append(rested.pop(client))
+        answered[client] = call.done.time
+    rest = statistics.median_low(rests) if rests else 0
+    return rest if rest > LEAST_PAUSE_NS else 0
+
+
+def _silence(acknowledged: list[int], begin: int, until: int, *, is_last: bool) -> int:
+    """The longest time between acknowledgements from `begin` to `until`."""
+    first = bisect.bisect_right(acknowledged, begin)
+    last = bisect.bisect_right(acknowledged, until)
+    moments = [begin, *acknowledged[first:last], until]
+    if is_last and first == last:
+        # An outage that outlasts all faults is seen whole. Otherwise clients pause when the faults are over.
+        moments = [begin, *(acknowledged[last : last + 1] or [until])]
+    return max(0, *(b - a for a, b in itertools.pairwise(moments)))
+
+
+def _all_up(history: History, begin: int, until: int) -> int:
+    """When the last node that did not answer in this time did so again; 0 when all answered, or one never did."""
+    silent: set[str] = set()
+    up = 0
+    for op in history.events(OBSERVER):
+        if op.f != "leader" or not begin <= op.time <= until + 30 * S:
+            continue
+        if op.value == SILENT and op.time <= until:
+            silent.add(op.node)
+        elif op.value != SILENT and op.node in silent:
+            silent.discard(op.node)
+            up = op.time
+    return 0 if silent else up
+
+
+class Longest(msgspec.Struct, frozen=True, kw_only=True):
+    """The worst outage for one kind of fault, in seconds. `after_up_s` is None if all nodes stayed up."""
+
+    nemesis: str
+    count: int
+    silence_s: float
+    after_up_s: float | None
+    promised: str = ""
+
+
+def by_nemesis(found: Iterable[Outage]) -> list[Longest]:
+    """The longest of each kind, by name."""
+    groups: dict[str, list[Outage]] = {}
+    for outage in found:
+        groups.setdefault(outage.nemesis, []).append(outage)
+    rows = []
+    for nemesis, group in sorted(groups.items()):
+        silence = max(o.silence_ns for o in group) / S
+        after = max((o.after_up_ns / S for o in group if o.up_ns), default=None)
+        rows.append(
+            Longest(
+                nemesis=nemesis,
+                count=len(group),
+                silence_s=round(silence, 2),
+                after_up_s=None if after is None else round(after, 2),
+                promised=_promise(nemesis, silence, after, max(o.rest_ns for o in group) / S),
+            )
+        )
+    return rows
+
+
+def _promise(nemesis: str, silence: float, after: float | None, rest: float) -> str:
+    """In words, whether a promise was kept; "" when there is none."""
+    if nemesis in PROMISED_S:
+        limit = PROMISED_S[nemesis]
+        return f"at most {limit:g} s: {_kept(silence, limit, rest)}"
+    if nemesis in PROMISED_UP_S and after is not None:
+        limit = PROMISED_UP_S[nemesis]
+        return f"at most {limit:g} s after restart: {_kept(after, limit, rest)}"
+    return ""
+
+
+def _kept(took: float, limit: float, rest: float) -> str:
+    if took <= limit:
+        return "met"
+    return (
+        "NOT met" if took > limit + rest else f"inconclusive, because workers idle for {rest:.0f} s"
+    )
+
+
+def check_recovery(history: History) -> Result:
+    """Return invalid if the cluster did not recover after healing. Outage lengths do not affect the verdict."""
+    broken = [op for op in history.events(NEMESIS) if op.f == UNHEALED]
+    if broken:
+        return Result(
+            checker="recovery",
+            valid=False,
+            summary="the cluster did not recover after healing",
+            offending=[f"{op.time / 1e9:.2f} s: {op.error}" for op in broken],
+            moments=[op.time for op in broken],
+        )
+    rows = by_nemesis(outages(history))
+    told = ", ".join(f"{r.nemesis} {r.silence_s:.2f} s" for r in rows)
+    return Result(
+        checker="recovery",
+        valid=True,
+        summary=f"longest write outage by fault: {told or 'no fault ran in isolation'}",
+        facts={r.nemesis: msgspec.to_builtins(r) for r in rows},
+    )

@@ -1,0 +1,197 @@
+"""Check that a counter equals all acknowledged additions plus some subset of the indeterminate ones.
+
+An indeterminate addition happens at most once, at any later time. If operations have versions, their order is known, and the
+part of each sum that acknowledged additions do not explain must consist of indeterminate ones.
+"""
+
+from __future__ import annotations
+
+import bisect
+import itertools
+from itertools import accumulate
+
+from nomadpy.faults.checkers import timeline
+from nomadpy.faults.checkers.result import Fault, Result, refuted
+from nomadpy.faults.history import Call, History
+
+
+def check_counter(history: History) -> Result:
+    """`add` of positive numbers, `read` of the sum."""
+    adds = [c for c in history.calls("add") if c.done.type != "fail"]
+    certain = [c for c in adds if c.done.type == "ok"]
+    reads = [c for c in history.calls("read") if c.done.type == "ok"]
+    fault = _out_of_bounds(adds, reads) or _goes_back(reads) or _too_low(certain, reads)
+    if fault is None and all(c.done.version is not None for c in (*certain, *reads)):
+        fault = _times(certain, reads) or _sums(adds, reads)
+    if fault is not None:
+        return refuted("counter", "", fault)
+    added = sum(int(c.invoke.value) for c in certain)
+    facts = {
+        "added": added,
+        "perhaps": sum(int(c.invoke.value) for c in adds) - added,
+        "final": reads[-1].done.value if reads else None,
+    }
+    if not reads or not certain:
+        return Result(
+            checker="counter", valid=None, summary="nothing was added and read", facts=facts
+        )
+    return Result(
+        checker="counter",
+        valid=True,
+        summary=(
+            f"final value {facts['final']}: {facts['added']} acknowledged, {facts['perhaps']} indeterminate; "
+            f"{len(reads)} reads in bounds"
+        ),
+        facts=facts,
+    )
+
+
+def _out_of_bounds(adds: list[Call], reads: list[Call]) -> Fault | None:
+    """Each read holds all additions that ended before it began, and none that began after it ended."""
+    certain = sorted((c for c in adds if c.done.type == "ok"), key=lambda c: c.end_ns)
+    ends = [c.end_ns for c in certain]
+    low_sums = [0, *accumulate(int(c.invoke.value) for c in certain)]
+    starts = [c.start_ns for c in adds]
+    high_sums = [0, *accumulate(int(c.invoke.value) for c in adds)]
+    for read in reads:
+        position = bisect.bisect_left(ends, read.start_ns)
+        low, high = low_sums[position], high_sums[bisect.bisect_right(starts, read.end_ns)]
+        if not low <= int(read.done.value) <= high:
+            # The last addition that the read had to hold.
+            last = certain[position - 1 : position] if position else []
+            reason = f"{read.done.value} was read, but only {low} to {high} are possible"
+            return reason, [*last, read]
+    return None
+
+
+def _goes_back(reads: list[Call]) -> Fault | None:
+    wrong = timeline.contradiction(timeline.state(int(read.done.value), read) for read in reads)
+    if wrong is None:
+        return None
+    earlier, later = (one.call for one in wrong)
+    return f"{later.done.value} was read after {earlier.done.value}", [earlier, later]
+
+
+def _too_low(certain: list[Call], reads: list[Call]) -> Fault | None:
+    """A read holds what an earlier one held, and all additions that began after that one and ended before this began."""
+    ended = sorted(reads, key=lambda c: c.end_ns)
+    ends = [c.end_ns for c in ended]
+    least = _Least(len(ended))
+    # At one moment beginnings come before ends: touching operations are concurrent.
+    events = [(c.start_ns, 0, -1, c) for c in reads]
+    events += [(c.end_ns, 1, place, c) for place, c in enumerate(ended)]
+    events += [(c.end_ns, 1, -1, c) for c in certain]
+    for _, is_end, place, call in sorted(events, key=lambda e: e[:2]):
+        if not is_end:
+            if int(call.done.value) < least.most:
+                return _explained(ended, certain, call)
+        elif place >= 0:
+            least.hold(place, int(call.done.value))
+        else:
+            least.add(bisect.bisect_left(ends, call.start_ns) - 1, int(call.invoke.value))
+    return None
+
+
+def _explained(ended: list[Call], certain: list[Call], read: Call) -> Fault:
+    def since(earlier: Call) -> list[Call]:
+        return [c for c in certain if c.start_ns > earlier.end_ns and c.end_ns < read.start_ns]
+
+    before = [c for c in ended if c.end_ns < read.start_ns]
+    sums = [int(c.done.value) + sum(int(a.invoke.value) for a in since(c)) for c in before]
+    place = sums.index(max(sums))
+    reason = (
+        f"{read.done.value} was read, but an earlier read and later additions total {sums[place]}"
+    )
+    return reason, [before[place], *since(before[place]), read]
+
+
+class _Least:
+    """The lower bound for a read: the maximum, over earlier reads, of their value plus all later acknowledged additions.
+
+    This is a segment tree over the reads, ordered by completion time. Each node holds the sum of its additions and its highest
+    value.
+    """
+
+    def __init__(self, count: int) -> None:
+        self._size = 1 << max(1, count).bit_length()
+        self._sums = [0] * (2 * self._size)
+        self._values = [0] * (2 * self._size)
+
+    @property
+    def most(self) -> int:
+        """The highest of all."""
+        return self._values[1]
+
+    def hold(self, place: int, value: int) -> None:
+        """The read at `place` has ended with this value."""
+        leaf = self._size + place
+        self._values[leaf] = value + self._sums[leaf]
+        self._renew(leaf)
+
+    def add(self, place: int, value: int) -> None:
+        """An addition has ended that began after the read at `place` and all before it; -1 for none."""
+        if place >= 0:
+            leaf = self._size + place
+            self._sums[leaf] += value
+            self._values[leaf] += value
+            self._renew(leaf)
+
+    def _renew(self, node: int) -> None:
+        while node > 1:
+            node //= 2
+            left, right = 2 * node, 2 * node + 1
+            self._sums[node] = self._sums[left] + self._sums[right]
+            self._values[node] = max(self._values[left] + self._sums[right], self._values[right])
+
+
+def _version(call: Call) -> int:
+    return call.done.version or 0
+
+
+def _times(certain: list[Call], reads: list[Call]) -> Fault | None:
+    wrong = timeline.contradiction(
+        [
+            *(timeline.change(_version(c), c) for c in certain),
+            *(timeline.state(_version(c), c) for c in reads),
+        ]
+    )
+    if wrong is None:
+        return None
+    earlier, later = (one.call for one in wrong)
+    reason = f"version {_version(later)} was returned to a request that began after version {_version(earlier)} was known"
+    return reason, [earlier, later]
+
+
+def _sums(adds: list[Call], reads: list[Call]) -> Fault | None:
+    """Compare, in the order of versions, each sum with the acknowledged additions up to its version."""
+    certain = sorted((c for c in adds if c.done.type == "ok"), key=_version)
+    for one, other in itertools.pairwise(certain):
+        if _version(one) == _version(other):
+            return f"two additions produced version {_version(one)}", [one, other]
+    versions = [_version(c) for c in certain]
+    sums = [0, *accumulate(int(c.invoke.value) for c in certain)]
+    unknown = [c for c in adds if c.done.type == "info"]
+    # Bit n is set when some of the unknown additions that had begun by then make n together.
+    possible, begun, before = 1, 0, 0
+    last: Call | None = None
+    ordered = sorted(reads, key=_version)
+    for read, over_ns in zip(ordered, _known_by(ordered), strict=True):
+        if last is not None and _version(last) == _version(read):
+            if last.done.value != read.done.value:
+                return f"version {_version(read)} had two values", [last, read]
+            continue
+        while begun < len(unknown) and unknown[begun].start_ns <= over_ns:
+            possible |= possible << int(unknown[begun].invoke.value)
+            begun += 1
+        rest = int(read.done.value) - sums[bisect.bisect_right(versions, _version(read))]
+        if rest < before or not possible >> rest & 1 or not possible >> (rest - before) & 1:
+            reason = f"{read.done.value} was read at version {_version(read)}, but no combination of additions has this sum"
+            return reason, [*([last] if last is not None else []), read]
+        last, before = read, rest
+    return None
+
+
+def _known_by(ordered: list[Call]) -> list[int]:
+    """For each read, when the first read of its version or a later one ended."""
+    ends = accumulate((c.end_ns for c in reversed(ordered)), min)
+    return list(ends)[::-1]

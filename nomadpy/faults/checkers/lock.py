@@ -1,0 +1,275 @@
+"""Check that a lock has one holder while its lease is certain, and that the ModifyIndex fences earlier holders.
+
+Measured on the checker's monotonic clock:
+- From an acquisition until `ttl` after the last confirmed request was sent, or until a release is sent, no one else gets the
+  lock, and the holder's renewals and writes succeed.
+- Unless it was released, it cannot be acquired again until `delay` has passed as well.
+- Versions increase over time. Everything that succeeds under a lock lies between its token and the next one. This rule needs no
+  clock.
+- Once every lease must have expired, an acquisition succeeds. A new leader restarts all leases, so leader changes and faults
+  extend them.
+"""
+
+from __future__ import annotations
+
+import bisect
+import itertools
+from collections.abc import Iterable
+
+import msgspec
+
+from nomadpy.faults.checkers import timeline
+from nomadpy.faults.checkers.result import Fault, Result, refuted
+from nomadpy.faults.history import FOREVER, NEMESIS, OBSERVER, Call, History, by_key
+
+S = 1_000_000_000
+SLACK_S = 3.0
+"""For what the leader does after a deadline, and for a request that is answered late."""
+TOLERANCE_NS = 50_000_000
+STRAY_S = 15.0
+"""A request of unknown outcome is done by then, or never: servers give up proposals after ten seconds."""
+
+FUNCTIONS = ("acquire", "renew", "write", "release")
+CHANGES = ("acquire", "write", "release")
+"""What gives the variable a new version; a renewal does not."""
+
+
+class Lease(msgspec.Struct):
+    """An acquisition and its holder's later operations. `token` is 0 if the outcome is unknown."""
+
+    acquired: Call
+    id: str
+    token: int
+    renewals: list[Call]
+    writes: list[Call]
+    releases: list[Call]
+
+    def sure_until_ns(self, ttl_ns: int) -> int:
+        """Until when nobody else may have got it: the end of the lease, or the beginning of its release."""
+        confirmed = [self.acquired, *(c for c in self.renewals if c.done.type == "ok")]
+        end = max(c.start_ns for c in confirmed) + ttl_ns
+        return min([end, *(c.start_ns for c in self.releases if c.done.type != "fail")])
+
+    def perhaps_until_ns(self, ttl_ns: int, delay_ns: int) -> int:
+        """Until when it may be in the way of others, if nothing prolongs it."""
+        done = [c.done.time for c in self.releases if c.done.type == "ok"]
+        if done:
+            return min(done)
+        last = max(_over_ns(c) for c in (self.acquired, *self.renewals) if c.done.type != "fail")
+        return last + ttl_ns + delay_ns + int(SLACK_S * S)
+
+
+def check_lock(history: History, *, ttl_s: float, delay_s: float) -> Result:
+    """`acquire` (version: its token, value: {"lock": id}), `renew`, `write`, `release` (value: {"lock": id}), `take` at the end, per key."""
+    ttl, delay = int(ttl_s * S), int(delay_s * S)
+    disturbances = _disturbances(history)
+    leases = writes = 0
+    for key, calls in by_key(history.calls(*FUNCTIONS, "take")):
+        found = _leases(calls)
+        fault = (
+            _two_holders(found, _takes(calls), ttl, delay)
+            or _fence(found)
+            or _order(calls)
+            or _lost(found, ttl)
+            or _outlived(found)
+            or _stuck(calls, found, ttl, delay, disturbances)
+        )
+        if fault is not None:
+            return refuted("lock", key, fault)
+        leases += sum(lease.token > 0 for lease in found)
+        writes += sum(c.done.type == "ok" for lease in found for c in lease.writes)
+    facts = {"leases": leases, "writes": writes}
+    if not leases:
+        return Result(checker="lock", valid=None, summary="nobody got a lock", facts=facts)
+    return Result(
+        checker="lock",
+        valid=True,
+        summary=f"{leases} leases, none overlapping; {writes} writes under them, none with a stale token",
+        facts=facts,
+    )
+
+
+def _over_ns(call: Call) -> int:
+    return call.done.time + int(STRAY_S * S) if call.end_ns == FOREVER else call.end_ns
+
+
+def _leases(calls: list[Call]) -> list[Lease]:
+    """All acquisitions that succeeded or may have, in the order of their ends; those of unknown outcome have no id."""
+    found: dict[str, Lease] = {}
+    for number, call in enumerate(c for c in calls if c.invoke.f == "acquire"):
+        if call.done.type == "fail":
+            continue
+        known = call.done.type == "ok"
+        identity = call.done.value["lock"] if known else f"unknown-{number}"
+        token = (call.done.version or 0) if known else 0
+        found[identity] = Lease(call, identity, token, [], [], [])
+    for call in calls:
+        if call.invoke.f in ("acquire", "take") or not isinstance(call.invoke.value, dict):
+            continue
+        lease = found.get(call.invoke.value.get("lock", ""))
+        if lease is not None:
+            {"renew": lease.renewals, "write": lease.writes, "release": lease.releases}[
+                call.invoke.f
+            ].append(call)
+    return sorted(found.values(), key=lambda lease: lease.acquired.end_ns)
+
+
+def _takes(calls: Iterable[Call]) -> list[Call]:
+    return [c for c in calls if c.invoke.f == "take" and c.done.type == "ok"]
+
+
+def _two_holders(leases: list[Lease], takes: list[Call], ttl: int, delay: int) -> Fault | None:
+    """Go through the acquisitions from the newest token: the next holder must not come while a lease surely runs."""
+    known = [(lease.token, lease.acquired, lease) for lease in leases if lease.token]
+    others = [(c.done.version or 0, c, None) for c in takes]
+    # Of all newer tokens the one that was given first.
+    following: Call | None = None
+    for _, acquired, lease in sorted([*known, *others], key=lambda k: k[0], reverse=True):
+        # One that ended before this began contradicts the order of tokens, which is checked later.
+        if lease is not None and following is not None and acquired.start_ns <= following.end_ns:
+            sure = lease.sure_until_ns(ttl)
+            if all(c.done.type == "fail" for c in lease.releases):
+                sure += delay
+            if following.end_ns < sure - TOLERANCE_NS:
+                confirmed = [acquired, *(c for c in lease.renewals if c.done.type == "ok")]
+                last = max(confirmed, key=lambda c: c.start_ns)
+                offending = [acquired] + ([last] if last is not acquired else [])
+                return "granted to a second holder during a lease", [*offending, following]
+        if following is None or acquired.end_ns < following.end_ns:
+            following = acquired
+    return None
+
+
+def _fence(leases: list[Lease]) -> Fault | None:
+    known = sorted((lease for lease in leases if lease.token), key=lambda lease: lease.token)
+    for lease, later in itertools.zip_longest(known, known[1:]):
+        used = [c for c in (*lease.renewals, *lease.writes, *lease.releases) if c.done.type == "ok"]
+        if later is not None:
+            if lease.token == later.token:
+                return "two acquisitions have the same token", [lease.acquired, later.acquired]
+            if later.acquired.end_ns < lease.acquired.start_ns:
+                return "a later acquisition has a smaller token", [later.acquired, lease.acquired]
+            for call in used:
+                if (call.done.version or 0) > later.token:
+                    return (
+                        f"a {call.invoke.f} under token {lease.token} succeeded after token {later.token} was issued",
+                        [lease.acquired, later.acquired, call],
+                    )
+                if call.start_ns > later.acquired.end_ns:
+                    return f"a {call.invoke.f} succeeded after another client acquired the lock", [
+                        lease.acquired,
+                        later.acquired,
+                        call,
+                    ]
+        for call in used:
+            oldest = lease.token + (call.invoke.f != "renew")
+            if call.done.version is not None and call.done.version < oldest:
+                return f"a {call.invoke.f} is older than the lease it was made under", [
+                    lease.acquired,
+                    call,
+                ]
+    return None
+
+
+def _order(calls: list[Call]) -> Fault | None:
+    """Whether all that changed the variable has versions of its own, in the order of time."""
+    changes = [
+        c
+        for c in calls
+        if c.done.type == "ok" and c.done.version and c.invoke.f in (*CHANGES, "take")
+    ]
+    versions: dict[int, Call] = {}
+    for call in changes:
+        other = versions.setdefault(call.done.version or 0, call)
+        if other is not call:
+            return f"two requests produced version {call.done.version}", [other, call]
+    wrong = timeline.contradiction(timeline.change(c.done.version or 0, c) for c in changes)
+    if wrong is None:
+        return None
+    earlier, later = (one.call for one in wrong)
+    reason = (
+        f"version {later.done.version} was created after version {earlier.done.version} was known"
+    )
+    return reason, [earlier, later]
+
+
+def _lost(leases: list[Lease], ttl: int) -> Fault | None:
+    for lease in leases:
+        sure = lease.sure_until_ns(ttl)
+        for call in (*lease.renewals, *lease.writes, *lease.releases):
+            if (
+                call.done.type == "fail"
+                and call.done.error.startswith("409")
+                and call.start_ns > lease.acquired.end_ns
+                and call.done.time < sure - TOLERANCE_NS
+            ):
+                return "a holder's request was rejected during its lease", [lease.acquired, call]
+    return None
+
+
+def _outlived(leases: list[Lease]) -> Fault | None:
+    for lease in leases:
+        done = [c for c in lease.releases if c.done.type == "ok"]
+        if not done:
+            continue
+        ended = min(done, key=lambda c: c.end_ns)
+        for call in (*lease.renewals, *lease.writes, *lease.releases):
+            if call.done.type == "ok" and call.start_ns > ended.end_ns:
+                return "a lock ID was accepted after its release", [
+                    lease.acquired,
+                    ended,
+                    call,
+                ]
+    return None
+
+
+def _stuck(
+    calls: list[Call], leases: list[Lease], ttl: int, delay: int, disturbances: list[int]
+) -> Fault | None:
+    taken = [c for c in calls if c.invoke.f == "take"]
+    for call in taken:
+        if call.done.type != "ok":
+            return "nobody could take the lock at the end", [call]
+    refusals = [
+        c
+        for c in calls
+        if c.invoke.f == "acquire" and c.done.type == "fail" and c.done.error.startswith("409")
+    ]
+    # By their beginnings, with the latest end of all that began before.
+    ordered = sorted(leases, key=lambda lease: lease.acquired.start_ns)
+    starts = [lease.acquired.start_ns for lease in ordered]
+    ends = list(
+        itertools.accumulate((_prolonged(one, ttl, delay, disturbances) for one in ordered), max)
+    )
+    first_take = min((c.start_ns for c in taken), default=FOREVER)
+    for refused in refusals:
+        if refused.start_ns > first_take:
+            continue
+        begun = bisect.bisect_left(starts, refused.done.time)
+        if not begun or ends[begun - 1] <= refused.start_ns:
+            before = [lease.acquired for lease in ordered[:begun][-1:]]
+            return "an acquisition was rejected although every lease had expired", [
+                *before,
+                refused,
+            ]
+    return None
+
+
+def _prolonged(lease: Lease, ttl: int, delay: int, disturbances: list[int]) -> int:
+    """Return the latest end of a lease, given that each earlier disruption may have restarted it."""
+    end = lease.perhaps_until_ns(ttl, delay)
+    if any(c.done.type == "ok" for c in lease.releases):
+        return end
+    for place in range(
+        bisect.bisect_left(disturbances, lease.acquired.start_ns), len(disturbances)
+    ):
+        if disturbances[place] > end:
+            break
+        end = max(end, disturbances[place] + ttl + delay + int(SLACK_S * S))
+    return end
+
+
+def _disturbances(history: History) -> list[int]:
+    """When leaders may have changed, in order: faults, their ends, and what nodes said."""
+    ops = [*history.events(NEMESIS), *history.events(OBSERVER)]
+    return sorted(op.time for op in ops)

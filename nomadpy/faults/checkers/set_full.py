@@ -1,0 +1,166 @@
+"""Check that a set never loses an element or resurrects a removed one.
+
+An element must be present from its acknowledgment or first read until its removal begins. It must stay absent after an
+acknowledged removal, or after a read has seen it gone. Elements that are never removed also order the reads: one of any two
+reads must contain all of the other's.
+"""
+
+from __future__ import annotations
+
+import bisect
+import itertools
+from collections.abc import Iterator, Sequence
+
+from nomadpy.faults.checkers import timeline
+from nomadpy.faults.checkers.result import Fault, Result, refuted
+from nomadpy.faults.history import Call, History
+
+
+def check_set(history: History) -> Result:
+    """`add` and `remove` of unique elements, `read` of the whole set; versions are checked where reads have them."""
+    adds = {str(c.invoke.value): c for c in history.calls("add")}
+    removes: dict[str, Call] = {}
+    for call in history.calls("remove"):
+        if call.done.type != "fail":
+            removes.setdefault(str(call.invoke.value), call)
+    reads = [c for c in history.calls("read") if c.done.type == "ok"]
+    # Of each element the reads that have it, by their places in the order of beginnings.
+    having: dict[str, list[int]] = {element: [] for element in adds}
+    fault = _collect(reads, adds, having)
+    starts = [read.start_ns for read in reads]
+    never_seen = 0
+    for element, places in having.items():
+        if fault is not None:
+            break
+        add = adds[element]
+        if add.done.type != "fail":
+            fault = _life(element, add, removes.get(element), places, reads, starts)
+        never_seen += add.done.type == "info" and not places
+    fault = fault or _order(reads, adds, removes) or _versions(reads, adds, removes, having)
+    if fault is not None:
+        return refuted("set", "", fault)
+    added = sum(call.done.type != "fail" for call in adds.values())
+    facts = {
+        "added": added,
+        "removed": len(removes),
+        "never_seen": never_seen,
+        "reads": len(reads),
+    }
+    if not reads or not added:
+        return Result(checker="set", valid=None, summary="nothing was added and read", facts=facts)
+    return Result(
+        checker="set",
+        valid=True,
+        summary=f"{added} added, {len(removes)} removed, none lost or resurrected; {len(reads)} reads",
+        facts=facts,
+    )
+
+
+def _collect(
+    reads: Sequence[Call], adds: dict[str, Call], having: dict[str, list[int]]
+) -> Fault | None:
+    for place, read in enumerate(reads):
+        for element in map(str, read.done.value):
+            add = adds.get(element)
+            if add is None or add.done.type == "fail":
+                what = "was never added" if add is None else "was rejected"
+                return f"{element} {what} but is present", [*([add] if add else []), read]
+            if having[element][-1:] == [place]:
+                return f"{element} appears twice", [add, read]
+            having[element].append(place)
+    return None
+
+
+def _life(
+    element: str,
+    add: Call,
+    remove: Call | None,
+    places: Sequence[int],
+    reads: Sequence[Call],
+    starts: Sequence[int],
+) -> Fault | None:
+    """Check one element. places: of the reads that have it. starts: when the reads began."""
+    first = min((reads[p] for p in places), key=lambda c: c.end_ns, default=None)
+    if first is not None and first.end_ns < add.start_ns:
+        return f"{element} was read before it was added", [first, add]
+    last = reads[places[-1]] if places else None
+    if remove is not None and last is not None and remove.end_ns < last.start_ns:
+        return f"{element} came back after it was removed", [remove, last]
+    since = min((c for c in (add, first) if c is not None), key=lambda c: c.end_ns)
+    gone: Call | None = None
+    for read in _missing(places, bisect.bisect_right(starts, since.end_ns), reads):
+        if gone is not None and read.start_ns > gone.end_ns:
+            break
+        if remove is None or read.end_ns < remove.start_ns:
+            return f"{element} was present and is lost", [since, read]
+        if gone is None or read.end_ns < gone.end_ns:
+            gone = read
+    if gone is not None and last is not None and gone.end_ns < last.start_ns:
+        return f"{element} came back after it was gone", [gone, last]
+    return None
+
+
+def _missing(places: Sequence[int], begin: int, reads: Sequence[Call]) -> Iterator[Call]:
+    """The reads from `begin` on whose places are not among `places`."""
+    borders = [begin - 1, *places[bisect.bisect_left(places, begin) :], len(reads)]
+    for one, following in itertools.pairwise(borders):
+        for place in range(one + 1, following):
+            yield reads[place]
+
+
+def _order(reads: Sequence[Call], adds: dict[str, Call], removes: dict[str, Call]) -> Fault | None:
+    """Check elements that nobody takes out: the reads grow from one to the next, in an order that the times allow."""
+    lasting = {e for e, add in adds.items() if add.done.type != "fail" and e not in removes}
+    parts = [(lasting.intersection(map(str, read.done.value)), read) for read in reads]
+    parts.sort(key=lambda part: len(part[0]))
+    placed: list[timeline.Placed] = []
+    known: set[str] = set()
+    before: Call | None = None
+    for elements, read in parts:
+        if before is not None and not known <= elements:
+            return "two reads disagree about what was added first", [before, read]
+        size = len(elements)
+        placed.append(timeline.state(size, read))
+        placed += [timeline.change(size, adds[element]) for element in elements - known]
+        known, before = elements, read
+    wrong = timeline.contradiction(placed)
+    if wrong is None:
+        return None
+    return "two requests contradict the order in which elements were added", [
+        one.call for one in wrong
+    ]
+
+
+def _versions(
+    reads: Sequence[Call],
+    adds: dict[str, Call],
+    removes: dict[str, Call],
+    having: dict[str, list[int]],
+) -> Fault | None:
+    """A read with an index has what was added up to it, and nothing else."""
+    if not reads or any(read.done.version is None for read in reads):
+        return None
+    indexes = sorted(read.done.version or 0 for read in reads)
+    for element, add in adds.items():
+        remove = removes.get(element)
+        if add.done.type != "ok" or not add.done.version:
+            continue
+        if remove is not None and (remove.done.type != "ok" or not remove.done.version):
+            continue
+        added = add.done.version
+        removed = indexes[-1] + 1 if remove is None else remove.done.version or 0
+        mine = [reads[place] for place in having[element]]
+        for read in mine:
+            if not added <= (read.done.version or 0) < removed:
+                what = [add] if remove is None else [add, remove]
+                return f"{element} is in a read whose index excludes it", [*what, read]
+        due = bisect.bisect_left(indexes, removed) - bisect.bisect_left(indexes, added)
+        if len(mine) < due:
+            places = set(having[element])
+            lacking = next(
+                read
+                for place, read in enumerate(reads)
+                if place not in places and added <= (read.done.version or 0) < removed
+            )
+            return f"{element} is missing from a read whose index covers it", [add, lacking]
+    return None

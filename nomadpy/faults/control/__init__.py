@@ -1,0 +1,3 @@
+"""Fault injection in the agent: authorization, launching fault processes (nomadpy/faults/injector/), and
+tracking them on servers.
+"""

@@ -1,0 +1,107 @@
+"""A server's list of running faults, built from their reports.
+
+The list is not replicated, because faults must be visible and stoppable even after they break
+quorum. A restarted server rebuilds it from the next reports.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+
+import msgspec
+
+from nomadpy.models.calls import FaultReport, FaultReportReply, FaultStop, Read
+from nomadpy.models.envelope import Answer
+from nomadpy.models.faults import FaultList, NodeFault
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import faults
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import DeadlineError, InvalidRequestError, NotFoundError
+from nomadpy.server.server import Server
+
+log = logs.get(__name__)
+
+SILENT_S = 5.0
+"""A fault without a report for this long leaves the list: its process was killed, or cannot reach this server."""
+STOP_S = 10.0
+MOST_FAULTS = 1000
+MOST_REPORT_BYTES = 1024
+
+
+@dataclasses.dataclass
+class _Entry:
+    fault: NodeFault
+    heard_at: float = 0.0
+    stop: bool = False
+    ended: asyncio.Event = dataclasses.field(default_factory=asyncio.Event)
+
+
+class FaultBoard:
+    """The running faults known to one server."""
+
+    def __init__(self) -> None:
+        self._entries: dict[str, _Entry] = {}
+
+    def hear(self, report: FaultReport) -> bool:
+        """Take a report; return whether the fault is to stop. Raises InvalidRequestError beyond the limits."""
+        if len(msgspec.json.encode(report)) > MOST_REPORT_BYTES:
+            raise InvalidRequestError(f"a fault report is limited to {MOST_REPORT_BYTES} bytes")
+        if report.fault.id not in self._entries:
+            self._drop_silent()
+            if len(self._entries) >= MOST_FAULTS:
+                raise InvalidRequestError(f"a server can track at most {MOST_FAULTS} faults")
+        entry = self._entries.setdefault(report.fault.id, _Entry(report.fault))
+        entry.fault, entry.heard_at = report.fault, asyncio.get_running_loop().time()
+        if report.ended:
+            entry.ended.set()
+        return entry.stop
+
+    def running(self) -> list[NodeFault]:
+        """By node and fault."""
+        self._drop_silent()
+        found = [entry.fault for entry in self._entries.values() if not entry.ended.is_set()]
+        return sorted(found, key=lambda fault: (fault.node, fault.fault))
+
+    async def stop(self, fault_id: str) -> NodeFault:
+        """Return when the node has undone the fault. Raises NotFoundError and DeadlineError."""
+        self._drop_silent()
+        entry = self._entries.get(fault_id)
+        if entry is None:
+            raise NotFoundError(
+                f"fault {fault_id[:40]!r} is not running; it may have already ended"
+            )
+        entry.stop = True
+        try:
+            await asyncio.wait_for(entry.ended.wait(), STOP_S)
+        except TimeoutError as cause:
+            raise DeadlineError(
+                f"{entry.fault.node} did not confirm within {STOP_S:g} seconds that "
+                f"{entry.fault.fault} stopped; the node will still stop it when its duration "
+                "expires"
+            ) from cause
+        log.info("fault stopped", fault=entry.fault.fault, node=entry.fault.node)
+        return entry.fault
+
+    def _drop_silent(self) -> None:
+        since = asyncio.get_running_loop().time() - SILENT_S
+        self._entries = {key: e for key, e in self._entries.items() if e.heard_at >= since}
+
+
+def serve_board(server: Server) -> None:
+    """Give a server its list, and the methods of it."""
+    board = FaultBoard()
+
+    async def report(_: CallContext, request: FaultReport) -> FaultReportReply:
+        return FaultReportReply(stop=board.hear(request))
+
+    async def listing(_: CallContext, __: Read) -> Answer:
+        servers = {m.hello.name: m.hello.http for m in server.members.all() if m.status == "alive"}
+        return Answer(body=msgspec.json.encode(FaultList(faults=board.running(), servers=servers)))
+
+    async def stop(_: CallContext, request: FaultStop) -> Answer:
+        return Answer(body=msgspec.json.encode(await board.stop(request.id)))
+
+    server.router.register(faults.REPORT, report)
+    server.router.register(faults.LIST, listing)
+    server.router.register(faults.STOP, stop)

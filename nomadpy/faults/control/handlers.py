@@ -1,0 +1,178 @@
+"""Inject a temporary fault into this agent, if the caller is authorized and the configuration
+allows it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Callable, Mapping
+from typing import Protocol
+
+import msgspec
+
+from nomadpy.config.interfaces import host_network
+from nomadpy.config.model import Config
+from nomadpy.faults.control.active_faults import serve_board
+from nomadpy.faults.control.launch import launch, remove_abandoned_rules
+from nomadpy.faults.control.magnitudes import parse_amount
+from nomadpy.faults.control.preflight import obstacle, this_agent
+from nomadpy.faults.control.skewed_clock import SkewedClock
+from nomadpy.faults.injector.instructions import BEGIN_S, Contact, Link, Order, lock_path
+from nomadpy.faults.injector.iptables_rules import link_of
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.calls import FaultStart
+from nomadpy.models.envelope import DEFAULT_NAMESPACE, Answer
+from nomadpy.models.faults import KILL_TASK, KINDS, LONGEST_S, NodeFault
+from nomadpy.rpc.dispatch import CallContext, Dispatcher
+from nomadpy.rpc.methods import faults
+from nomadpy.rpc.tls_network import split_address
+from nomadpy.runtime import logs
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
+from nomadpy.server.server import Server
+from nomadpy.server.server_routing import routed_to_server
+
+log = logs.get(__name__)
+
+
+class Runner(Protocol):
+    """The allocation runner interface that faults use."""
+
+    alloc: Allocation
+
+    @property
+    def is_terminal(self) -> bool:
+        """Whether all its tasks have ended."""
+        ...
+
+    async def signal(self, signal: str, task: str = "") -> None:
+        """Send a signal to the tasks that run."""
+        ...
+
+
+def job_target(job: str, namespace: str) -> str:
+    """How `targets` names a job."""
+    return f"job/{job}" + ("" if namespace in ("", DEFAULT_NAMESPACE) else f"@{namespace}")
+
+
+def refusal(config: Config, node: str, request: FaultStart) -> str:
+    """Why a fault is not allowed here, or "". Pure."""
+    if not config.chaos.enabled:
+        return (
+            f"fault injection is disabled on {node}; set chaos {{ enabled = true }} in its "
+            "configuration"
+        )
+    target = node if request.fault != KILL_TASK else job_target(request.job, request.namespace)
+    if target not in config.chaos.targets:
+        return f'{node} rejected the fault: "{target}" is not among the targets in its chaos block'
+    return ""
+
+
+class SelfFaults:
+    """The handlers of one process."""
+
+    def __init__(
+        self,
+        config: Config,
+        runners: Callable[[], Mapping[str, Runner]],
+        servers: Callable[[], list[str]],
+        clock: SkewedClock,
+        entropy: Entropy,
+    ) -> None:
+        """runners: of the allocations here. servers: the RPC addresses of all servers."""
+        self._config = config
+        self._node = config.name
+        self._data_dir = os.path.abspath(config.data_dir)
+        self._runners = runners
+        self._servers = servers
+        self._clock = clock
+        self._entropy = entropy
+
+    def serve_node(self, dispatcher: Dispatcher) -> None:
+        """Register the handlers for this process's client."""
+        dispatcher.register(faults.NODE_FAULT, self._begin)
+        dispatcher.register(faults.NODE_CHECK, self._check)
+
+    def serve_server(self, server: Server) -> None:
+        """Register the handlers for this process's server, forwarding requests for other servers."""
+        for method, handler in ((faults.FAULT, self._begin), (faults.CHECK, self._check)):
+            server.router.register(method, routed_to_server(server, method, handler))
+        serve_board(server)
+
+    def remove_leftovers(self) -> None:
+        """At the start: clean up after a fault whose process was killed together with the last agent."""
+        if lock_path(self._data_dir, "network").exists():
+            with contextlib.suppress(InvalidRequestError):
+                remove_abandoned_rules(self._data_dir, self._link())
+
+    async def _check(self, _: CallContext, request: FaultStart) -> Answer:
+        fault = self._allowed(request)
+        if request.fault != KILL_TASK:
+            self._order(fault)
+        return Answer(body=msgspec.json.encode(fault))
+
+    async def _begin(self, _: CallContext, request: FaultStart) -> Answer:
+        fault = self._allowed(request)
+        if request.fault == KILL_TASK:
+            await self._kill_task(request)
+        else:
+            fault = msgspec.structs.replace(
+                fault, id=self._entropy.uuid(), remaining=fault.duration
+            )
+            await asyncio.to_thread(launch, self._order(fault), self._clock)
+        log.warning(
+            "fault requested",
+            fault=fault.fault,
+            id=fault.id,
+            amount=fault.amount,
+            job=request.job,
+        )
+        return Answer(body=msgspec.json.encode(fault))
+
+    def _allowed(self, request: FaultStart) -> NodeFault:
+        if request.fault not in KINDS:
+            raise InvalidRequestError(
+                f'unknown fault "{request.fault[:80]}": use one of {", ".join(KINDS)}'
+            )
+        if why := refusal(self._config, self._node, request):
+            raise PermissionDeniedError(f"Permission denied: {why}")
+        parse_amount(request.fault, request.amount)
+        return NodeFault(
+            node=self._node, fault=request.fault, amount=request.amount, duration=request.duration
+        )
+
+    async def _kill_task(self, request: FaultStart) -> None:
+        wanted = request.job, request.namespace or DEFAULT_NAMESPACE
+        for _, runner in sorted(self._runners().items()):
+            if (runner.alloc.job_id, runner.alloc.namespace) == wanted and not runner.is_terminal:
+                await runner.signal("SIGKILL")
+                return
+        raise NotFoundError(f"no allocation of {request.job} is running on {self._node}")
+
+    def _order(self, fault: NodeFault) -> Order:
+        """Raises InvalidRequestError when this node cannot carry the fault out."""
+        if not 1 <= fault.duration / 1e9 <= LONGEST_S:
+            raise InvalidRequestError(
+                f"the fault duration must be between 1 and {LONGEST_S:g} seconds"
+            )
+        config, tls = self._config, self._config.tls
+        files = [tls.ca_file, tls.cert_file, tls.key_file] if tls.rpc else []
+        order = Order(
+            fault=fault,
+            amount=parse_amount(fault.fault, fault.amount),
+            begin_by=self._clock.monotonic() + BEGIN_S,
+            data_dir=self._data_dir,
+            agent=this_agent(config),
+            contact=Contact(servers=self._servers(), region=config.region, tls_files=files),
+            link=self._link() if KINDS[fault.fault].family == "network" else Link(),
+        )
+        if why := obstacle(config, order):
+            raise InvalidRequestError(why)
+        return order
+
+    def _link(self) -> Link:
+        host = host_network(self._config)
+        addresses = [split_address(one)[0] for one in (host.advertise("rpc"), *host.listen("rpc"))]
+        return link_of(addresses, self._config.ports.http, host.interfaces)

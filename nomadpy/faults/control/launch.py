@@ -1,0 +1,93 @@
+"""Start a fault's process, and clean up after it exits."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import subprocess
+import sys
+import threading
+from typing import IO
+
+import msgspec
+
+from nomadpy.faults.control.skewed_clock import SkewedClock
+from nomadpy.faults.injector.instructions import BEGUN, Link, Order
+from nomadpy.faults.injector.iptables_rules import Rules
+from nomadpy.faults.injector.reporter import Reporter
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import ConfigError, InvalidRequestError
+
+log = logs.get(__name__)
+
+
+def launch(order: Order, clock: SkewedClock) -> None:
+    """Block until the fault has begun. Raises InvalidRequestError with the reason why it has not."""
+    refused = f"{order.fault.node} failed to start {order.fault.fault}"
+    try:
+        process, answers = _start(order)
+    except OSError as cause:
+        raise InvalidRequestError(f"{refused}: {cause}") from cause
+    if (line := answers.readline()) != BEGUN:
+        answers.close()
+        code = _await_exit(order, process)
+        why = line.decode().strip() or f"its process exited with code {code}; see the agent's log"
+        raise InvalidRequestError(f"{refused}: {why}")
+    if order.fault.fault == "clock-skew":
+        clock.offset_ns = int(order.amount * 1e9)
+    # A daemon thread, because the agent must be able to end while the fault lasts.
+    threading.Thread(
+        target=_follow, args=(order, process, answers, clock), name="fault", daemon=True
+    ).start()
+
+
+def remove_abandoned_rules(data_dir: str, link: Link) -> None:
+    """Remove the rules of a network fault whose process was killed. They have no effect, so a failure is only logged."""
+    try:
+        Rules(data_dir, link).remove_abandoned()
+    except OSError as error:
+        log.warning("failed to remove the rules of a finished fault", error=str(error))
+
+
+def _start(order: Order) -> tuple[subprocess.Popen[bytes], IO[bytes]]:
+    """The process writes where this one does, because it may become the next agent."""
+    ours, theirs = os.pipe()
+    try:
+        process = subprocess.Popen(
+            [sys.executable, "-P", "-m", "nomadpy.faults.injector.process", str(theirs)],
+            stdin=subprocess.PIPE,
+            pass_fds=(theirs,),
+            start_new_session=True,
+        )
+        assert process.stdin is not None
+        with process.stdin as orders:
+            orders.write(msgspec.json.encode(order))
+    except OSError:
+        os.close(ours)
+        raise
+    finally:
+        os.close(theirs)
+    return process, os.fdopen(ours, "rb")
+
+
+def _follow(
+    order: Order, process: subprocess.Popen[bytes], answers: IO[bytes], clock: SkewedClock
+) -> None:
+    with answers:
+        answers.read()
+    if order.fault.fault == "clock-skew":
+        clock.offset_ns = 0
+    code = _await_exit(order, process)
+    log.info("fault ended", fault=order.fault.fault, id=order.fault.id, exit_code=code)
+    if code < 0:
+        # A process that was killed, for example by the OOM killer, could not report its exit.
+        with contextlib.suppress(ConfigError):
+            asyncio.run(Reporter(order.fault, order.contact, lambda: None).report_end())
+
+
+def _await_exit(order: Order, process: subprocess.Popen[bytes]) -> int:
+    code = process.wait()
+    if order.link.address:
+        remove_abandoned_rules(order.data_dir, order.link)
+    return code

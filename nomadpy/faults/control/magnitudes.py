@@ -1,0 +1,57 @@
+"""Parse the magnitude of a fault. Pure."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import NamedTuple
+
+from nomadpy.config.byte_sizes import parse_size
+from nomadpy.hcl.durations import SECOND, parse_duration
+from nomadpy.models.faults import KINDS
+from nomadpy.runtime.errors import InvalidRequestError
+
+MOST_CHARACTERS = 32
+
+
+class _Scale(NamedTuple):
+    read: Callable[[str], float]
+    least: float
+    most: float
+    words: str
+
+
+def _seconds(text: str) -> float:
+    return parse_duration(text) / SECOND
+
+
+def _share(text: str) -> float:
+    if not text.endswith("%"):
+        raise ValueError("a percent sign is required: 0.3 could mean 30% or 0.3%")
+    return float(text[:-1]) / 100
+
+
+_SCALES = {
+    "packet-slow": _Scale(_seconds, 0.001, 10, "a delay from 1ms to 10s"),
+    "packet-loss": _Scale(_share, 0.0001, 1, "a percentage from 0.01% to 100%"),
+    "clock-skew": _Scale(_seconds, -3600, 3600, "a nonzero offset from -1h to 1h"),
+    "memory-pressure": _Scale(parse_size, 1 << 20, 1 << 40, "a size from 1MiB to 1TiB"),
+    "cpu-pressure": _Scale(int, 1, 256, "a thread count from 1 to 256"),
+}
+
+
+def parse_amount(fault: str, text: str) -> float:
+    """Seconds, a share of 1, bytes or threads; 0 for a fault without an amount. Raises InvalidRequestError."""
+    scale, shown = _SCALES.get(fault), text[:MOST_CHARACTERS]
+    if scale is None:
+        if text:
+            raise InvalidRequestError(f"{fault} does not take an amount; remove {shown!r}")
+        return 0.0
+    if text == shown and text.isprintable():
+        with contextlib.suppress(ValueError, OverflowError):
+            amount = scale.read(text.strip())
+            if amount and scale.least <= amount <= scale.most:
+                return amount
+    raise InvalidRequestError(
+        f"{fault} requires {scale.words}, such as {KINDS[fault].example}; got {shown!r}"
+    )

@@ -1,0 +1,70 @@
+"""Check whether this process can inject a fault and undo it."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from pathlib import Path
+
+import psutil
+
+from nomadpy.config.model import Config
+from nomadpy.faults.injector.instructions import AgentProcess, Order
+from nomadpy.faults.injector.iptables_rules import program_for
+from nomadpy.models.faults import KINDS
+from nomadpy.runtime.data_dir_lock import LOCK_FILE
+
+_CAP_NET_ADMIN = 1 << 12
+
+
+def this_agent(config: Config) -> AgentProcess:
+    """Describe this process for a fault."""
+    return AgentProcess(
+        pid=os.getpid(),
+        lock_file=os.path.abspath(Path(config.data_dir) / LOCK_FILE),
+        command=[] if _why_not_started_again(config) else [sys.executable, *sys.orig_argv[1:]],
+        folder=os.getcwd(),
+        supervised=os.getppid() == 1 and "INVOCATION_ID" in os.environ,
+    )
+
+
+def obstacle(config: Config, order: Order) -> str:
+    """Why the order cannot be carried out, or ""."""
+    kind, node = order.fault.fault, order.fault.node
+    family = KINDS[kind].family
+    if why := _why_left_stopped(config, order):
+        return f"{kind} would leave {node} stopped: {why}"
+    if family in ("network", "disk", "memory") and not psutil.LINUX:
+        return f"{kind} requires Linux on {node}"
+    if family == "network" and not _may_change_network():
+        return f"{kind} requires the agent on {node} to run as root or have CAP_NET_ADMIN"
+    if family == "network" and not program_for(order.link):
+        return f"{kind} requires iptables; install it on {node}"
+    if family == "memory" and order.amount > (available := psutil.virtual_memory().available):
+        return (
+            f"{node} has only {available >> 20} MiB of memory available; request a smaller amount"
+        )
+    return ""
+
+
+def _why_left_stopped(config: Config, order: Order) -> str:
+    kind = order.fault.fault
+    if kind == "restart-agent" and order.agent.supervised:
+        return "systemd does not restart a unit that exited cleanly; use `systemctl restart`"
+    if kind in ("kill-agent", "restart-agent") or (kind == "disk-full" and config.server.enabled):
+        return _why_not_started_again(config)
+    return ""
+
+
+def _why_not_started_again(config: Config) -> str:
+    if config.dev_mode:
+        return "a dev agent does not persist its state"
+    if os.getpid() == 1 or "agent" not in sys.argv:
+        return "it is not a standalone process started by `nomadpy agent`"
+    return ""
+
+
+def _may_change_network() -> bool:
+    found = re.search(rb"^CapEff:\s*(\w+)", Path("/proc/self/status").read_bytes(), re.MULTILINE)
+    return found is not None and bool(int(found[1], 16) & _CAP_NET_ADMIN)

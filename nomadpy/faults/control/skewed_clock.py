@@ -1,0 +1,17 @@
+"""An agent clock that a fault can skew. The host's clock is never changed."""
+
+from __future__ import annotations
+
+from nomadpy.runtime.clock import SystemClock
+
+
+class SkewedClock(SystemClock):
+    """The host's clocks with a wall clock offset. Monotonic time is unaffected, as with a real
+    clock step.
+    """
+
+    offset_ns = 0
+
+    def now_ns(self) -> int:
+        """Wall clock, nanoseconds since 1970 UTC."""
+        return super().now_ns() + self.offset_ns

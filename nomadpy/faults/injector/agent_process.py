@@ -1,0 +1,83 @@
+"""Pause or kill the agent's process, and restart it.
+
+The agent is restarted with its original command line, unless the data directory's lock shows that something else already did
+so.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import os
+import signal
+from collections.abc import AsyncIterator
+
+from nomadpy.faults.injector.instructions import Order
+
+END_S = 60.0
+"""How long an agent may take to end after SIGTERM, before SIGKILL; and a supervisor to start it again."""
+LOOK_EVERY_S = 0.1
+
+
+@contextlib.asynccontextmanager
+async def paused(order: Order) -> AsyncIterator[None]:
+    """The agent stands still."""
+    _signal(order, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        _signal(order, signal.SIGCONT)
+
+
+@contextlib.asynccontextmanager
+async def ended(order: Order) -> AsyncIterator[None]:
+    """The agent is killed, or for a restart ended in order. `start_again` undoes it."""
+    if order.fault.fault == "restart-agent":
+        _signal(order, signal.SIGTERM)
+        await _await_lock(order, free=True)
+    if is_alive(order):
+        _signal(order, signal.SIGKILL)
+        await _await_lock(order, free=True)
+    yield
+
+
+async def start_again(order: Order) -> None:
+    """Replace this process by the agent, unless one runs."""
+    agent = order.agent
+    if not agent.command:
+        return
+    if agent.supervised:
+        # Should there be no supervisor after all, the agent is started here, but late.
+        await _await_lock(order, free=False)
+    if _is_free(order):
+        os.chdir(agent.folder)
+        os.execv(agent.command[0], agent.command)  # noqa: S606 - the agent's own command line
+
+
+def is_alive(order: Order) -> bool:
+    """Whether the agent that started this process still runs. Its id alone may belong to another process by now."""
+    return os.getppid() == order.agent.pid
+
+
+def _signal(order: Order, number: signal.Signals) -> None:
+    if is_alive(order):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(order.agent.pid, number)
+
+
+def _is_free(order: Order) -> bool:
+    """Whether the data directory exists, and no agent runs on it. This writes nothing, because the disk may be full."""
+    try:
+        with open(order.agent.lock_file, "rb") as file:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except (BlockingIOError, FileNotFoundError):
+        return False
+    return True
+
+
+async def _await_lock(order: Order, *, free: bool) -> None:
+    for _ in range(int(END_S / LOOK_EVERY_S)):
+        if _is_free(order) == free:
+            return
+        await asyncio.sleep(LOOK_EVERY_S)

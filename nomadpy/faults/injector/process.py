@@ -1,0 +1,141 @@
+"""The process that injects one fault and undoes it on its own timer.
+
+It runs in its own session, so it outlives the agent and the caller. It reads its instructions from stdin, writes one status
+line to the file descriptor named by its argument, and closes that descriptor once the fault is undone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import sys
+from collections.abc import Callable
+from typing import IO
+
+import msgspec
+
+from nomadpy.faults.injector import agent_process, network, pressure
+from nomadpy.faults.injector.instructions import ANSWERED_S, BEGIN_S, BEGUN, Order, try_lock
+from nomadpy.faults.injector.reporter import Reporter
+from nomadpy.models.faults import KINDS
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.errors import InvalidRequestError, NomadError
+from nomadpy.runtime.event_loop.timeouts import repair_timeouts
+
+PREDECESSOR_S = 2.0
+"""How long a fault waits for the end of another one of its family, so that one can follow the other directly."""
+LOOK_EVERY_S = 0.1
+
+Effect = Callable[[Order], contextlib.AbstractAsyncContextManager[object]]
+EFFECTS: dict[str, Effect] = {
+    "kill-agent": agent_process.ended,
+    "restart-agent": agent_process.ended,
+    "pause-agent": agent_process.paused,
+    "packet-slow": network.impaired,
+    "packet-loss": network.impaired,
+    "partition": network.impaired,
+    "disk-full": pressure.full_disk,
+    "memory-pressure": pressure.taken_memory,
+    "cpu-pressure": pressure.busy_cores,
+    # The agent sets its own clock wrong for as long as this process holds the fault.
+    "clock-skew": contextlib.nullcontext,
+}
+END_THE_AGENT = ("kill-agent", "restart-agent", "disk-full")
+"""A server ends when it cannot write its log."""
+
+
+class FaultProcess:
+    """Injects one fault."""
+
+    def __init__(self, order: Order, answers: IO[bytes]) -> None:
+        self._order = order
+        self._kind = order.fault.fault
+        self._family = KINDS[self._kind].family
+        self._answers = answers
+        self._over = asyncio.Event()
+
+    async def run(self) -> None:
+        """Begin the fault, wait until its time is up or it is stopped, and undo it."""
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+            asyncio.get_running_loop().add_signal_handler(number, self._over.set)
+        try:
+            reporter = Reporter(self._order.fault, self._order.contact, self._over.set)
+            lock = await self._lock()
+        except (OSError, NomadError) as error:
+            self._refuse(error)
+            return
+        try:
+            async with reporter.reporting():
+                with self._answers, lock:
+                    await self._hold(reporter)
+        finally:
+            if self._kind in END_THE_AGENT:
+                await agent_process.start_again(self._order)
+
+    async def _hold(self, reporter: Reporter) -> None:
+        loop = asyncio.get_running_loop()
+        async with contextlib.AsyncExitStack() as undo:
+            try:
+                await self._begin(undo)
+            except OSError as error:
+                self._refuse(error)
+                return
+            reporter.ends_at = loop.time() + self._order.fault.duration / 1e9
+            while loop.time() < reporter.ends_at and self._goes_on():
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(self._over.wait(), LOOK_EVERY_S)
+
+    async def _begin(self, undo: contextlib.AsyncExitStack) -> None:
+        left_s = self._order.begin_by - SystemClock().monotonic()
+        if left_s <= 0:
+            raise TimeoutError
+        effect = EFFECTS[self._kind](self._order)
+        if self._family == "process":
+            self._answer(BEGUN)
+            await asyncio.sleep(ANSWERED_S)
+            await undo.enter_async_context(effect)
+        else:
+            async with asyncio.timeout(left_s):
+                await undo.enter_async_context(effect)
+            self._answer(BEGUN)
+            if self._family in ("network", "disk"):
+                await asyncio.sleep(ANSWERED_S)
+
+    def _goes_on(self) -> bool:
+        if self._over.is_set() or self._kind == "restart-agent":
+            return False
+        return self._family != "clock" or agent_process.is_alive(self._order)
+
+    async def _lock(self) -> IO[bytes]:
+        for _ in range(int(PREDECESSOR_S / LOOK_EVERY_S)):
+            if lock := try_lock(self._order.data_dir, self._family):
+                return lock
+            await asyncio.sleep(LOOK_EVERY_S)
+        raise InvalidRequestError(
+            f"another {self._family} fault is already active on it; stop that one, or try again later"
+        )
+
+    def _refuse(self, error: Exception) -> None:
+        why = (
+            f"the fault did not start within {BEGIN_S:g} seconds"
+            if isinstance(error, TimeoutError)
+            else str(error)
+        )
+        self._answer(" ".join(why.split()).encode(errors="replace") + b"\n")
+
+    def _answer(self, line: bytes) -> None:
+        with contextlib.suppress(BrokenPipeError):
+            self._answers.write(line)
+
+
+def _main() -> None:
+    order = msgspec.json.decode(sys.stdin.buffer.read(), type=Order)
+    repair_timeouts()
+    repair_timeouts()
+    asyncio.run(FaultProcess(order, os.fdopen(int(sys.argv[1]), "wb", buffering=0)).run())
+
+
+if __name__ == "__main__":
+    _main()

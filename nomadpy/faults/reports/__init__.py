@@ -1,0 +1,1 @@
+"""The building blocks of HTML reports: statistics, charts and the page."""

@@ -1,0 +1,220 @@
+"""Charts of a run as inline SVG, with a shared time axis and shaded fault periods.
+
+Colors come from the CSS classes in page.py, so the charts work in both themes.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Iterable, Sequence
+from html import escape
+
+from nomadpy.faults.history import Call, History
+from nomadpy.faults.reports.statistics import faults, quantile
+
+WIDTH = 1100
+LEFT = 150
+RIGHT = 16
+MOST_SHAPES = 6000
+ROW = 18
+CHARACTER = 6.2
+"""About the width of a letter of a label."""
+S = 1_000_000_000
+TYPES = (
+    ("ok", "ok"),
+    ("conflict", "expected conflict"),
+    ("fail", "failed"),
+    ("info", "unknown outcome"),
+)
+"""The outcomes of operations, as a key names them."""
+
+
+class Axis:
+    """Maps nanoseconds to pixels, and draws the background that all charts share."""
+
+    def __init__(self, history: History, window: tuple[int, int] | None = None) -> None:
+        """window: (from, to) in nanoseconds; the whole run without one."""
+        last = max(1, history.ops[-1].time if history.ops else 1)
+        self.start_ns, self.end_ns = window or (0, last)
+        self.faults = faults(history)
+        heals = [op.time for op in history.ops if op.f == "heal"]
+        self._heal = heals[0] if heals else None
+
+    def x(self, ns: int) -> float:
+        """A moment's place, within the picture."""
+        part = (ns - self.start_ns) / (self.end_ns - self.start_ns)
+        return LEFT + (WIDTH - LEFT - RIGHT) * min(1.0, max(0.0, part))
+
+    def bar(self, start: int, end: int, y: float, height: float, kind: str, told: str) -> str:
+        """A piece of time. told: what is shown when one points at it."""
+        width = max(0.8, self.x(end) - self.x(start))
+        return (
+            f"<rect x={self.x(start):.1f} y={y:.1f} width={width:.1f} height={height:.1f} class='{kind}'>"
+            f"<title>{escape(told)}</title></rect>"
+        )
+
+    def svg(self, height: float, shapes: Iterable[str]) -> str:
+        """A whole picture; 20 pixels below are for the seconds."""
+        behind = [
+            self.bar(s, e, 0, height, "fault", what)
+            for s, e, what in self.faults
+            if e >= self.start_ns and s <= self.end_ns
+        ]
+        if self._heal is not None and self.start_ns <= self._heal <= self.end_ns:
+            x = self.x(self._heal)
+            behind.append(f"<line x1={x:.1f} x2={x:.1f} y1=0 y2={height:.0f} class=heal />")
+        step = _round_step((self.end_ns - self.start_ns) / S / 10)
+        second = math.ceil(self.start_ns / S / step) * step
+        while second * S <= self.end_ns:
+            x = self.x(int(second * S))
+            behind.append(
+                f"<line x1={x:.1f} x2={x:.1f} y1={height:.0f} y2={height + 4:.0f} class=tick />"
+            )
+            behind.append(
+                f"<text x={x:.1f} y={height + 15:.0f} text-anchor=middle>{second:g} s</text>"
+            )
+            second += step
+        return (
+            f"<svg viewBox='0 0 {WIDTH} {height + 20:.0f}' xmlns='http://www.w3.org/2000/svg'>"
+            f"{''.join(behind)}{''.join(shapes)}</svg>"
+        )
+
+
+def _round_step(raw: float) -> float:
+    power: float = 10.0 ** math.floor(math.log10(max(raw, 0.001)))
+    return next(f * power for f in (1, 2, 5, 10) if f * power >= raw or f == 10)
+
+
+def label(y: float, text: str) -> str:
+    most = int((LEFT - 8) / CHARACTER)
+    shown = text if len(text) <= most else f"{text[: most - 1]}…"
+    return f"<text x={LEFT - 6} y={y:.0f} text-anchor=end>{escape(shown)}<title>{escape(text)}</title></text>"
+
+
+def key(marks: Iterable[tuple[str, str]]) -> str:
+    spans = "".join(
+        f"<span><svg class=mark viewBox='0 0 14 10'><rect width=14 height=10 class='{kind}' /></svg>{escape(word)}</span>"
+        for kind, word in marks
+    )
+    return f"<p class=key>{spans}</p>"
+
+
+def lines_key(marks: Iterable[tuple[str, str, str]]) -> str:
+    spans = "".join(
+        f"<span><svg class=mark viewBox='0 0 26 10'><line x1=0 x2=26 y1=5 y2=5 class='{kind}' stroke-dasharray='{dash}' />"
+        f"</svg>{escape(word)}</span>"
+        for kind, dash, word in marks
+    )
+    return f"<p class='key wide'>{spans}</p>"
+
+
+def fault_lanes(axis: Axis) -> str:
+    """A row for each kind of fault, with whom it struck."""
+    names = list(dict.fromkeys(what.split(" ")[0] for _, _, what in axis.faults))
+    if not names:
+        return ""
+    shapes = []
+    for row, name in enumerate(names):
+        y = 4 + row * ROW
+        shapes.append(label(y + 11, name))
+        for start, end, what in axis.faults:
+            nemesis, _, whom = what.partition(" ")
+            if nemesis != name:
+                continue
+            shapes.append(axis.bar(start, end, y, 14, "struck", what))
+            whom = _struck(whom)
+            if not whom:
+                continue
+            fits = int((axis.x(end) - axis.x(start)) / CHARACTER) - 1
+            # A label that does not fit goes after its bar, because the same fault never repeats immediately.
+            x, kind = (axis.x(start), "on") if len(whom) <= fits else (axis.x(end), "after")
+            shapes.append(f"<text x={x + 4:.1f} y={y + 11} class={kind}>{escape(whom)}</text>")
+    return axis.svg(6 + ROW * len(names), shapes)
+
+
+def _struck(words: str) -> str:
+    """Whom a fault struck; of a partition, the smallest group of nodes that were cut off from the same others."""
+    pairs = re.findall(r"([^\s;]+) -/-> ([^\s;]+)", words)
+    if not pairs:
+        return words
+    cut_from: dict[str, set[str]] = {}
+    for one, other in pairs:
+        cut_from.setdefault(one, set()).add(other)
+        cut_from.setdefault(other, set()).add(one)
+    groups: dict[frozenset[str], list[str]] = {}
+    for node, others in sorted(cut_from.items()):
+        groups.setdefault(frozenset(others), []).append(node)
+    smallest = min(len(group) for group in groups.values())
+    least = [group for group in groups.values() if len(group) == smallest]
+    return ", ".join(node for group in least for node in group)
+
+
+def latency(
+    calls: Sequence[Call], axis: Axis, is_write: Callable[[Call], bool] | None = None
+) -> str:
+    """Every operation's time, on a logarithmic axis. is_write: tells writes, which are square, where there are any."""
+    every = max(1, math.ceil(len(calls) / MOST_SHAPES))
+    shapes = _decades()
+    for number, call in enumerate(calls):
+        if call.done.type == "ok" and number % every:
+            continue
+        x, y = axis.x(call.start_ns), _log_y((call.done.time - call.start_ns) / 1e6)
+        kind = f"{call.outcome} dot"
+        if is_write is None or not is_write(call):
+            shapes.append(f"<circle cx={x:.1f} cy={y:.1f} r=1.5 class='{kind}' />")
+        else:
+            shapes.append(
+                f"<rect x={x - 1.3:.1f} y={y - 1.3:.1f} width=2.6 height=2.6 class='{kind}' />"
+            )
+    if is_write is None:
+        return key((("ok", "good"), ("fail", "failed"))) + axis.svg(160, shapes)
+    return key(TYPES) + "<p>Circles are reads, and squares are writes.</p>" + axis.svg(160, shapes)
+
+
+def _log_y(ms: float) -> float:
+    # 1 ms at the bottom, 10 s at the top.
+    return 152 - 144 * min(4.0, max(0.0, math.log10(max(ms, 1.0)))) / 4
+
+
+def _decades() -> list[str]:
+    shapes = []
+    for ms, word in ((1, "1 ms"), (10, "10 ms"), (100, "100 ms"), (1000, "1 s"), (10_000, "10 s")):
+        shapes.append(label(_log_y(ms) + 4, word))
+        shapes += rules((_log_y(ms),))
+    return shapes
+
+
+def rules(heights: Iterable[float]) -> list[str]:
+    return [
+        f"<line x1={LEFT} x2={WIDTH - RIGHT} y1={y:.1f} y2={y:.1f} class=rule />" for y in heights
+    ]
+
+
+_QUANTILES = ((0.5, "q0"), (0.95, "q1"), (0.99, "q2"), (1.0, "q3"))
+
+
+def quantiles(calls: Sequence[Call], axis: Axis) -> str:
+    """Quantiles of the successful operations of each second, broken where there was none."""
+    buckets: dict[int, list[float]] = {}
+    for call in calls:
+        if call.done.type == "ok":
+            second = call.start_ns // S
+            buckets.setdefault(second, []).append((call.done.time - call.start_ns) / 1e6)
+    shapes = _decades()
+    for q, kind in _QUANTILES:
+        pieces: list[list[str]] = []
+        before = None
+        for second, found in sorted(buckets.items()):
+            if before is None or second != before + 1:
+                pieces.append([])
+            before = second
+            y = _log_y(quantile(sorted(found), q))
+            pieces[-1].append(f"{axis.x(second * S + S // 2):.1f},{y:.1f}")
+        shapes += [
+            f"<polyline points='{' '.join(piece)}' class='line {kind}'><title>{q:g}</title></polyline>"
+            for piece in pieces
+        ]
+    names = {0.5: "median", 1.0: "maximum"}
+    names_key = lines_key((f"line {kind}", "", names.get(q, f"{q:g}")) for q, kind in _QUANTILES)
+    return names_key + axis.svg(160, shapes)

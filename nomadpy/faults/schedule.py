@@ -1,0 +1,133 @@
+"""Parse a fault schedule, or generate one from a seed. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Sequence
+
+import msgspec
+
+from nomadpy.hcl.durations import SECOND, parse_duration
+from nomadpy.runtime.entropy import SeededEntropy
+
+GRACE_S = 3.0
+FAULT_S = (4.0, 9.0)
+CALM_S = (4.0, 8.0)
+LENGTH_S = 5.0
+"""How long a fault lasts when the schedule does not say."""
+MOST_FAULTS = 1000
+MOST_S = 86_400.0
+NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,63}", re.ASCII)
+"""The name of a fault."""
+
+
+class Step(msgspec.Struct, frozen=True):
+    """A fault from `start_s` to `end_s` of the safety phase. `seed` drives the fault's own random choices."""
+
+    nemesis: str
+    start_s: float
+    end_s: float
+    seed: str
+
+
+def chance(seed: int, who: str) -> SeededEntropy:
+    """The chance of one client or of the nemesis; theirs do not depend on one another."""
+    return SeededEntropy(f"{seed}/{who}")
+
+
+Requests = Sequence[Collection[str]]
+"""For each fault that was asked for the nemeses that it means, such as all that kill for `kill`."""
+
+
+def schedule(
+    seed: int, nemeses: Sequence[str], time_limit_s: float, requests: Requests = ()
+) -> list[Step]:
+    """Faults one after another with calm between; each nemesis comes before any comes again, one of each request first.
+
+    Nothing strikes in the first seconds, and all is undone before the limit.
+    """
+    if not nemeses:
+        return []
+    source = chance(seed, "nemesis")
+    steps: list[Step] = []
+    waiting: list[str] = []
+    now = GRACE_S
+    while True:
+        if not waiting:
+            waiting = list(nemeses)
+            source.shuffle(waiting)
+            waiting = one_of_each(waiting, requests)
+        length = source.uniform(*FAULT_S)
+        calm = source.uniform(*CALM_S)
+        if now + 1.0 > time_limit_s:
+            return steps
+        end = min(now + length, time_limit_s)
+        steps.append(Step(waiting.pop(), now, end, f"{seed}/fault-{len(steps)}"))
+        now = end + calm
+
+
+def one_of_each(order: list[str], requests: Requests) -> list[str]:
+    """The same order, which is taken from its end, with one nemesis of each request before all others."""
+    left = list(requests)
+    first: list[str] = []
+    for nemesis in reversed(order):
+        if any(nemesis in request for request in left):
+            first.append(nemesis)
+            left = [request for request in left if nemesis not in request]
+    return [*(n for n in order if n not in first), *reversed(first)]
+
+
+def parse_schedule(text: str, names: Collection[str]) -> list[Step]:
+    """Read `NAME@10s+5s, NAME@20s`: a fault's name, when it begins, and how long it lasts; in the order of beginnings.
+
+    Commas or line ends separate the entries.
+    names: the faults that there are. Raises ValueError that names the entry and says what is wrong with it.
+    """
+    entries = [entry.strip() for entry in re.split(r",\s*|[\r\n]+", text.removeprefix("\ufeff"))]
+    if len(entries) > MOST_FAULTS:
+        raise ValueError(f"the schedule has {len(entries)} faults, but the limit is {MOST_FAULTS}")
+    steps = [_step(entry, names, place) for place, entry in enumerate(entries) if entry]
+    if not steps:
+        raise ValueError("the schedule is empty: write it as NAME@10s+5s, NAME@20s")
+    steps.sort(key=lambda step: (step.start_s, step.nemesis))
+    last: dict[str, Step] = {}
+    for step in steps:
+        before = last.get(step.nemesis)
+        if before is not None and before.end_s > step.start_s:
+            raise ValueError(
+                f"{step.nemesis} starts at {step.start_s:g} s, while it is still active from {before.start_s:g} s "
+                f"to {before.end_s:g} s"
+            )
+        last[step.nemesis] = step
+    return steps
+
+
+def _step(entry: str, names: Collection[str], place: int) -> Step:
+    shown = entry[:80]
+    name, at, times = entry.rpartition("@")
+    if not at:
+        raise ValueError(f'"{shown}" has no start time: write it as NAME@10s+5s')
+    name = name.strip()
+    if name not in names:
+        known = ", ".join(sorted(names)) or "none"
+        raise ValueError(f'"{shown}": unknown fault {name[:80]!r}; choose from: {known}')
+    start, plus, length = times.partition("+")
+    start_s = _seconds(start, shown)
+    length_s = _seconds(length, shown) if plus else LENGTH_S
+    if length_s <= 0:
+        raise ValueError(f'"{shown}": the duration must be greater than zero')
+    if start_s + length_s > MOST_S:
+        raise ValueError(f'"{shown}" ends more than 24 hours after the run starts')
+    return Step(name, start_s, start_s + length_s, str(place))
+
+
+def _seconds(text: str, shown: str) -> float:
+    try:
+        ns = parse_duration(text.strip())
+    except ValueError as cause:
+        raise ValueError(
+            f'"{shown}": {text.strip()[:40]!r} is not a duration such as 10s'
+        ) from cause
+    if ns < 0:
+        raise ValueError(f'"{shown}": a time cannot be negative')
+    return ns / SECOND

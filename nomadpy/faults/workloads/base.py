@@ -1,0 +1,150 @@
+"""The workload base class, and helpers for variables."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from typing import Any, ClassVar, Literal
+
+import msgspec
+
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import History
+from nomadpy.faults.workloads.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
+from nomadpy.runtime.entropy import Entropy
+
+Reads = Literal["default", "stale"]
+
+HASTE_S = 6.0
+CANARY = "canary-5e1f7a90-kept-secret"
+"""Part of every secret that workloads hand to the cluster."""
+
+
+class Request(msgspec.Struct, frozen=True, kw_only=True):
+    """An operation for a client to perform."""
+
+    f: str
+    key: str = ""
+    value: Any = None
+    cas: int | None = None
+
+
+class Outcome(msgspec.Struct, frozen=True, kw_only=True):
+    """An operation's result. `value` and `version` are as in history.Op."""
+
+    type: Literal["ok", "fail", "info"]
+    value: Any = None
+    version: int | None = None
+    error: str = ""
+
+
+class Workload(ABC):
+    """A workload. `request` and `learn` are called under a lock, and `perform` is called from many threads concurrently."""
+
+    name: ClassVar[str]
+    about: ClassVar[str]
+    needs: ClassVar[frozenset[str]] = frozenset()
+    """The equipment of the fault-injection kit that it cannot do without."""
+    wants: ClassVar[frozenset[str]] = frozenset()
+    """Equipment that it uses where this machine can have it."""
+    configuration: ClassVar[Mapping[str, str]] = {}
+    """Lines that the configuration of each role needs for it, "server" and "client"."""
+    pace_s: ClassVar[float] = 0.0
+    """An extra delay before each request, in addition to the rate limit."""
+    spared: ClassVar[tuple[str, ...]] = ()
+    """The nodes that the kit's kills, restarts and power cuts leave out."""
+    observe_s: ClassVar[float] = 0.2
+    """How often the kit asks each server who leads."""
+
+    def __init__(self, prefix: str, reads: Reads = "default") -> None:
+        """prefix: of everything this run writes, so that runs do not meet."""
+        self.prefix = prefix
+        self.reads = reads
+        self._hasty = False
+
+    def hurry(self) -> None:
+        """Wait only briefly at the end: the cluster is broken on purpose, and may never recover."""
+        self._hasty = True
+
+    def patience(self, usual_s: float) -> float:
+        """How long to wait at the end for what should come about."""
+        return min(usual_s, HASTE_S) if self._hasty else usual_s
+
+    def rest_s(self, worker: int) -> float:  # noqa: ARG002
+        """Return the extra delay before a request."""
+        return self.pace_s
+
+    @abstractmethod
+    def request(self, worker: int, source: Entropy) -> Request:
+        """What this worker does next."""
+
+    @abstractmethod
+    def perform(self, client: NodeClient, request: Request) -> Outcome:
+        """Do it. Raises NotDoneError and OutcomeUnknownError of the one request that changes something."""
+
+    def learn(self, worker: int, request: Request, outcome: Outcome) -> None:  # noqa: B027
+        """Take notice of an outcome."""
+
+    @abstractmethod
+    def finals(self) -> list[Request]:
+        """Reads of all there is, for every node at the end."""
+
+    @abstractmethod
+    def check(self, history: History) -> list[Result]:
+        """The verdicts on a history of this workload; nothing but the history is looked at."""
+
+    @abstractmethod
+    def clean(self, client: NodeClient) -> int:
+        """Delete the workload's data, and return how many objects were found.
+
+        Locked objects and in-flight writes may remain until the next call.
+        """
+
+    # -- variables ------------------------------------------------------------------------------------------
+
+    def _query(self) -> dict[str, str]:
+        return {"stale": ""} if self.reads == "stale" else {}
+
+    def _read(self, client: NodeClient, key: str, *, stale: bool = True) -> tuple[Any, int]:
+        """(what the variable holds or None, its version or 0). Whatever goes wrong, nothing has changed."""
+        try:
+            answer = client.send("GET", self._path(key), query=self._query() if stale else None)
+        except OutcomeUnknownError as error:
+            raise NotDoneError(f"not read: {error}") from error
+        if answer.status == 404:
+            return None, 0
+        if answer.status != 200:
+            raise NotDoneError(f"{answer.status} {answer.body}")
+        return _held(answer)
+
+    def _write(self, client: NodeClient, key: str, value: Any, cas: int) -> Outcome:
+        """A check-and-set. A refusal tells value and version of what is there."""
+        text = msgspec.json.encode(value).decode()
+        answer = client.send(
+            "PUT",
+            self._path(key),
+            {"Items": {"value": text, "secret": CANARY}},
+            query={"cas": str(cas)},
+        )
+        if answer.status == 200:
+            return Outcome(type="ok", version=int(answer.body["ModifyIndex"]))
+        if answer.status == 409:
+            there, version = _held(answer)
+            return Outcome(type="fail", value=there, version=version, error="409")
+        return Outcome(type="fail", error=f"{answer.status} {answer.body}")
+
+    def _path(self, key: str) -> str:
+        return f"/v1/var/{self.prefix}/{key}"
+
+    def _remove_variables(self, client: NodeClient) -> int:
+        rows = client.rows("/v1/vars", f"{self.prefix}/")
+        for row in rows:
+            client.send("DELETE", f"/v1/var/{row['Path']}")
+        return len(rows)
+
+
+def _held(answer: Answer) -> tuple[Any, int]:
+    body = answer.body
+    text = (body.get("Items") or {}).get("value")
+    value = None if text is None else msgspec.json.decode(text)
+    return value, int(body.get("ModifyIndex") or 0)

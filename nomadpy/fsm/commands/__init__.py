@@ -1,0 +1,132 @@
+"""The replicated commands, and the log entry that carries them.
+
+Entries and commands are MessagePack maps, and a command has an integer tag under "type". A field with a default can therefore
+be added without breaking older entries. Never change or reuse a tag. Each command has an encoded sample in tests/fsm/cases that
+must always decode.
+
+Commands are self-contained: the proposer supplies IDs, random numbers and the time. A command's docstring describes its result,
+`Applied.value`, unless that is None.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from nomadpy.fsm.commands.access import *
+from nomadpy.fsm.commands.cluster import *
+from nomadpy.fsm.commands.frameworks import *
+from nomadpy.fsm.commands.jobs import *
+from nomadpy.fsm.commands.nodes import *
+from nomadpy.fsm.commands.scheduling import *
+from nomadpy.fsm.commands.trust import *
+from nomadpy.fsm.commands.variables import *
+
+Command = (
+    JobRegister
+    | JobDeregister
+    | JobStability
+    | JobTag
+    | JobScale
+    | NodeRegister
+    | NodeStatus
+    | NodeDrain
+    | NodeEligibility
+    | NodeDeregister
+    | EvalUpsert
+    | EvalDelete
+    | AllocClientUpdate
+    | AllocTransition
+    | PlanResults
+    | DeploymentUpdate
+    | DeploymentAllocHealth
+    | NodePoolUpsert
+    | NodePoolDelete
+    | SchedulerConfigSet
+    | AutopilotConfigSet
+    | RootKeyUpsert
+    | RootKeyDelete
+    | ClusterMetadataSet
+    | DeploymentDelete
+    | JobBatchPurge
+    | ReconcileSummaries
+    | Noop
+    | DeploymentPromote
+    | VariableSet
+    | VariableDelete
+    | VariableLock
+    | VariableUnlock
+    | VariableReseal
+    | RestorePart
+    | Restore
+    | Checkpoint
+    | LogFormatSet
+    | HostVolumeUpsert
+    | HostVolumeDelete
+    | VolumeClaimDelete
+    | PackedPlans
+    | ACLBootstrap
+    | ACLPolicyUpsert
+    | ACLPolicyDelete
+    | ACLTokenUpsert
+    | ACLTokenDelete
+    | ACLRoleUpsert
+    | ACLRoleDelete
+    | OneTimeTokenUpsert
+    | OneTimeTokenDelete
+    | ACLAuthMethodUpsert
+    | ACLAuthMethodDelete
+    | ACLBindingRuleUpsert
+    | ACLBindingRuleDelete
+    | NamespaceUpsert
+    | NamespaceDelete
+    | QuotaUpsert
+    | QuotaDelete
+    | PeriodicSkip
+    | ServiceReport
+    | ServiceDelete
+    | NodeAuthoritySet
+    | JoinTokenUpsert
+    | JoinTokenDelete
+    | JoinTokenUse
+    | FrameworkUpsert
+    | FrameworkDelete
+    | FrameworkRoleUpsert
+    | FrameworkRoleDelete
+    | FrameworkKill
+    | FrameworkAcknowledge
+    | ExecutorLaunch
+    | ExecutorReport
+    | JobPolicyUpsert
+    | JobPolicyDelete
+    | RegionServersSet
+    | Replicate
+    | RecommendationUpsert
+    | RecommendationDelete
+    | UsageRecord
+    | PoolScalingSet
+    | AgentCertificatesUpsert
+    | AgentCertificatesDelete
+    | CertificatesRevoke
+    | CARotationStart
+    | CARotationStep
+)
+
+
+class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A log entry. `now_ns` is the Unix time when it was proposed.
+
+    An entry that repeats a nonempty `request_id` returns the first entry's result and changes nothing.
+    """
+
+    command: Command
+    request_id: str = ""
+    now_ns: int = 0
+
+
+class Applied(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of applying an entry. For a repeated request, `index` is that of the original."""
+
+    index: int
+    value: Any = None

@@ -1,0 +1,81 @@
+"""Commands for the cluster as a whole: settings, regions, restores and the log format."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
+from nomadpy.models.cluster.regions import RegionServer, RowKey, SharedRows
+
+
+class SchedulerConfigSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=20):
+    """Set the scheduler configuration if `cas` matches its ModifyIndex. Value: whether it was set."""
+
+    config: SchedulerConfiguration
+    cas: int | None = None
+
+
+class AutopilotConfigSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=21):
+    """Set the Autopilot configuration if `cas` matches its ModifyIndex. Value: whether it was set."""
+
+    config: AutopilotConfiguration
+    cas: int | None = None
+
+
+class ClusterMetadataSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=24):
+    """Set the cluster ID and initial log format, unless they are already set. Value: the cluster ID."""
+
+    cluster_id: str
+    log_format: int = 1
+
+
+class Noop(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=28):
+    """A barrier in the log that changes nothing."""
+
+
+class RestorePart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=35):
+    """Stage a chunk of a snapshot. Chunk 0 starts a new restore and discards any staged chunks."""
+
+    restore_id: str
+    number: int
+    data: bytes
+
+
+class Restore(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=36):
+    """Replace the state with the staged snapshot.
+
+    Nothing changes unless there are `parts` chunks with the digest `sha256`, and the snapshot's index is below this entry's,
+    because indexes never decrease.
+    """
+
+    restore_id: str
+    parts: int
+    sha256: str
+
+
+class Checkpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=37):
+    """Make every server compute its state checksums at this index, so that they can be compared."""
+
+
+class LogFormatSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=38):
+    """Raise the log format to `version` (formats.py). Rejected unless it is higher than the current one.
+
+    This command's encoding must never change, so that a server that cannot read the new format stops here.
+    """
+
+    version: int
+
+
+class RegionServersSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=77):
+    """Replace the servers of another region."""
+
+    region: str
+    servers: list[RegionServer]
+
+
+class Replicate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=78):
+    """Update the replicated copies of the authoritative region's rows. `source` is its cluster ID."""
+
+    source: str
+    rows: SharedRows = SharedRows()
+    dropped: list[RowKey] = []

@@ -1,0 +1,110 @@
+"""Diagnostics for strict HCL: errors, their source positions, and their formatting."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable
+from functools import cached_property
+from typing import NamedTuple
+
+from nomadpy.runtime.errors import DefiniteError
+
+MAX_SHOWN = 50
+"""Most mistakes that one message lists."""
+MAX_WIDTH = 200
+"""Characters of a source line that are shown; a longer one is cut around the mistake."""
+
+
+class Fault(NamedTuple):
+    """One error. `start` and `end` are source offsets, or -1 if the error has no position."""
+
+    start: int
+    end: int
+    summary: str
+    detail: str
+
+
+class NamedText:
+    """A named source text that converts offsets to lines and columns. Compared by identity."""
+
+    def __init__(self, name: str, text: str) -> None:
+        self.name = name
+        self.text = text
+
+    @cached_property
+    def _line_starts(self) -> list[int]:
+        starts = [0]
+        at = self.text.find("\n")
+        while at >= 0:
+            starts.append(at + 1)
+            at = self.text.find("\n", at + 1)
+        return starts
+
+    def place(self, offset: int) -> tuple[int, int]:
+        """Line and column of an offset, counted from 1."""
+        line = bisect_right(self._line_starts, offset)
+        return line, offset - self._line_starts[line - 1] + 1
+
+    def line(self, number: int) -> str:
+        """The line with that number, without its end."""
+        start = self._line_starts[number - 1]
+        end = self.text.find("\n", start)
+        return self.text[start : end if end >= 0 else len(self.text)].rstrip("\r")
+
+    def brief(self, fault: Fault) -> str:
+        """The mistake in one line, as Nomad's API writes it: `input.hcl:4,7-12: Summary; Detail`."""
+        what = f"{fault.summary}; {fault.detail}"
+        if fault.start < 0:
+            return f"<nil>: {what}"
+        line, column = self.place(fault.start)
+        end_line, end_column = self.place(fault.end)
+        until = str(end_column) if end_line == line else f"{end_line},{end_column}"
+        return f"{self.name}:{line},{column}-{until}: {what}"
+
+    def shown(self, fault: Fault) -> str:
+        """The mistake with its source line and a caret below the place."""
+        what = f"{fault.summary}: {fault.detail}" if fault.detail else fault.summary
+        if fault.start < 0:
+            return f"{self.name}: {what}"
+        line, column = self.place(fault.start)
+        end_line, end_column = self.place(fault.end)
+        text = self.line(line)
+        first = 0 if len(text) <= MAX_WIDTH else max(0, column - 1 - MAX_WIDTH // 2)
+        text = text[first : first + MAX_WIDTH]
+        at = column - 1 - first
+        last = end_column - 1 - first if end_line == line else len(text)
+        number = str(line)
+        # Keep tabs in the caret line so that the caret stays aligned.
+        lead = "".join("\t" if char == "\t" else " " for char in text[:at])
+        return (
+            f"{self.name}:{line},{column}: {what}\n"
+            f"  {number} | {text}\n"
+            f"  {' ' * len(number)} | {lead}{'^' * max(1, min(last, MAX_WIDTH) - at)}"
+        )
+
+
+class HclFaultsError(DefiniteError):
+    """The source has syntax or schema errors. The message shows each error with its source line."""
+
+    code = "hcl"
+    status = 400
+
+    def __init__(self, found: Iterable[tuple[NamedText, Fault]]) -> None:
+        every = list(dict.fromkeys(found))
+        shown = [text.shown(fault) for text, fault in every[:MAX_SHOWN]]
+        if len(every) > MAX_SHOWN:
+            shown.append(f"{len(every) - MAX_SHOWN} more errors are not shown.")
+        super().__init__("\n".join(shown))
+        self.faults = every
+
+    def brief(self) -> str:
+        """One line for each mistake, as Nomad's API answers."""
+        return "\n".join(text.brief(fault) for text, fault in self.faults[:MAX_SHOWN])
+
+
+class FaultError(Exception):
+    """Carries one error up to the code that collects them."""
+
+    def __init__(self, start: int, end: int, summary: str, detail: str) -> None:
+        super().__init__(summary)
+        self.fault = Fault(start, end, summary, detail)

@@ -1,0 +1,1 @@
+"""Complete a job with its defaults and implicit constraints."""

@@ -1,0 +1,229 @@
+"""Fill in defaults for tasks and their blocks, services, and networks.
+
+Values are in wire case, as in canonicalize.py.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from typing import Any
+
+from nomadpy.jobspec.canonical import defaults
+from nomadpy.jobspec.canonical.defaults import Block
+
+_INTERPOLATED = re.compile(r"\$\{(JOB|TASKGROUP|GROUP|TASK|BASE)\}")
+
+
+def without_empty(raw: Block) -> Block:
+    """Return a copy without nulls, empty lists, or empty maps. Nomad's server treats empty and nil the same."""
+    return {
+        key: value
+        for key, value in raw.items()
+        if value is not None and value != [] and (value != {} or key in _PRESENT)
+    }
+
+
+# Blocks whose presence matters even when they are empty.
+_PRESENT = frozenset(
+    "Scaling EphemeralDisk RestartPolicy Update ReschedulePolicy Reschedule Migrate Disconnect Consul Periodic ParameterizedJob "
+    "Multiregion Resources LogConfig Vault DispatchPayload CSIPluginConfig Identity Lifecycle Schedule SidecarService Proxy "
+    "Gateway Ingress Terminating Mesh Connect NUMA DNS CNI Wait ChangeScript CheckRestart".split()
+)
+
+
+def filled(base: Block, over: Block | None) -> Block:
+    """Return `base` with `over` applied on top. Neither is modified."""
+    return {**base, **{key: value for key, value in (over or {}).items() if value is not None}}
+
+
+def task(raw: Block, job: Block, group: Block) -> Block:
+    """One complete task of `group`, whose own restart policy is complete already."""
+    one = without_empty(raw)
+    one["Name"] = one.get("Name", "")
+    one["Resources"] = resources(one.get("Resources", {}))
+    one["KillTimeout"] = one.get("KillTimeout") or 5 * 10**9
+    one["LogConfig"] = log_config(one.get("LogConfig", {}))
+    one["RestartPolicy"] = filled(group["RestartPolicy"], one.get("RestartPolicy", {}))
+    lifecycle = one.get("Lifecycle")
+    if lifecycle is not None and not lifecycle.get("Hook") and not lifecycle.get("Sidecar"):
+        del one["Lifecycle"]
+    if "Artifacts" in one:
+        one["Artifacts"] = [_artifact(artifact) for artifact in one["Artifacts"]]
+    if "Templates" in one:
+        one["Templates"] = [_template(template) for template in one["Templates"]]
+    if "Vault" in one:
+        one["Vault"] = _vault(one["Vault"])
+    if "Consul" in one:
+        one["Consul"] = defaults.consul(one["Consul"])
+    if "VolumeMounts" in one:
+        one["VolumeMounts"] = [
+            filled(defaults.VOLUME_MOUNT, mount) for mount in one["VolumeMounts"]
+        ]
+    if "CSIPluginConfig" in one:
+        # Go clients send "" and 0 for what is not set.
+        given = {key: value for key, value in one["CSIPluginConfig"].items() if value}
+        one["CSIPluginConfig"] = filled(defaults.CSI_PLUGIN, given)
+    if "Services" in one:
+        one["Services"] = services(one["Services"], job, group, one)
+    _identities(one)
+    return one
+
+
+def resources(raw: Block) -> Block:
+    """Resources asked for; with cores there is no default cpu share."""
+    asked = without_empty(raw)
+    # Old clients send a disk size with each task. It has no effect: the group's ephemeral disk counts.
+    asked.pop("DiskMB", None)
+    if not asked.get("Cores"):
+        asked.setdefault("CPU", 100)
+    asked.setdefault("MemoryMB", 300)
+    if "Networks" in asked:
+        asked["Networks"] = ports_and_networks(asked["Networks"])
+    if "Devices" in asked:
+        asked["Devices"] = [{"Count": 1, **device} for device in asked["Devices"]]
+        for device in asked["Devices"]:
+            if device.get("Affinities"):
+                device["Affinities"] = [
+                    {"Weight": 50, **affinity} for affinity in device["Affinities"]
+                ]
+    if "NUMA" in asked:
+        asked["NUMA"] = {**asked["NUMA"], "Affinity": asked["NUMA"].get("Affinity") or "none"}
+    return asked
+
+
+def log_config(raw: Block) -> Block:
+    """Log rotation; `Enabled` is the old spelling of not disabled."""
+    said = dict(raw)
+    enabled = said.pop("Enabled", None)
+    if enabled is not None and "Disabled" not in said:
+        said["Disabled"] = not enabled
+    return filled(defaults.LOG_CONFIG, said)
+
+
+def ports_and_networks(raw: list[Block]) -> list[Block]:
+    """Networks whose ports name the host network they are on."""
+    networks = []
+    for one in raw:
+        network = without_empty(one)
+        for key in ("ReservedPorts", "DynamicPorts"):
+            if key in network:
+                network[key] = [
+                    {**port, "HostNetwork": port.get("HostNetwork") or "default"}
+                    for port in network[key]
+                ]
+        networks.append(network)
+    return networks
+
+
+def services(raw: list[Block], job: Block, group: Block, one: Block | None) -> list[Block]:
+    """Services of a group, or of the task `one`, with names and checks complete."""
+    return [_service(service, job, group, one) for service in raw]
+
+
+def _service(raw: Block, job: Block, group: Block, one: Block | None) -> Block:
+    service = without_empty(raw)
+    parts = {"JOB": str(job["Name"]), "TASKGROUP": str(group["Name"]), "GROUP": str(group["Name"])}
+    of_group = f"{parts['JOB']}-{parts['TASKGROUP']}"
+    parts["TASK"] = "group" if one is None else str(one["Name"])
+    parts["BASE"] = f"{of_group}-{parts['TASK']}"
+    name = service.get("Name") or (of_group if one is None else parts["BASE"])
+    service["Name"] = _INTERPOLATED.sub(lambda found: parts[found[1]], str(name))
+    service["AddressMode"] = service.get("AddressMode") or "auto"
+    service["OnUpdate"] = service.get("OnUpdate") or "require_healthy"
+    service["Provider"] = service.get("Provider") or defaults.service_provider(service)
+    service["Cluster"] = service.get("Cluster") or "default"
+    service["Namespace"] = job["Namespace"] if service["Provider"] == "nomad" else ""
+    if "Weights" in service:
+        service["Weights"] = defaults.service_weights(service["Weights"])
+    # The service's check_restart settings are stored only on each check.
+    inherited = service.pop("CheckRestart", None)
+    if "Checks" in service:
+        service["Checks"] = [_check(check, service, inherited) for check in service["Checks"]]
+    if "Connect" in service:
+        service["Connect"] = _connect(service["Connect"])
+    return service
+
+
+def _check(raw: Block, service: Block, inherited: Block | None) -> Block:
+    check = without_empty(raw)
+    if not check.get("Name"):
+        check["Name"] = f'service: "{service["Name"]}" check'
+    check["OnUpdate"] = check.get("OnUpdate") or service["OnUpdate"]
+    for key in check.keys() & {"InitialStatus", "Type", "Protocol"}:
+        check[key] = str(check[key]).lower()
+    restart = check.get("CheckRestart")
+    if restart is not None or inherited is not None:
+        check["CheckRestart"] = defaults.check_restart(inherited, restart)
+    return check
+
+
+def _connect(raw: Block) -> Block:
+    connect = dict(raw)
+    sidecar = connect.get("SidecarTask")
+    if sidecar is not None:
+        connect["SidecarTask"] = {
+            **sidecar,
+            "Resources": resources(sidecar.get("Resources") or {}),
+            "LogConfig": log_config(sidecar.get("LogConfig") or {}),
+            "KillTimeout": sidecar.get("KillTimeout") or 5 * 10**9,
+            "ShutdownDelay": sidecar.get("ShutdownDelay") or 0,
+        }
+    gateway = connect.get("Gateway")
+    if gateway is not None:
+        connect["Gateway"] = {
+            **gateway,
+            "Proxy": filled(defaults.GATEWAY_PROXY, gateway.get("Proxy")),
+        }
+    return connect
+
+
+def _artifact(raw: Block) -> Block:
+    artifact = without_empty(raw)
+    source = str(artifact.get("GetterSource", ""))
+    artifact["GetterSource"] = source
+    mode = artifact["GetterMode"] = artifact.get("GetterMode") or "any"
+    artifact.setdefault("GetterInsecure", False)
+    if not artifact.get("RelativeDest"):
+        file_name = posixpath.basename(source.split("?")[0])
+        artifact["RelativeDest"] = f"local/{file_name}" if mode == "file" else "local/"
+    return artifact
+
+
+def _template(raw: Block) -> Block:
+    template = filled(defaults.TEMPLATE, raw)
+    if template["ChangeMode"] == "signal" and raw.get("ChangeSignal") is None:
+        template["ChangeSignal"] = "SIGHUP"
+    template["ChangeSignal"] = str(template["ChangeSignal"]).upper()
+    script = template.get("ChangeScript")
+    if script is not None:
+        template["ChangeScript"] = filled(defaults.CHANGE_SCRIPT, script)
+    return template
+
+
+def _vault(raw: Block) -> Block:
+    vault: dict[str, Any] = filled(defaults.VAULT, without_empty(raw))
+    vault["ChangeMode"] = vault["ChangeMode"] or "restart"
+    vault["ChangeSignal"] = str(vault.get("ChangeSignal", "SIGHUP")).upper()
+    return vault
+
+
+def _identities(one: Block) -> None:
+    """The default identity apart from the named ones; only Nomad itself is its audience."""
+    named = []
+    default = one.get("Identity")
+    for identity in one.pop("Identities", []):
+        if identity.get("Name") in (None, "", "default") and default is None:
+            default = identity
+        else:
+            named.append(
+                {**identity, "ChangeSignal": str(identity.get("ChangeSignal", "")).upper()}
+            )
+    default = without_empty(default or {})
+    default["Name"] = default.get("Name") or "default"
+    if default["Name"] == "default":
+        default["Audience"] = [defaults.IDENTITY_AUDIENCE]
+    default["ChangeSignal"] = str(default.get("ChangeSignal", "")).upper()
+    one["Identity"] = default
+    if named:
+        one["Identities"] = named

@@ -1,0 +1,1 @@
+"""Parse jobs written in JSON or YAML."""

@@ -1,0 +1,299 @@
+"""Parse JSON or YAML into a tree that preserves each value's original text and position.
+
+YAML parses 1.10 as a number and `yes` as true, but the intended type depends on the field (file_fields.py).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from json import JSONDecoder
+from typing import Any, NamedTuple
+
+import yaml
+
+from nomadpy.runtime.errors import InvalidRequestError
+
+MAX_DEPTH = 200
+"""Deepest nesting of a whole document."""
+MAX_ALIASED_NODES = 100_000
+"""YAML aliases may repeat a part; this bounds what they can grow to."""
+
+
+class Place(NamedTuple):
+    """A line and column, both 1-based."""
+
+    line: int
+    column: int
+
+
+class Scalar(NamedTuple):
+    """A scalar. text: the original text, without quotes. value: the parsed value, which equals `text` for strings."""
+
+    text: str
+    value: str | int | float | bool | None
+    place: Place
+
+
+class Items(NamedTuple):
+    """A list."""
+
+    items: tuple[Node, ...]
+    place: Place
+
+
+class Entry(NamedTuple):
+    """A map key and its value."""
+
+    key: str
+    place: Place
+    node: Node
+
+
+class Fields(NamedTuple):
+    """A map."""
+
+    entries: tuple[Entry, ...]
+    place: Place
+
+
+Node = Scalar | Items | Fields
+
+
+def plain(node: Node) -> Any:
+    """The value as the language reads it."""
+    if isinstance(node, Scalar):
+        return node.value
+    if isinstance(node, Items):
+        return [plain(one) for one in node.items]
+    return {entry.key: plain(entry.node) for entry in node.entries}
+
+
+# -- JSON -------------------------------------------------------------------------------------------------
+
+_SPACE = re.compile(r"[ \t\r\n]*")
+_WORD = re.compile(r"[-+.\w]+")
+_JSON = JSONDecoder(strict=False)
+_WORDS: dict[str, bool | None] = {"true": True, "false": False, "null": None}
+
+
+def read_json(text: str, name: str) -> Node:
+    """Return the tree of a text that a JSON parser has accepted. Raises InvalidRequestError for keys that stand twice."""
+    return _Json(text, name).run()
+
+
+class _Json:
+    """Builds the tree from JSON that is known to be valid, so only the depth is checked."""
+
+    def __init__(self, text: str, name: str) -> None:
+        self._text = text
+        self._name = name
+        self._at = 0
+        self._line, self._line_start = 1, 0
+        self._counted = 0
+
+    def run(self) -> Node:
+        return self._value(MAX_DEPTH)
+
+    def _skip(self) -> str:
+        """The next character that is no space."""
+        found = _SPACE.match(self._text, self._at)
+        self._at = found.end() if found else self._at
+        return self._text[self._at]
+
+    def _place(self) -> Place:
+        newlines = self._text.count("\n", self._counted, self._at)
+        if newlines:
+            self._line += newlines
+            self._line_start = self._text.rindex("\n", self._counted, self._at) + 1
+        self._counted = self._at
+        return Place(self._line, self._at - self._line_start + 1)
+
+    def _value(self, depth: int) -> Node:
+        if depth == 0:
+            raise InvalidRequestError(
+                f"{self._name}: the document is too large or nested too deeply"
+            )
+        char = self._skip()
+        place = self._place()
+        if char == "{":
+            return Fields(_unique(self._entries(depth), self._name), place)
+        if char == "[":
+            return Items(tuple(self._items(depth)), place)
+        if char == '"':
+            text = self._string()
+            return Scalar(text, text, place)
+        word = _WORD.match(self._text, self._at)
+        assert word is not None  # the text is sound JSON
+        self._at = word.end()
+        return Scalar(word[0], _WORDS[word[0]] if word[0] in _WORDS else _number(word[0]), place)
+
+    def _string(self) -> str:
+        text, self._at = _JSON.raw_decode(self._text, self._at)
+        return str(text)
+
+    def _items(self, depth: int) -> Iterator[Node]:
+        self._at += 1
+        while self._skip() != "]":
+            if self._text[self._at] == ",":
+                self._at += 1
+                continue
+            yield self._value(depth - 1)
+        self._at += 1
+
+    def _entries(self, depth: int) -> Iterator[Entry]:
+        self._at += 1
+        while (char := self._skip()) != "}":
+            if char == ",":
+                self._at += 1
+                continue
+            place = self._place()
+            key = self._string()
+            self._skip()
+            self._at += 1  # the colon
+            yield Entry(key, place, self._value(depth - 1))
+        self._at += 1
+
+
+def _number(text: str) -> int | float:
+    return int(text) if text.lstrip("-").isdigit() else float(text)
+
+
+# -- YAML -------------------------------------------------------------------------------------------------
+
+
+_TAG = "tag:yaml.org,2002:"
+
+
+class _Loader(yaml.SafeLoader):
+    """A safe YAML loader that keeps timestamps and a lone `=` as strings, since job fields have no such types."""
+
+
+_Loader.yaml_implicit_resolvers = {
+    first: [
+        (tag, pattern)
+        for tag, pattern in resolvers
+        if tag not in (f"{_TAG}timestamp", f"{_TAG}value")
+    ]
+    for first, resolvers in yaml.SafeLoader.yaml_implicit_resolvers.items()
+}
+
+
+def read_yaml(text: str, name: str) -> Node:
+    """Return the tree of a YAML text. Raises InvalidRequestError that says what is wrong and where."""
+    first, *more = read_yaml_documents(text, name) or [Scalar("", None, Place(1, 1))]
+    if more:
+        line = more[0].place.line
+        raise InvalidRequestError(
+            f"{name}:{line},1: found a second job; a file can contain only one"
+        )
+    return first
+
+
+def read_yaml_documents(text: str, name: str) -> list[Node]:
+    """Return the tree of each document of a YAML text. Raises InvalidRequestError as `read_yaml` does."""
+    try:
+        loader = _Loader(text)
+        reader = _Yaml(loader, name)
+        return [reader.node(one, MAX_DEPTH) for one in _documents(loader)]
+    except yaml.MarkedYAMLError as cause:
+        mark = cause.problem_mark
+        place = f":{mark.line + 1},{mark.column + 1}" if mark else ""
+        hint = _yaml_hint(text, mark.line if mark else 0, str(cause.problem))
+        raise InvalidRequestError(f"{name}{place}: {cause.problem or 'not YAML'}{hint}") from cause
+    except yaml.YAMLError as cause:
+        raise InvalidRequestError(f"{name}: {cause}") from cause
+    except (ValueError, RecursionError) as cause:
+        raise InvalidRequestError(f"{name}: cannot be read: {cause}") from cause
+
+
+def _documents(loader: _Loader) -> Iterator[yaml.Node]:
+    """The documents of a text; those that hold nothing, as before a first or after a last `---`, do not count."""
+    while loader.check_node():
+        node = loader.get_node()
+        empty = isinstance(node, yaml.ScalarNode) and not node.value and not node.style
+        if node is not None and not empty:
+            yield node
+
+
+def _yaml_hint(text: str, line: int, problem: str) -> str:
+    """What people do not see in their editor."""
+    if "'\\t'" in problem:
+        return " (indent with spaces)"
+    if any("\u00a0" in one for one in text.splitlines()[max(0, line - 1) : line + 1]):
+        return " (found a non-breaking space; replace it with a regular space)"
+    return ""
+
+
+class _Yaml:
+    """Converts PyYAML nodes to this module's tree."""
+
+    def __init__(self, loader: _Loader, name: str) -> None:
+        self._loader = loader
+        self._name = name
+        self._left = MAX_ALIASED_NODES
+
+    def node(self, raw: yaml.Node, depth: int) -> Node:
+        self._left -= 1
+        if depth == 0 or self._left < 0:
+            raise InvalidRequestError(
+                f"{self._name}: the document is too large or nested too deeply"
+            )
+        place = Place(raw.start_mark.line + 1, raw.start_mark.column + 1)
+        if isinstance(raw, yaml.SequenceNode) and raw.tag == f"{_TAG}seq":
+            return Items(tuple(self.node(one, depth - 1) for one in raw.value), place)
+        if isinstance(raw, yaml.MappingNode) and raw.tag == f"{_TAG}map":
+            return Fields(self._entries(raw, depth), place)
+        value = self._loader.construct_object(raw, deep=True)
+        if isinstance(raw, yaml.ScalarNode) and isinstance(value, str | int | float | None):
+            return Scalar(raw.value, value, place)
+        raise InvalidRequestError(
+            f"{self._name}:{place.line},{place.column}: a job cannot contain a value of type {type(value).__name__}"
+        )
+
+    def _entries(self, raw: yaml.MappingNode, depth: int) -> tuple[Entry, ...]:
+        own: list[Entry] = []
+        merged: list[Entry] = []
+        for key, value in raw.value:
+            if key.tag == f"{_TAG}merge":
+                sources = value.value if isinstance(value, yaml.SequenceNode) else [value]
+                for source in sources:
+                    node = self.node(source, depth - 1)
+                    if not isinstance(node, Fields):
+                        place = node.place
+                        raise InvalidRequestError(
+                            f"{self._name}:{place.line},{place.column}: << can only merge maps"
+                        )
+                    merged += node.entries
+                continue
+            where = Place(key.start_mark.line + 1, key.start_mark.column + 1)
+            if not isinstance(key, yaml.ScalarNode):
+                raise InvalidRequestError(
+                    f"{self._name}:{where.line},{where.column}: keys must be strings"
+                )
+            own.append(Entry(key.value, where, self.node(value, depth - 1)))
+        said = {entry.key for entry in _unique(own, self._name)}
+        # The map's own keys override merged ones, and earlier merge sources override later ones.
+        for entry in merged:
+            if entry.key not in said:
+                said.add(entry.key)
+                own.append(entry)
+        return tuple(own)
+
+
+def _unique(entries: Iterator[Entry] | list[Entry], name: str) -> tuple[Entry, ...]:
+    """The entries, none of which has the key of another."""
+    first: dict[str, Entry] = {}
+    for entry in entries:
+        before = first.setdefault(entry.key, entry)
+        if before is not entry:
+            raise InvalidRequestError(twice(name, before, entry))
+    return tuple(first.values())
+
+
+def twice(name: str, first: Entry, second: Entry) -> str:
+    """The error of a key that stands twice."""
+    return (
+        f"{name}:{second.place.line},{second.place.column}: duplicate key "
+        f'"{second.key}" (also on line {first.place.line}); remove one'
+    )

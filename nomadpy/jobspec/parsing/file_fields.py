@@ -1,0 +1,239 @@
+"""Check a job file's fields against the model: report unknown keys, and preserve the original text of string fields.
+
+Like Nomad's, the API ignores unknown keys. Job files are written by hand, so an unknown key in a file is an error.
+"""
+
+from __future__ import annotations
+
+import types
+import typing
+from collections.abc import Callable
+from functools import cache
+from typing import Any, Union, get_args, get_origin
+
+import msgspec
+
+from nomadpy.jobspec.parsing.decode import REQUEST_ONLY, is_duration
+from nomadpy.jobspec.parsing.document import Entry, Fields, Items, Node, Place, Scalar, plain, twice
+from nomadpy.jobspec.parsing.durations import parse_duration
+from nomadpy.jobspec.parsing.suggestions import likely_key
+from nomadpy.models.jobs.job import CSIMountOptions, VolumeRequest
+from nomadpy.models.jobs.service import Service, ServiceCheck
+from nomadpy.models.jobs.task import Task
+from nomadpy.runtime.errors import InvalidRequestError
+
+Schemas = Callable[[str], type[msgspec.Struct] | None]
+"""From a driver's name to what its Config may hold; None for a driver that is not known here."""
+
+# Keys that Nomad's clients write, of today or of earlier versions, and that have no effect.
+_WITHOUT_EFFECT: dict[type[msgspec.Struct], frozenset[str]] = {
+    VolumeRequest: frozenset(("extrakeyshcl",)),
+    CSIMountOptions: frozenset(("extrakeyshcl",)),
+    Service: frozenset(("id",)),
+    ServiceCheck: frozenset(("id",)),
+}
+_NOTES = ("x-", "x_", "_", "$", "//", "#")
+"""Prefixes of keys that hold comments or YAML anchors."""
+_WANTED = {str: "text", int: "a whole number", float: "a number", bool: "true or false"}
+
+
+def job_fields(node: Fields, kind: type[msgspec.Struct], name: str, schemas: Schemas) -> Any:
+    """Return the file's fields as values for decode.py. name: the file's, for errors.
+
+    Raises InvalidRequestError that lists every unknown key and every value of the wrong kind, with line and column.
+    """
+    walk = _Walk(name, schemas)
+    found = walk.struct(node, kind, "the job")
+    if walk.faults:
+        raise InvalidRequestError("\n".join(walk.faults))
+    return found
+
+
+class _Walk:
+    """One pass over a file."""
+
+    def __init__(self, name: str, schemas: Schemas) -> None:
+        self._name = name
+        self._schemas = schemas
+        self.faults: list[str] = []
+
+    def struct(self, node: Fields, kind: type[msgspec.Struct], owner: str) -> dict[str, Any]:
+        """The fields of a struct of the model, whose keys match in any case."""
+        hints, names = _hints(kind)
+        out: dict[str, Any] = {}
+        said: dict[str, Entry] = {}
+        for entry in node.entries:
+            wire = names.get(entry.key.lower())
+            if wire is None:
+                if entry.key.lower() not in _WITHOUT_EFFECT.get(kind, ()):
+                    self._unknown(entry, hints, owner)
+                continue
+            if wire in said:
+                self.faults.append(twice(self._name, said[wire], entry))
+                continue
+            said[wire] = entry
+            if kind is Task and wire == "Config":
+                out[wire] = self._config(entry.node, node)
+            else:
+                out[wire] = self.value(entry.node, hints[wire], wire)
+        return out
+
+    def value(self, node: Node, hint: Any, key: str) -> Any:
+        """A value by the kind of its field."""
+        if isinstance(node, Scalar) and node.value is None:
+            return None
+        if is_duration(hint):
+            return self._duration(node, key)
+        hint = _without_none(hint)
+        origin = get_origin(hint)
+        if hint is str:
+            return node.text if isinstance(node, Scalar) else self._wrong(node, hint, key)
+        if hint is bytes or hint is Any:
+            return plain(node)
+        if hint in _WANTED:
+            found = _converted(node.value, hint) if isinstance(node, Scalar) else None
+            return self._wrong(node, hint, key) if found is None else found
+        if origin is list:
+            if not isinstance(node, Items):
+                return self._wrong(node, "a list", key)
+            return [self._item(one, get_args(hint)[0], key) for one in node.items]
+        if not isinstance(node, Fields):
+            return self._wrong(node, "a map", key)
+        if origin is dict:
+            inner = get_args(hint)[1]
+            return {
+                one.key: self.value(one.node, inner, f"{key}.{one.key}") for one in node.entries
+            }
+        return self.struct(node, hint, key)
+
+    def _item(self, node: Node, hint: Any, key: str) -> Any:
+        if isinstance(node, Scalar) and _without_none(hint) is str:
+            # A null in a list of strings can only mean the literal word.
+            return node.text
+        return self.value(node, hint, key)
+
+    def _duration(self, node: Node, key: str) -> Any:
+        if isinstance(node, Scalar) and type(node.value) is int and ":" not in node.text:
+            return node.value
+        if isinstance(node, Scalar):
+            try:
+                parse_duration(node.text)
+            except ValueError as cause:
+                self._fault(node.place, f'{key} must be a duration such as "30s": {cause}')
+            return node.text
+        return self._wrong(node, 'a duration such as "30s"', key)
+
+    # -- the driver's own fields
+
+    def _config(self, node: Node, task: Fields) -> Any:
+        """A task's Config by the schema of its driver."""
+        named = next((one.node for one in task.entries if one.key.lower() == "driver"), None)
+        schema = self._schemas(named.text) if isinstance(named, Scalar) else None
+        if schema is None or not isinstance(node, Fields):
+            return _lossless(node)
+        return self._driver(node, schema, "Config")
+
+    def _driver(self, node: Node, hint: Any, key: str) -> Any:
+        """A value of a driver's Config. Blocks may stand as a list of maps, and single values for lists."""
+        hint = _without_none(hint)
+        origin = get_origin(hint)
+        if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
+            if isinstance(node, Items):
+                return [self._driver(one, hint, key) for one in node.items]
+            return self._driver_struct(node, hint, key) if isinstance(node, Fields) else plain(node)
+        if origin is list:
+            inner = get_args(hint)[0]
+            if isinstance(node, Items):
+                return [self._driver(one, inner, key) for one in node.items]
+            return self._driver(node, inner, key)
+        if origin is dict:
+            if isinstance(node, Items):
+                return [self._driver(one, hint, key) for one in node.items]
+            if isinstance(node, Fields):
+                inner = get_args(hint)[1]
+                return {one.key: self._driver(one.node, inner, key) for one in node.entries}
+            return plain(node)
+        if hint is str and isinstance(node, Scalar):
+            # An empty value means unset, but a null in a list of arguments can only mean the literal word.
+            return node.text if node.text or node.value is not None else None
+        return plain(node) if hint in _WANTED else _lossless(node)
+
+    def _driver_struct(
+        self, node: Fields, schema: type[msgspec.Struct], owner: str
+    ) -> dict[str, Any]:
+        hints = typing.get_type_hints(schema)
+        out: dict[str, Any] = {}
+        for entry in node.entries:
+            if entry.key in hints:
+                out[entry.key] = self._driver(entry.node, hints[entry.key], entry.key)
+            else:
+                self._unknown(entry, hints, owner)
+        return out
+
+    # -- faults
+
+    def _unknown(self, entry: Entry, known: dict[str, Any], owner: str) -> None:
+        if entry.key.startswith(_NOTES):
+            return
+        near = likely_key(entry.key, known)
+        hint = f'Did you mean "{near}"?' if near else f"Valid keys: {', '.join(sorted(known))}."
+        self._fault(entry.place, f'{owner} has no key "{entry.key}". {hint}')
+
+    def _wrong(self, node: Node, wanted: Any, key: str) -> None:
+        shown = f'"{node.text[:40]}"' if isinstance(node, Scalar) else _kind(node)
+        self._fault(node.place, f"{key} must be {_WANTED.get(wanted, wanted)}, not {shown}")
+
+    def _fault(self, place: Place, what: str) -> None:
+        self.faults.append(f"{self._name}:{place.line},{place.column}: {what}")
+
+
+def _converted(value: Any, kind: Any) -> Any:
+    """Convert a scalar to its field's number or bool type, even if it is quoted or written as 32.0. Return None on failure."""
+    if type(value) is kind or (kind is float and type(value) is int):
+        return value
+    if kind is bool:
+        return {"true": True, "false": False}.get(value) if isinstance(value, str) else None
+    if isinstance(value, bool):
+        return None
+    if isinstance(value, str):
+        try:
+            value = float(value) if kind is float else int(value)
+        except ValueError:
+            return None
+        return value if abs(value) < float("inf") else None
+    return int(value) if kind is int and value.is_integer() else None
+
+
+def _lossless(node: Node) -> Any:
+    """Convert an untyped value to a number or bool only if the original text can be recovered."""
+    if isinstance(node, Scalar):
+        if node.value is None or isinstance(node.value, str):
+            return node.value
+        spelled = str(node.value).lower() if isinstance(node.value, bool) else repr(node.value)
+        return node.value if spelled == node.text else node.text
+    if isinstance(node, Items):
+        return [_lossless(one) for one in node.items]
+    return {one.key: _lossless(one.node) for one in node.entries}
+
+
+def _kind(node: Node) -> str:
+    return "a list" if isinstance(node, Items) else "a map"
+
+
+@cache
+def _hints(kind: type[msgspec.Struct]) -> tuple[dict[str, Any], dict[str, str]]:
+    """The annotations by wire name, and the wire names by their lower case."""
+    by_python = typing.get_type_hints(kind, include_extras=True)
+    names = zip(kind.__struct_fields__, kind.__struct_encode_fields__, strict=True)
+    hints = {wire: by_python[python_name] for python_name, wire in names}
+    hints |= REQUEST_ONLY.get(kind, {})
+    return hints, {wire.lower(): wire for wire in hints}
+
+
+def _without_none(hint: Any) -> Any:
+    if get_origin(hint) is typing.Annotated:
+        return _without_none(get_args(hint)[0])
+    if get_origin(hint) in (Union, types.UnionType):
+        choices = [one for one in get_args(hint) if one is not type(None)]
+        return _without_none(choices[0]) if len(choices) == 1 else hint
+    return hint

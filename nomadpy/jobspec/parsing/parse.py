@@ -1,0 +1,73 @@
+"""Parse a job file into a job in wire case. Supports both of the API's JSON forms and their YAML equivalents."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from nomadpy.jobspec.parsing.decode import decode, load_json
+from nomadpy.jobspec.parsing.document import Fields, Items, Node, read_json, read_yaml
+from nomadpy.jobspec.parsing.file_fields import Schemas, job_fields
+from nomadpy.models.jobs.job import Job
+from nomadpy.runtime.errors import InvalidRequestError
+
+
+def parse(
+    text: str, *, name: str = "job", schemas: Schemas = lambda _driver: None
+) -> dict[str, Any]:
+    """Return the job that `text` holds, decoded: `{"Job": {...}}` or the job itself, JSON or YAML.
+
+    name: what errors call the text (a file's name; `.json` and `.yaml` decide how it is read, else its first character does).
+    schemas: what the Config of each driver may hold.
+    Raises InvalidRequestError (400) that says what is wrong and where.
+    """
+    if not text.strip():
+        raise InvalidRequestError(f"{name}: the job is empty")
+    lowered = name.lower()
+    yaml = lowered.endswith((".yaml", ".yml"))
+    if not yaml and (lowered.endswith(".json") or text.lstrip().startswith("{")):
+        document = checked_json(text, name)
+    else:
+        document = read_yaml(text, name)
+    return decode(job_fields(unwrap(document, name), Job, name, schemas), Job, path="Job")
+
+
+def checked_json(text: str, name: str) -> Node:
+    """Return the tree of a JSON text. Raises InvalidRequestError that says what is wrong and where."""
+    try:
+        load_json(text.encode("utf-8", "replace"))
+    except InvalidRequestError as error:
+        raise InvalidRequestError(f"{name}{_json_place(text)}: {error.message}") from error
+    return read_json(text, name)
+
+
+def unwrap(document: Node, name: str = "job") -> Fields:
+    """Return the job inside a document of either shape. Raises InvalidRequestError."""
+    if not isinstance(document, Fields):
+        raise InvalidRequestError(f"{name}: a job must be a map of fields, not {_kind(document)}")
+    wrapped = [entry.node for entry in document.entries if entry.key.lower() == "job"]
+    inner = wrapped[0] if wrapped else document
+    if not isinstance(inner, Fields):
+        raise InvalidRequestError(f'{name}: "Job" must be a map of fields, not {_kind(inner)}')
+    return inner
+
+
+def _json_place(text: str) -> str:
+    """Where a broken JSON text breaks: ":LINE,COLUMN", or "" when that cannot be said."""
+    try:
+        json.loads(text)
+    except json.JSONDecodeError as fault:
+        return f":{fault.lineno},{fault.colno}"
+    except (ValueError, RecursionError):
+        pass
+    return ""
+
+
+def _kind(node: Node) -> str:
+    if isinstance(node, Fields):
+        return "a map"
+    if isinstance(node, Items):
+        return "a list"
+    if node.value is None:
+        return "nothing"
+    return "text" if isinstance(node.value, str) else node.text

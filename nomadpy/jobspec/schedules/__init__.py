@@ -1,0 +1,1 @@
+"""Compute the launch times of periodic jobs."""

@@ -1,0 +1,37 @@
+"""Compute a periodic job's next launch time."""
+
+from __future__ import annotations
+
+from nomadpy.jobspec.schedules.cron import next_launch
+from nomadpy.jobspec.schedules.repeating_interval import is_repeat
+from nomadpy.models.jobs.job import Job
+
+REPEATS_FORMAT = 9
+"""The first log format that supports ISO 8601 repeating intervals, which an older leader could not launch."""
+
+
+def uses_repeats(job: Job) -> bool:
+    """Whether a schedule of the job is an ISO 8601 repeat."""
+    periodic = job.periodic
+    return periodic is not None and any(map(is_repeat, periodic.specs or [periodic.spec]))
+
+
+def launch_after(job: Job, after_ns: int) -> int | None:
+    """Return the first launch strictly after `after_ns` (unix ns); None for a job without, or with none left."""
+    periodic = job.periodic
+    if periodic is None or not periodic.enabled:
+        return None
+    specs = periodic.specs or [periodic.spec]
+    found = (next_launch(spec, after_ns, periodic.time_zone or "UTC") for spec in specs)
+    return min((launch for launch in found if launch is not None), default=None)
+
+
+def is_launched(job: Job) -> bool:
+    """Whether a job is launched by the clock: periodic, and neither stopped nor a template for dispatches."""
+    template = job.parameterized_job is not None and not job.dispatched
+    return job.periodic is not None and job.periodic.enabled and not job.stop and not template
+
+
+def is_periodic(job: Job) -> bool:
+    """Whether a job runs only as launches, even while its schedule is disabled. Other types may have only a disabled one."""
+    return job.periodic is not None and job.type in ("batch", "sysbatch")

@@ -1,0 +1,1 @@
+"""Validate a canonical job, one module per block."""

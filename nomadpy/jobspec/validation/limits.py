@@ -1,0 +1,85 @@
+"""Job size limits. They are checked before any other processing, so rejecting a job is cheap.
+
+docs/reference/limits.md lists them. Jobs stored by an earlier release are not rechecked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.runtime.regexp import total_error
+
+MAX_COUNT = 50_000
+"""Allocations of a job when `server { job_max_count }` is not set, as in Nomad."""
+MAX_GROUPS = 1_000
+MAX_TASKS = 2_000
+MAX_RULES = 1_000
+"""Constraints, affinities and spreads of a job, those of its groups and tasks included."""
+MAX_SERVICES = 1_000
+"""Services and checks of a group, those of its tasks included."""
+MAX_META_BYTES = 131_072
+"""The longest string that Linux passes to a process: metadata becomes environment variables."""
+LARGE_FROM = 50
+"""The number of groups, tasks, and services at which validation takes several milliseconds."""
+
+_RULES = ("Constraints", "Affinities", "Spreads")
+_Block = Mapping[str, Any]
+
+
+def size_errors(job: _Block) -> list[str]:
+    """Return which limits a job in wire case exceeds. Values of a wrong type count as absent."""
+    groups = _blocks(job, "TaskGroups")
+    if len(groups) > MAX_GROUPS:
+        return [f"job has {len(groups)} task groups, more than the limit of {MAX_GROUPS}"]
+    tasks = [task for group in groups for task in _blocks(group, "Tasks")]
+    if len(tasks) > MAX_TASKS:
+        return [f"job has {len(tasks)} tasks, more than the limit of {MAX_TASKS}"]
+    blocks = [job, *groups, *tasks]
+    rules = sum(len(_blocks(block, kind)) for block in blocks for kind in _RULES)
+    if rules > MAX_RULES:
+        return [
+            f"job has {rules} constraints, affinities and spreads, more than the limit of {MAX_RULES}"
+        ]
+    for group in groups:
+        services = [
+            s for block in (group, *_blocks(group, "Tasks")) for s in _blocks(block, "Services")
+        ]
+        number = len(services) + sum(len(_blocks(service, "Checks")) for service in services)
+        if number > MAX_SERVICES:
+            return [
+                f"a group has {number} services and checks, more than the limit of {MAX_SERVICES}"
+            ]
+    if fault := total_error(_patterns(blocks)):
+        return [fault]
+    return list(_long_meta(blocks))
+
+
+def is_large(job: _Block) -> bool:
+    """Whether a job in wire case takes long to check."""
+    groups = _blocks(job, "TaskGroups")[:LARGE_FROM]
+    blocks = [*groups, *(task for group in groups for task in _blocks(group, "Tasks"))]
+    return sum(1 + len(_blocks(block, "Services")) for block in blocks) >= LARGE_FROM
+
+
+def _blocks(holder: _Block, name: str) -> list[_Block]:
+    return [one for one in holder.get(name) or () if isinstance(one, Mapping)]
+
+
+def _patterns(blocks: Iterable[_Block]) -> Iterator[str]:
+    """The regular expressions of constraints and affinities, those of devices included."""
+    for block in blocks:
+        resources = block.get("Resources")
+        devices = _blocks(resources, "Devices") if isinstance(resources, Mapping) else []
+        for holder in (block, *devices):
+            for rule in (*_blocks(holder, "Constraints"), *_blocks(holder, "Affinities")):
+                if rule.get("Operand") == "regexp" and isinstance(rule.get("RTarget"), str):
+                    yield rule["RTarget"]
+
+
+def _long_meta(blocks: Iterable[_Block]) -> Iterator[str]:
+    for block in blocks:
+        for key, value in (block.get("Meta") or {}).items():
+            if len(key) + len(str(value)) >= MAX_META_BYTES:
+                yield f"meta {go_quote(key[:40])} is longer than {MAX_META_BYTES} bytes"

@@ -1,0 +1,1 @@
+"""Copy objects from a running Nomad cluster to this one."""

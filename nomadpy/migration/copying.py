@@ -1,0 +1,87 @@
+"""Copies objects in dependency order and records each outcome.
+
+No state is kept between runs. Each run compares both clusters, so rerunning completes an interrupted copy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+from nomadpy.api_client.errors import ApiError
+from nomadpy.migration import kinds
+from nomadpy.migration.jobs import Jobs
+from nomadpy.migration.kinds import Item, Kind, NotTakenError, Setting, SkippedError
+
+KINDS: tuple[type[Kind], ...] = (
+    kinds.NodePools,
+    kinds.Quotas,
+    kinds.Namespaces,
+    kinds.Policies,
+    kinds.Roles,
+    kinds.Tokens,
+    kinds.AuthMethods,
+    kinds.Variables,
+    kinds.HostVolumes,
+    kinds.CsiVolumes,
+    Jobs,
+)
+NOT_TAKEN = "not taken"
+
+
+class Outcome(NamedTuple):
+    """A report row. `result` is created, updated, unchanged, skipped, or NOT_TAKEN."""
+
+    kind: str
+    namespace: str
+    name: str
+    result: str
+    notes: list[str]
+
+
+def copy_all(setting: Setting, namespaces: list[str], only: Collection[str]) -> Iterator[Outcome]:
+    """Copy the kinds listed in `only`, or all kinds if it is empty. Raises CliError if a cluster does not respond."""
+    for kind in (make(setting) for make in KINDS if not only or make.name in only):
+        # Listing all namespaces in one request would silently omit those that the token cannot read.
+        for namespace in namespaces if kind.namespaced else [""]:
+            try:
+                rows = kind.rows(namespace)
+            except ApiError as error:
+                yield Outcome(kind.name, namespace, "*", NOT_TAKEN, [_reason(error)])
+                continue
+            for row in rows:
+                yield _outcome(kind, Item(namespace, row[kind.key], row))
+
+
+def _outcome(kind: Kind, item: Item) -> Outcome:
+    try:
+        result, notes = _copy(kind, item), item.notes
+    except SkippedError as error:
+        result, notes = "skipped", [str(error)]
+    except (NotTakenError, ApiError) as error:
+        result, notes = NOT_TAKEN, [_reason(error)]
+    return Outcome(kind.name, item.namespace, item.name, result, notes)
+
+
+def _copy(kind: Kind, item: Item) -> str:
+    item.wanted = kind.read(item)
+    item.present = kind.find(item)
+    if item.present is not None:
+        differences = ", ".join(kind.differences(item, item.present))
+        if differences and not kind.setting.overwrite:
+            raise NotTakenError(
+                f"already exists with different {differences}: use -overwrite to replace it"
+            )
+        item.notes = [f"updated {differences}"] if differences else []
+        item.notes += ["started"] if kind.is_due(item) else []
+        if not item.notes:
+            return "unchanged"
+    if kind.setting.dry_run:
+        kind.setting.planned[kind.name].add(item.name)
+    else:
+        kind.write(item)
+    return "created" if item.present is None else "updated"
+
+
+def _reason(error: Exception) -> str:
+    return " ".join(str(error).split())

@@ -1,0 +1,166 @@
+"""Copies jobs, removing what Nomad added to them and deciding which ones to start."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+
+from nomadpy.migration.kinds import Item, Kind, NotTakenError, SkippedError
+from nomadpy.migration.reading import Json
+
+_MISSING_DRIVERS = ("java", "qemu")
+_FOREIGN_FUNCTION = re.compile(
+    r'\{\{-?\s*(?:(?:with|range|if)\s+)?(key|keyOrDefault|keyExists|ls|tree|secret|pkiCert)\s+["(]'
+)
+
+
+class Jobs(Kind):
+    """Copies the latest version of each job, with its current counts."""
+
+    name, list_path, path = "job", "/v1/jobs", "/v1/job"
+    key, namespaced = "ID", True
+    not_copied = (
+        *("Status", "StatusDescription", "Stable", "Version", "VersionTag", "SubmitTime"),
+        *("JobModifyIndex", "NomadTokenID", "ConsulToken", "VaultToken"),
+    )
+
+    def rows(self, namespace: str) -> list[Json]:
+        """Collapse a job's children, which can number in the thousands, into one row."""
+        rows = super().rows(namespace)
+        children = Counter(row["ParentID"] for row in rows if row["ParentID"])
+        return [
+            *(row for row in rows if not row["ParentID"]),
+            *({"ID": f"{parent}/*", "Runs": count} for parent, count in children.items()),
+        ]
+
+    def read(self, item: Item) -> Json:
+        if "Runs" in item.row:
+            raise SkippedError(
+                f"dispatched or periodic runs ({item.row['Runs']}) will finish in the source cluster"
+            )
+        job = {**super().read(item), "Region": self.setting.region}
+        for group in job["TaskGroups"]:
+            _refuse_unsupported(group)
+            _forget_policy_ids(group)
+            item.notes += self._without_consul(group)
+            item.notes += [
+                f'task "{task["Name"]}" will not run until a plugin provides the {task["Driver"]} driver'
+                for task in group["Tasks"]
+                if task["Driver"] in _MISSING_DRIVERS
+            ]
+        if reason := self._why_stopped(job):
+            job["Stop"] = True
+            item.notes.append(f"not started: {reason}")
+        self._validate(item, job)
+        return job
+
+    def differences(self, item: Item, present: Json) -> list[str]:
+        """Have the server compare the jobs, because it knows the defaults. Ignore whether the job is stopped."""
+        body = {"Job": {**item.wanted, "Stop": present["Stop"]}, "Diff": True}
+        diff = self.setting.target.put(f"{self.place(item)}/plan", body, item.query)["Diff"]
+        return [
+            label.format(part["Name"])
+            for key, label in (("Fields", "{}"), ("Objects", "{}"), ("TaskGroups", 'group "{}"'))
+            for part in diff[key] or []
+            if part["Type"] != "None"
+        ]
+
+    def is_due(self, item: Item) -> bool:
+        """Start a job that an earlier run copied with -stopped, unless it has already run in this cluster."""
+        if item.wanted["Stop"] or not (item.present and item.present["Stop"]):
+            return False
+        versions = self.setting.target.get(f"{self.place(item)}/versions", item.query)["Versions"]
+        return all(version["Stop"] for version in versions)
+
+    def write(self, item: Item) -> None:
+        body = {"Job": item.wanted, "EnforceIndex": True, "JobModifyIndex": 0}
+        if item.present:
+            body["Job"] = {**item.wanted, "Stop": item.present["Stop"] and not self.is_due(item)}
+            body["JobModifyIndex"] = item.present["JobModifyIndex"]
+        self.setting.target.put("/v1/jobs", body, item.query)
+
+    def _why_stopped(self, job: Json) -> str:
+        if job["Stop"]:
+            return "it is stopped in the source"
+        if job["Type"] in ("batch", "sysbatch") and not (
+            job["Periodic"] or job["ParameterizedJob"]
+        ):
+            return "starting a batch job would repeat its work"
+        if any(_keeps_data(group) for group in job["TaskGroups"]):
+            return "it has volumes or a sticky disk. Move the data, then run `nomadpy job start`"
+        return "-stopped" if self.setting.stopped else ""
+
+    def _validate(self, item: Item, job: Json) -> None:
+        found = self.setting.target.put("/v1/validate/job", {"Job": job}, item.query)
+        faults = found["ValidationErrors"] or list(filter(None, [found["Error"]]))
+        # A dry run does not actually create the namespaces and pools that it reports as created.
+        expected = tuple(
+            f'in nonexistent {kind.replace("-", " ")} "{name}"'
+            for kind in ("namespace", "node-pool")
+            for name in self.setting.planned[kind]
+        )
+        if faults := [fault for fault in faults if not fault.endswith(expected)]:
+            raise NotTakenError("; ".join(faults))
+        lines = map(str.strip, found["Warnings"].splitlines())
+        planned = self.setting.planned
+        coming = [
+            *(f'host volume "{name.rpartition(" on ")[0]}"' for name in planned["volume"]),
+            *(f'variable "{name}" does not exist' for name in planned["variable"]),
+        ]
+        notes = [line[2:] for line in lines if line.startswith("* ")]
+        item.notes += [note for note in notes if not any(text in note for text in coming)]
+
+    def _without_consul(self, group: Json) -> list[str]:
+        """Switch a group's Consul services to built-in service discovery, and return notes for the report."""
+        services = [
+            service
+            for owner in (group, *group["Tasks"])
+            for service in owner.get("Services") or []
+            if service.get("Provider") != "nomad"
+        ]
+        if not services:
+            return []
+        if not self.setting.consul_services:
+            raise NotTakenError(
+                f'service "{services[0]["Name"]}" uses Consul: '
+                "pass -consul-services to use built-in service discovery instead"
+            )
+        for service in services:
+            service.update(Provider="" if service.get("Connect") else "nomad", Identity=None)
+        # Nomad added Envoy and constraints that only nodes running Consul satisfy.
+        group["Tasks"] = [t for t in group["Tasks"] if not t["Kind"].startswith("connect-proxy:")]
+        for owner in (group, *group["Tasks"]):
+            owner["Constraints"] = [
+                one for one in owner["Constraints"] or [] if "${attr.consul." not in one["LTarget"]
+            ]
+        return [
+            f'service "{one["Name"]}" now uses built-in service discovery instead of Consul'
+            for one in services
+        ]
+
+
+def _refuse_unsupported(group: Json) -> None:
+    """Reject jobs that the servers would accept but could never run."""
+    if any(volume["Type"] == "csi" for volume in (group.get("Volumes") or {}).values()):
+        raise NotTakenError(f'group "{group["Name"]}" has a CSI volume: use a host volume instead')
+    for task in group["Tasks"]:
+        if task.get("Vault"):
+            raise NotTakenError(f'task "{task["Name"]}" uses Vault: move its secrets to variables')
+        if task.get("CSIPluginConfig"):
+            raise NotTakenError(f'task "{task["Name"]}" is a CSI plugin, which is not supported')
+        for template in task.get("Templates") or []:
+            if found := _FOREIGN_FUNCTION.search(template.get("EmbeddedTmpl") or ""):
+                raise NotTakenError(
+                    f'a template in task "{task["Name"]}" reads Consul or Vault with `{found[1]}`: '
+                    "use nomadVar instead"
+                )
+
+
+def _forget_policy_ids(group: Json) -> None:
+    of_tasks = [one for task in group["Tasks"] for one in task.get("ScalingPolicies") or []]
+    for policy in filter(None, [group.get("Scaling"), *of_tasks]):
+        policy.update(ID="", CreateIndex=0, ModifyIndex=0)
+
+
+def _keeps_data(group: Json) -> bool:
+    return bool(group.get("Volumes") or (group.get("EphemeralDisk") or {}).get("Sticky"))

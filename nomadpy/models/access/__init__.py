@@ -1,0 +1,1 @@
+"""Access control and secrets: ACLs, logins, namespaces, admission policies, variables and keys."""

@@ -1,0 +1,1 @@
+"""Allocations and what their task events mean."""

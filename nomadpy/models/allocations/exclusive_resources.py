@@ -1,0 +1,105 @@
+"""Exclusive resources of a node: host ports, reserved cores, whole devices, volumes with a single writer."""
+
+from __future__ import annotations
+
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import find_group
+from nomadpy.models.nodes.host_volume import (
+    SINGLE_WRITER,
+    access_of,
+    host_requests,
+    index_of,
+    source_of,
+)
+
+WHOLE_DEVICE = 1000
+"""Thousandths of a device."""
+
+
+def followed(alloc: Allocation) -> list[str]:
+    """Return the ids of those that must have exited before the allocation starts: it takes over what they hold."""
+    evicted = alloc.preempted_allocations or []
+    return [alloc.previous_allocation, *evicted] if alloc.previous_allocation else [*evicted]
+
+
+def holds_alone(alloc: Allocation) -> bool:
+    """Whether the allocation holds ports, cores or devices, which sums do not tell."""
+    resources = alloc.allocated_resources
+    if resources is None:
+        return False
+    if resources.shared.ports or resources.shared.networks:
+        return True
+    return any(
+        task.networks or task.cpu.reserved_cores or task.devices
+        for task in (resources.tasks or {}).values()
+    )
+
+
+def ports_of(alloc: Allocation) -> list[tuple[str, int, str, bool]]:
+    """Return the (address, port, label, may collide) of everything an allocation has bound."""
+    resources = alloc.allocated_resources
+    if resources is None:
+        return []
+    found: list[tuple[str, int, str, bool]] = []
+    shared = resources.shared
+    if shared.ports or shared.networks:
+        lenient = {
+            port.label
+            for network in shared.networks or ()
+            for port in network.reserved_ports or ()
+            if port.ignore_collision
+        }
+        found.extend(
+            (one.host_ip, one.value, one.label, one.label in lenient) for one in shared.ports or ()
+        )
+    for task in (resources.tasks or {}).values():
+        for network in task.networks or ():
+            for ports in (network.reserved_ports, network.dynamic_ports):
+                found.extend(
+                    (network.ip, one.value, one.label, one.ignore_collision) for one in ports or ()
+                )
+    return found
+
+
+def clash(one: Allocation, other: Allocation) -> str:
+    """Return what keeps two allocations from running on one node at the same time, or ""."""
+    if holds_alone(one) and holds_alone(other):
+        mine = {(address, port) for address, port, _, shared in ports_of(one) if not shared}
+        for address, port, _, shared in ports_of(other):
+            if not shared and (address, port) in mine:
+                return f"port {port}"
+        cores = _cores(one) & _cores(other)
+        if cores:
+            return f"core {min(cores)}"
+        devices = _devices(one)
+        for name, share in _devices(other).items():
+            if share + devices.get(name, 0) > max(share, WHOLE_DEVICE):
+                return f"device {'/'.join(name)}"
+    written = _written(one) & _written(other)
+    return f"volume {min(written)[1]}" if written else ""
+
+
+def _cores(alloc: Allocation) -> set[int]:
+    tasks = (alloc.allocated_resources.tasks if alloc.allocated_resources else None) or {}
+    return {core for task in tasks.values() for core in task.cpu.reserved_cores or ()}
+
+
+def _devices(alloc: Allocation) -> dict[tuple[str, ...], int]:
+    tasks = (alloc.allocated_resources.tasks if alloc.allocated_resources else None) or {}
+    found: dict[tuple[str, ...], int] = {}
+    for task in tasks.values():
+        for one in task.devices or ():
+            for device_id in one.device_ids or ():
+                name = (one.vendor, one.type, one.name, device_id)
+                found[name] = found.get(name, 0) + (one.share or WHOLE_DEVICE)
+    return found
+
+
+def _written(alloc: Allocation) -> set[tuple[str, str]]:
+    """Volumes that the allocation must write alone."""
+    index = index_of(alloc.name)
+    return {
+        (alloc.namespace, source_of(request, index))
+        for request in host_requests(find_group(alloc.job, alloc.task_group))
+        if not request.read_only and access_of(request) == SINGLE_WRITER
+    }

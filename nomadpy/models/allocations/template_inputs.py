@@ -1,0 +1,40 @@
+"""The task event with which a client reports changed inputs of a template that has `change_mode = "deploy"`."""
+
+from __future__ import annotations
+
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import Job
+
+KIND = "Template Inputs Changed"
+VERSION = "job_version"
+"""The detail with the version of the job at that moment."""
+MODE = "deploy"
+SINCE_FORMAT = 7
+"""The format of the log whose jobs have `inputs_version`."""
+
+
+def deploys_inputs(job: Job) -> bool:
+    """Whether the job has a template whose changes are deployed."""
+    return any(
+        template.change_mode == MODE
+        for group in job.task_groups or []
+        for task in group.tasks or []
+        for template in task.templates or []
+    )
+
+
+def outdated_since(alloc: Allocation) -> int | None:
+    """Return the version of the job with which a task of the allocation last had changed inputs; None when none has.
+
+    A task that has started since then has read them.
+    """
+    found: list[int] = []
+    for state in (alloc.task_states or {}).values():
+        for event in reversed(state.events or []):
+            if event.type == "Started":
+                break
+            if event.type == KIND:
+                version = (event.details or {}).get(VERSION, "")
+                found += [int(version)] if version.isdecimal() else []
+                break
+    return max(found, default=None)

@@ -1,0 +1,1 @@
+"""Scaling policies, node pool scaling and resource recommendations."""

@@ -1,0 +1,1 @@
+"""The cluster itself: agents, membership, regions, trust and operator settings."""

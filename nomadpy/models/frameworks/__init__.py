@@ -1,0 +1,1 @@
+"""Frameworks, which are external schedulers that launch tasks on offered resources."""

@@ -1,0 +1,350 @@
+"""Jobs, task groups and their policies."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.models.autoscaling.scaling import ScalingEvent, ScalingPolicy
+from nomadpy.models.base import Duration, Wire, always
+from nomadpy.models.jobs.constraint import Affinity, Constraint, Spread
+from nomadpy.models.jobs.resources import NetworkResource
+from nomadpy.models.jobs.service import Service
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.jobs.task_blocks import Consul, RestartPolicy
+
+
+class CSIMountOptions(Wire, frozen=True, kw_only=True):
+    fs_type: str = msgspec.field(default="", name="FSType")
+    mount_flags: list[str] | None = None
+
+
+class VolumeRequest(Wire, frozen=True, kw_only=True):
+    name: str = ""
+    type: str = ""
+    source: str = ""
+    read_only: bool = False
+    sticky: bool = False
+    access_mode: str = ""
+    attachment_mode: str = ""
+    mount_options: CSIMountOptions | None = None
+    per_alloc: bool = False
+
+
+class DisconnectStrategy(Wire, frozen=True, kw_only=True):
+    lost_after: Duration | None = None
+    stop_on_client_after: Duration | None = None
+    replace: bool | None = None
+    reconcile: str = ""
+
+
+class ReschedulePolicy(Wire, frozen=True, kw_only=True):
+    attempts: int = 0
+    interval: Duration = 0
+    delay: Duration = 0
+    delay_function: str = ""
+    max_delay: Duration = 0
+    unlimited: bool = False
+
+
+class EphemeralDisk(Wire, frozen=True, kw_only=True):
+    sticky: bool = False
+    migrate: bool = False
+    size_mb: int = 0
+
+
+class UpdateStrategy(Wire, frozen=True, kw_only=True):
+    stagger: Duration = 0
+    max_parallel: int = 0
+    health_check: str = ""
+    min_healthy_time: Duration = 0
+    healthy_deadline: Duration = 0
+    progress_deadline: Duration = 0
+    canary: int = 0
+    auto_revert: bool = False
+    auto_promote: bool = False
+
+
+class MigrateStrategy(Wire, frozen=True, kw_only=True):
+    max_parallel: int = 0
+    health_check: str = ""
+    min_healthy_time: Duration = 0
+    healthy_deadline: Duration = 0
+
+
+class Dependency(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """A condition that must hold before a job or group is placed. This is an extension to Nomad.
+
+    - job, namespace: default to the job's own.
+    - group, service: narrow the dependency, and default to all.
+    - condition: complete, healthy or running. The default is complete for batch jobs and healthy otherwise.
+    - on_failure: fail (the default), run or wait.
+    """
+
+    job: str = ""
+    namespace: str = ""
+    group: str = ""
+    service: str = ""
+    condition: str = ""
+    on_failure: str = ""
+
+
+class Availability(Wire, frozen=True, kw_only=True):
+    """How much of a group must stay up during drains and rebalancing. This is an extension to Nomad.
+
+    `min_up` is a number or a percentage such as "80%". An allocation counts as up after `window`.
+    """
+
+    min_up: str = ""
+    window: Duration = 0
+
+
+class TaskGroup(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """A task group. `inputs_version` is an extension: the job version that last deployed changed template inputs."""
+
+    name: str = always(lambda: "")
+    count: int = always(lambda: 0)
+    constraints: list[Constraint] | None = always(lambda: None)
+    affinities: list[Affinity] | None = always(lambda: None)
+    tasks: list[Task] | None = always(lambda: None)
+    spreads: list[Spread] | None = always(lambda: None)
+    volumes: dict[str, VolumeRequest] | None = always(lambda: None)
+    restart_policy: RestartPolicy | None = always(lambda: None)
+    disconnect: DisconnectStrategy | None = always(lambda: None)
+    reschedule_policy: ReschedulePolicy | None = always(lambda: None)
+    ephemeral_disk: EphemeralDisk | None = always(lambda: None)
+    update: UpdateStrategy | None = always(lambda: None)
+    migrate: MigrateStrategy | None = always(lambda: None)
+    networks: list[NetworkResource] | None = always(lambda: None)
+    meta: dict[str, str] | None = always(lambda: None)
+    services: list[Service] | None = always(lambda: None)
+    shutdown_delay: Duration | None = always(lambda: None)
+    max_run_duration: Duration | None = always(lambda: None)
+    stop_after_client_disconnect: Duration | None = always(lambda: None)
+    max_client_disconnect: Duration | None = always(lambda: None)
+    scaling: ScalingPolicy | None = always(lambda: None)
+    consul: Consul | None = always(lambda: None)
+    prevent_reschedule_on_lost: bool = always(lambda: False)
+    inputs_version: int = 0
+    depends_on: list[Dependency] | None = None
+    availability: Availability | None = None
+
+
+class MultiregionStrategy(Wire, frozen=True, kw_only=True):
+    max_parallel: int | None = None
+    on_failure: str | None = None
+
+
+class MultiregionRegion(Wire, frozen=True, kw_only=True):
+    name: str = ""
+    count: int | None = None
+    datacenters: list[str] | None = None
+    node_pool: str = ""
+    meta: dict[str, str] | None = None
+
+
+class MultiregionFailover(Wire, frozen=True, kw_only=True):
+    """Failover settings. Other regions take over a region's count once it has been unreachable for `after`."""
+
+    after: Duration = 60_000_000_000
+
+
+class RegionRollout(Wire, frozen=True, kw_only=True):
+    """One registration across all regions. `version` is the local job version, and `counts` are as submitted, by group."""
+
+    id: str = ""
+    version: int = 0
+    counts: dict[str, int] = msgspec.field(default_factory=dict)
+
+
+class TakenOver(Wire, frozen=True, kw_only=True):
+    """An active failover. `takers` divide the counts of the lost `regions`. `own` and `added` are local counts, by group."""
+
+    regions: list[str] = msgspec.field(default_factory=list)
+    takers: list[str] = msgspec.field(default_factory=list)
+    own: dict[str, int] = msgspec.field(default_factory=dict)
+    added: dict[str, int] = msgspec.field(default_factory=dict)
+
+
+class Multiregion(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """Multi-region settings. `failover`, `rollout` and `taken_over` are extensions, and servers set the last two."""
+
+    strategy: MultiregionStrategy | None = always(lambda: None)
+    regions: list[MultiregionRegion] | None = always(lambda: None)
+    failover: MultiregionFailover | None = None
+    rollout: RegionRollout | None = None
+    taken_over: TakenOver | None = None
+
+    @property
+    def names(self) -> list[str]:
+        """The regions, in the order of their deployments."""
+        return [region.name for region in self.regions or ()]
+
+
+class PeriodicConfig(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    enabled: bool = always(lambda: False)
+    spec: str = always(lambda: "")
+    specs: list[str] | None = always(lambda: None)
+    spec_type: str = always(lambda: "")
+    prohibit_overlap: bool = always(lambda: False)
+    time_zone: str = always(lambda: "")
+    max_running: int = 0
+
+
+class ParameterizedJobConfig(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    payload: str = always(lambda: "")
+    meta_required: list[str] | None = always(lambda: None)
+    meta_optional: list[str] | None = always(lambda: None)
+    max_running: int = 0
+    concurrency_key: str = ""
+
+
+class JobUILink(Wire, frozen=True, kw_only=True):
+    label: str = ""
+    url: str = ""
+
+
+class JobUIConfig(Wire, frozen=True, kw_only=True):
+    description: str = ""
+    links: list[JobUILink] | None = None
+
+
+class JobVersionTag(Wire, frozen=True, kw_only=True):
+    name: str = ""
+    description: str = ""
+    tagged_time: int = 0
+
+
+class Job(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    region: str = always(lambda: "")
+    namespace: str = always(lambda: "")
+    id: str = always(lambda: "")
+    name: str = always(lambda: "")
+    type: str = always(lambda: "")
+    priority: int = always(lambda: 0)
+    all_at_once: bool = always(lambda: False)
+    datacenters: list[str] | None = always(lambda: None)
+    node_pool: str = always(lambda: "")
+    constraints: list[Constraint] | None = always(lambda: None)
+    affinities: list[Affinity] | None = always(lambda: None)
+    task_groups: list[TaskGroup] | None = always(lambda: None)
+    update: UpdateStrategy | None = always(lambda: None)
+    multiregion: Multiregion | None = always(lambda: None)
+    spreads: list[Spread] | None = always(lambda: None)
+    periodic: PeriodicConfig | None = always(lambda: None)
+    parameterized_job: ParameterizedJobConfig | None = always(lambda: None)
+    reschedule: ReschedulePolicy | None = None
+    migrate: MigrateStrategy | None = None
+    depends_on: list[Dependency] | None = None
+    meta: dict[str, str] | None = always(lambda: None)
+    ui: JobUIConfig | None = always(lambda: None)
+    stop: bool = always(lambda: False)
+    parent_id: str = always(lambda: "")
+    dispatched: bool = always(lambda: False)
+    dispatch_idempotency_token: str = always(lambda: "")
+    payload: bytes | None = always(lambda: None)
+    consul_namespace: str = always(lambda: "")
+    vault_namespace: str = always(lambda: "")
+    nomad_token_id: str = always(lambda: "")
+    status: str = always(lambda: "")
+    status_description: str = always(lambda: "")
+    stable: bool = always(lambda: False)
+    version: int = always(lambda: 0)
+    submit_time: int = always(lambda: 0)
+    create_index: int = always(lambda: 0)
+    modify_index: int = always(lambda: 0)
+    job_modify_index: int = always(lambda: 0)
+    version_tag: JobVersionTag | None = always(lambda: None)
+
+
+class TaskGroupSummary(Wire, frozen=True, kw_only=True):
+    queued: int = 0
+    complete: int = 0
+    failed: int = 0
+    running: int = 0
+    starting: int = 0
+    lost: int = 0
+    unknown: int = 0
+
+
+class JobChildrenSummary(Wire, frozen=True, kw_only=True):
+    pending: int = 0
+    running: int = 0
+    dead: int = 0
+
+
+class JobSummary(Wire, frozen=True, kw_only=True):
+    job_id: str = ""
+    namespace: str = ""
+    summary: dict[str, TaskGroupSummary] | None = None
+    children: JobChildrenSummary | None = None
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class JobListStub(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    id: str = always(lambda: "")
+    parent_id: str = always(lambda: "")
+    name: str = always(lambda: "")
+    namespace: str = always(lambda: "")
+    datacenters: list[str] | None = always(lambda: None)
+    type: str = always(lambda: "")
+    priority: int = always(lambda: 0)
+    periodic: bool = always(lambda: False)
+    parameterized_job: bool = always(lambda: False)
+    stop: bool = always(lambda: False)
+    status: str = always(lambda: "")
+    status_description: str = always(lambda: "")
+    job_summary: JobSummary | None = always(lambda: None)
+    create_index: int = always(lambda: 0)
+    modify_index: int = always(lambda: 0)
+    job_modify_index: int = always(lambda: 0)
+    submit_time: int = always(lambda: 0)
+    meta: dict[str, str] | None = None
+    multiregion: Multiregion | None = always(lambda: None)
+    node_pool: str = always(lambda: "")
+
+
+class JobSubmission(Wire, frozen=True, kw_only=True):
+    source: str = ""
+    format: str = ""
+    variable_flags: dict[str, str] | None = None
+    variables: str = ""
+
+
+class TaskGroupScaleStatus(Wire, frozen=True, kw_only=True):
+    desired: int = 0
+    placed: int = 0
+    running: int = 0
+    healthy: int = 0
+    unhealthy: int = 0
+    events: list[ScalingEvent] | None = None
+
+
+def find_group(job: Job | None, name: str) -> TaskGroup | None:
+    """Return the group of a job by its name."""
+    groups = (job.task_groups if job is not None else None) or ()
+    return next((group for group in groups if group.name == name), None)
+
+
+def scaling_policies_of(job: Job) -> list[ScalingPolicy]:
+    """The policies of its groups and tasks."""
+    found = []
+    for group in job.task_groups or []:
+        found.extend([group.scaling] if group.scaling is not None else [])
+        for task in group.tasks or []:
+            found.extend(task.scaling_policies or [])
+    return found
+
+
+def proxied_services_of(job: Job) -> list[Service]:
+    """The services that proxies have to know, of its groups and tasks: those with a `proxy` block, or with upstreams or others in
+    front of them by `connect`. None of a job that is stopped."""
+    if job.stop:
+        return []
+    return [
+        service
+        for group in job.task_groups or ()
+        for services in (group.services, *(task.services for task in group.tasks or ()))
+        for service in services or ()
+        if service.proxy is not None or service.sidecar is not None
+    ]

@@ -1,0 +1,1 @@
+"""Nodes and what they provide: ports, volumes, devices, proxies and statistics."""

@@ -1,0 +1,115 @@
+"""Host ports that jobs claim and that agents listen on.
+
+A node reports its agent's ports in one attribute, such as `http=0.0.0.0:4646,ingress=0.0.0.0:443,dns=bridge:53`.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from nomadpy.models.jobs.job import Job, proxied_services_of
+from nomadpy.models.nodes.node import Node
+
+CLAIMS_FORMAT = 10
+"""The log format from which port conflicts are enforced by the state machine, and namespaces have port and host name rules."""
+AGENT_PORTS_ATTRIBUTE = "unique.agent.ports"
+MAX_PORT = 65535
+
+HTTP, RPC, PEERS, INGRESS, DNS = "http", "rpc", "proxy", "ingress", "dns"
+ANY_ADDRESS = "0.0.0.0"  # noqa: S104 - describes a listener, binds nothing
+BRIDGES = "bridge"
+"""Stands for the gateway addresses of the node's bridges."""
+
+_DESCRIPTIONS = {
+    HTTP: "the agent's HTTP API",
+    RPC: "the agent's RPC listener",
+    PEERS: "traffic between service proxies",
+    INGRESS: "the ingress for host names",
+    DNS: "cluster DNS",
+}
+
+
+class AgentPort(NamedTuple):
+    """A port of the agent or its proxy process. The ingress listens only while some service has host names."""
+
+    use: str
+    address: str
+    port: int
+
+    @property
+    def description(self) -> str:
+        """What it is used for, as error messages name it."""
+        return _DESCRIPTIONS.get(self.use, "the agent")
+
+    def covers(self, address: str) -> bool:
+        """Whether it listens on this address of the node."""
+        return self.address in (ANY_ADDRESS, "::", address)
+
+
+DEFAULT_AGENT_PORTS = (
+    AgentPort(HTTP, ANY_ADDRESS, 4646),
+    AgentPort(PEERS, ANY_ADDRESS, 4649),
+    AgentPort(INGRESS, ANY_ADDRESS, 443),
+    AgentPort(DNS, BRIDGES, 53),
+)
+
+
+def agent_ports_attribute(ports: Iterable[AgentPort]) -> dict[str, str]:
+    """Return the node attribute that reports these ports."""
+    return {AGENT_PORTS_ATTRIBUTE: ",".join(f"{p.use}={p.address}:{p.port}" for p in ports)}
+
+
+def agent_ports(node: Node) -> tuple[AgentPort, ...]:
+    """Return the ports that a node reports; none for an older agent."""
+    return _parse((node.attributes or {}).get(AGENT_PORTS_ATTRIBUTE, ""))
+
+
+@functools.lru_cache(maxsize=1024)
+def _parse(text: str) -> tuple[AgentPort, ...]:
+    found = []
+    for entry in text.split(","):
+        use, _, place = entry.partition("=")
+        address, _, port = place.rpartition(":")
+        if number := _port_number(port):
+            found.append(AgentPort(use, address, number))
+    return tuple(found)
+
+
+def port_range(text: str) -> range:
+    """Return the ports of `443` or `8000-8999`; an empty range for anything else."""
+    low, dash, high = text.partition("-")
+    first = _port_number(low)
+    return range(first, _port_number(high if dash else low) + 1) if first else range(0)
+
+
+def _port_number(text: str) -> int:
+    valid = text.isascii() and text.isdigit() and len(text) <= 5 and int(text) <= MAX_PORT
+    return int(text) if valid else 0
+
+
+def static_ports(job: Job) -> list[int]:
+    """Return the static ports of a job's groups and tasks, each once."""
+    networks = [
+        network
+        for group in job.task_groups or ()
+        for declared in (
+            group.networks,
+            *(task.resources.networks for task in group.tasks or () if task.resources),
+        )
+        for network in declared or ()
+    ]
+    return list(dict.fromkeys(port.value for one in networks for port in one.reserved_ports or ()))
+
+
+def proxy_ports(job: Job) -> list[tuple[str, int]]:
+    """Return the protocol and number of a job's proxy ports, each once; none if the job is stopped."""
+    proxies = (service.proxy for service in proxied_services_of(job))
+    return list(dict.fromkeys((p.protocol or "tcp", p.port) for p in proxies if p and p.port))
+
+
+def host_names(job: Job) -> list[str]:
+    """Return a job's host names in lowercase, each once; none if the job is stopped."""
+    proxies = (service.proxy for service in proxied_services_of(job))
+    return list(dict.fromkeys(name.lower() for p in proxies if p for name in p.host_names or ()))

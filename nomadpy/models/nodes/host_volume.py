@@ -1,0 +1,137 @@
+"""Dynamic host volumes, claims of sticky volumes, and volume requests of task groups."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nomadpy.models.allocations.allocation import AllocationListStub
+from nomadpy.models.base import Wire, always
+from nomadpy.models.jobs.constraint import Constraint
+from nomadpy.models.jobs.job import TaskGroup, VolumeRequest
+
+PENDING, READY, UNAVAILABLE = "pending", "ready", "unavailable"
+
+READER_ONLY = "single-node-reader-only"
+WRITER = "single-node-writer"
+SINGLE_WRITER = "single-node-single-writer"
+MULTI_WRITER = "single-node-multi-writer"
+ACCESS_MODES = (READER_ONLY, WRITER, SINGLE_WRITER, MULTI_WRITER)
+
+FILE_SYSTEM, BLOCK_DEVICE = "file-system", "block-device"
+ATTACHMENT_MODES = (FILE_SYSTEM, BLOCK_DEVICE)
+
+PLUGIN_ATTRIBUTE = "plugins.host_volume.{}.version"
+"""The attribute by which a node says that it has a plugin."""
+
+
+class HostVolumeCapability(Wire, frozen=True, kw_only=True):
+    attachment_mode: str = ""
+    access_mode: str = ""
+
+
+class HostVolume(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """A dynamic host volume. A registered volume has no `plugin_id`.
+
+    Capacities are in bytes, with 0 for unlimited, and times are Unix nanoseconds. `allocations` appears only in responses.
+    `deleting` is an extension: once deletion has been requested, the volume is not ready, whatever its node reports.
+    """
+
+    namespace: str = always(str)
+    id: str = always(str)
+    name: str = always(str)
+    plugin_id: str = always(str)
+    node_pool: str = always(str)
+    node_id: str = always(str)
+    constraints: list[Constraint] | None = None
+    requested_capacity_min_bytes: int = always(int)
+    requested_capacity_max_bytes: int = always(int)
+    capacity_bytes: int = always(int)
+    requested_capabilities: list[HostVolumeCapability] | None = always(lambda: None)
+    parameters: dict[str, str] | None = None
+    host_path: str = always(str)
+    state: str = always(str)
+    create_index: int = always(int)
+    create_time: int = always(int)
+    modify_index: int = always(int)
+    modify_time: int = always(int)
+    allocations: list[AllocationListStub] | None = None
+    deleting: bool = False
+
+
+class HostVolumeStub(Wire, frozen=True, kw_only=True):
+    """A row of /v1/volumes?type=host."""
+
+    namespace: str = ""
+    id: str = ""
+    name: str = ""
+    plugin_id: str = ""
+    node_pool: str = ""
+    node_id: str = ""
+    capacity_bytes: int = 0
+    state: str = ""
+    create_index: int = 0
+    create_time: int = 0
+    modify_index: int = 0
+    modify_time: int = 0
+
+
+class HostVolumeWritten(Wire, frozen=True, kw_only=True):
+    """The response to a create or register request."""
+
+    volume: HostVolume | None = None
+    warnings: str = ""
+    index: int = 0
+
+
+class TaskGroupHostVolumeClaim(Wire, frozen=True, kw_only=True):
+    """A group's claim on a sticky volume. The allocation and its replacements are placed with that volume."""
+
+    id: str = ""
+    namespace: str = ""
+    job_id: str = ""
+    task_group_name: str = ""
+    alloc_id: str = ""
+    volume_id: str = ""
+    volume_name: str = ""
+    create_index: int = 0
+    modify_index: int = 0
+
+
+def size_of(volume: HostVolume) -> int:
+    """The bytes that a volume counts with: what its node said, else the most that was asked for."""
+    return (
+        volume.capacity_bytes
+        or volume.requested_capacity_max_bytes
+        or volume.requested_capacity_min_bytes
+    )
+
+
+# -- what a request means ---------------------------------------------------------------------------------
+
+
+def index_of(alloc_name: str) -> int:
+    """The index in an allocation's name, `<job>.<group>[i]`; 0 when there is none."""
+    number = alloc_name.rpartition("[")[2].removesuffix("]")
+    return int(number) if number.isascii() and number.isdigit() else 0
+
+
+def source_of(request: VolumeRequest, index: int) -> str:
+    """The name of the volume that the allocation of this index asks for: with per_alloc, one of its own."""
+    return f"{request.source}[{index}]" if request.per_alloc else request.source
+
+
+def access_of(request: VolumeRequest) -> str:
+    """The access mode, with its default."""
+    return request.access_mode or (READER_ONLY if request.read_only else WRITER)
+
+
+def attachment_of(request: VolumeRequest) -> str:
+    """The attachment mode, with its default."""
+    return request.attachment_mode or FILE_SYSTEM
+
+
+def host_requests(group: TaskGroup | None) -> Iterator[VolumeRequest]:
+    """The group's requests for host volumes, by name."""
+    for _, request in sorted(((group.volumes if group is not None else None) or {}).items()):
+        if request.type == "host":
+            yield request

@@ -1,0 +1,81 @@
+"""The service table that every node's proxy uses.
+
+Servers build it from jobs and registrations, and clients pass it to their proxy process. That process imports this module, so
+keep its imports small.
+"""
+
+from __future__ import annotations
+
+import zlib
+
+import msgspec
+
+REDIRECTED_PREFIX = "127.77."
+"""Upstreams at these addresses leave their port free for the tasks."""
+DEFAULT_WAIT_S = 30.0
+"""How long a connection waits for an instance where the job does not say."""
+
+PEER_ATTRIBUTE = "unique.proxy.address"
+"""The attribute of a node that says where its proxy lets those of other nodes in."""
+
+
+class _Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+    """The base class. Older agents ignore fields that they do not know."""
+
+
+class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
+    """A service instance. `id` is its registration ID, and `job` is its job ID.
+
+    `via` is the address of its node's proxy, for services that are reachable only through it. DNS also uses `index` (-1 if
+    there is none), `tags` and `failing`, which means that a check is failing or pending.
+    """
+
+    id: str
+    address: str
+    port: int
+    alloc_id: str = ""
+    node_id: str = ""
+    job: str = ""
+    via: str = ""
+    index: int = -1
+    tags: list[str] = []
+    failing: bool = False
+
+
+class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):
+    """A service and its instances, sorted by ID, with the settings of ServiceProxy in models/jobs/service.py.
+
+    If `meshed`, remote instances are reached through their node's proxy over mutual TLS.
+    """
+
+    namespace: str
+    name: str
+    port: int = 0
+    protocol: str = "tcp"
+    balance: str = "round_robin"
+    publish: bool = False
+    wait_s: float = DEFAULT_WAIT_S
+    allow: list[str] | None = None
+    host_names: list[str] = []
+    meshed: bool = False
+    instances: list[ProxiedInstance] = []
+
+
+class LookupGrant(_Part, frozen=True, kw_only=True, omit_defaults=True):
+    """The namespaces that workload policies let tasks read. An empty job, group or task matches any."""
+
+    namespace: str
+    job: str = ""
+    group: str = ""
+    task: str = ""
+    readable: list[str] = []
+
+
+def pack(services: list[ProxiedService]) -> bytes:
+    """The form in which all nodes get the names of services: made once, and a tenth of the size."""
+    return zlib.compress(msgspec.msgpack.encode(services), level=1)
+
+
+def unpack(packed: bytes) -> list[ProxiedService]:
+    """What `pack` was given."""
+    return msgspec.msgpack.decode(zlib.decompress(packed), type=list[ProxiedService])

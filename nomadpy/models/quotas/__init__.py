@@ -1,0 +1,1 @@
+"""Quotas, and how usage counts against them."""

@@ -1,0 +1,144 @@
+"""Compare a quota's limits with current and requested usage."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from nomadpy.models.allocations.exclusive_resources import WHOLE_DEVICE
+from nomadpy.models.jobs.resources import RequestedDevice
+from nomadpy.models.quotas import usage as quota_use
+from nomadpy.models.quotas.quota import (
+    QuotaLimit,
+    QuotaResources,
+    QuotaSpec,
+    QuotaStorage,
+    QuotaUsage,
+)
+from nomadpy.models.quotas.usage import MEBIBYTE, Use
+
+
+class Limit(NamedTuple):
+    """One limit. `most` is never negative, and `unit` converts it to the units of quota_use.py.
+
+    `device` is the device type, vendor/type or vendor/type/model that it limits, if any.
+    """
+
+    name: str
+    most: int
+    unit: int = 1
+    device: str = ""
+
+
+class Excess(NamedTuple):
+    """An exceeded limit. `used` and `needed` are the formatted usage before and after the request."""
+
+    limit: Limit
+    used: str
+    needed: str
+
+    def __str__(self) -> str:
+        """As clients show it behind "Quota limit hit"."""
+        return f"{self.limit.name} exhausted ({self.needed} needed > {self.limit.most} limit, {self.used} used)"
+
+
+def limits(quota: QuotaSpec) -> Iterator[Limit]:
+    """Yield everything that a quota limits."""
+    allowed = resources(quota)
+    storage = allowed.storage or QuotaStorage()
+    for name, most, unit in (
+        (quota_use.CPU, allowed.cpu, 1),
+        (quota_use.CORES, allowed.cores, 1),
+        (quota_use.MEMORY, allowed.memory_mb, 1),
+        (quota_use.MEMORY_MAX, allowed.memory_max_mb, 1),
+        (quota_use.ALLOCATIONS, allowed.allocations, 1),
+        (quota_use.VARIABLES, storage.variables_mb, MEBIBYTE),
+        (quota_use.HOST_VOLUMES, storage.host_volumes_mb, MEBIBYTE),
+    ):
+        if most:
+            yield Limit(name, max(0, most), unit)
+    for device in allowed.devices or ():
+        if device.count:
+            name = f"{quota_use.DEVICE}{device.name}"
+            yield Limit(name, max(0, device.count), WHOLE_DEVICE, device.name)
+
+
+def excesses(all_limits: Iterable[Limit], used: Use, more: Use) -> list[Excess]:
+    """Return the limits that `more` does not fit into. What takes nothing of a resource never exceeds its limit."""
+    found: list[Excess] = []
+    unlimited = more.get(quota_use.UNLIMITED, 0) > 0
+    for limit in all_limits:
+        name, most, unit, device = limit
+        coming = quota_use.devices(more, device) if device else more.get(name, 0)
+        unbounded = unlimited and name == quota_use.MEMORY_MAX
+        if coming <= 0 and not unbounded:
+            continue
+        present = quota_use.devices(used, device) if device else used.get(name, 0)
+        if unbounded or present + coming > most * unit:
+            needed = "no limit" if unbounded else _shown(present + coming, limit.unit, up=True)
+            found.append(Excess(limit, _shown(present, limit.unit, up=False), needed))
+    return found
+
+
+def for_region(quota: QuotaSpec, region: str) -> QuotaSpec:
+    """Return the quota as a region stores it: its own limit comes first, and limits nothing when none was given."""
+    by_region = {limit.region: limit for limit in quota.limits or ()}
+    own = by_region.pop(region, QuotaLimit(region=region, hash=""))
+    return msgspec.structs.replace(
+        quota, limits=[own, *map(by_region.__getitem__, sorted(by_region))]
+    )
+
+
+def resources(quota: QuotaSpec) -> QuotaResources:
+    """Return the limits of this region, which a stored quota lists first."""
+    limit = quota.limits[0] if quota.limits else QuotaLimit()
+    return limit.region_limit or QuotaResources()
+
+
+def usage(quota: QuotaSpec, used: Use) -> QuotaUsage:
+    """Return what is taken, in the units of the limits; what is begun counts whole."""
+    limit = quota.limits[0] if quota.limits else QuotaLimit()
+    variables = _whole(used.get(quota_use.VARIABLES, 0), MEBIBYTE)
+    taken = QuotaResources(
+        cpu=used.get(quota_use.CPU, 0),
+        cores=used.get(quota_use.CORES, 0),
+        memory_mb=used.get(quota_use.MEMORY, 0),
+        memory_max_mb=used.get(quota_use.MEMORY_MAX, 0),
+        devices=[
+            RequestedDevice(
+                name=one.name, count=_whole(quota_use.devices(used, one.name), WHOLE_DEVICE)
+            )
+            for one in resources(quota).devices or ()
+        ]
+        or None,
+        secrets_mb=0,
+        storage=QuotaStorage(
+            variables_mb=variables,
+            host_volumes_mb=_whole(used.get(quota_use.HOST_VOLUMES, 0), MEBIBYTE),
+        ),
+        allocations=used.get(quota_use.ALLOCATIONS, 0),
+    )
+    key = limit.hash or ""
+    shown = QuotaLimit(
+        region=limit.region, region_limit=taken, variables_limit=variables, hash=limit.hash
+    )
+    return QuotaUsage(
+        name=quota.name,
+        used={key: shown},
+        create_index=quota.create_index,
+        modify_index=quota.modify_index,
+    )
+
+
+def _whole(amount: int, unit: int) -> int:
+    return -(-amount // unit)
+
+
+def _shown(amount: int, unit: int, *, up: bool) -> str:
+    """An amount in units, to hundredths of one. up: what is needed looks like more than the limit, what is used never does."""
+    if amount % unit == 0:
+        return str(amount // unit)
+    hundredths = -(-100 * amount // unit) if up else 100 * amount // unit
+    return f"{hundredths / 100:.2f}"

@@ -1,0 +1,135 @@
+"""Compute how much of a quota an allocation, variable, volume or task group uses.
+
+An allocation counts its peak concurrent usage, as it does on its node. A task with reserved cores counts only under `cores`.
+Devices and cores are summed over all tasks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from nomadpy.models.allocations.exclusive_resources import WHOLE_DEVICE
+from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.jobs.lifecycle import TaskLifecycle
+from nomadpy.models.jobs.resources import AllocatedResources, Resources
+
+Use = Mapping[str, int]
+
+CPU = "cpu"
+"""MHz."""
+CORES = "cores"
+MEMORY = "memory"
+"""MiB, as is MEMORY_MAX."""
+MEMORY_MAX = "memory_max"
+UNLIMITED = "tasks without a memory limit"
+ALLOCATIONS = "allocations"
+DEVICE = "device "
+"""Followed by vendor/type/model, or by the part of it that a job names. In thousandths of a device."""
+VARIABLES = "variables"
+"""Bytes, as are HOST_VOLUMES."""
+HOST_VOLUMES = "host volumes"
+PRESENT = "present"
+"""Allocations whose end no client has reported, those that are to stop among them; no quota limits these."""
+
+MEBIBYTE = 1 << 20
+
+_Task = tuple[TaskLifecycle | None, dict[str, int]]
+
+
+def allocated(resources: AllocatedResources | None) -> dict[str, int]:
+    """Return what an allocation that has these resources takes."""
+    tasks: list[_Task] = []
+    total = {ALLOCATIONS: 1}
+    lifecycles = (resources.task_lifecycles if resources is not None else None) or {}
+    for name, task in ((resources.tasks if resources is not None else None) or {}).items():
+        cores = len(task.cpu.reserved_cores or ())
+        cpu = 0 if cores else task.cpu.cpu_shares
+        tasks.append(
+            (lifecycles.get(name), _memory(task.memory.memory_mb, task.memory.memory_max_mb, cpu))
+        )
+        _add(total, CORES, cores)
+        _add(total, UNLIMITED, task.memory.memory_max_mb < 0)
+        for one in task.devices or ():
+            count = len(one.device_ids or ()) * (one.share or WHOLE_DEVICE)
+            _add(total, f"{DEVICE}{one.vendor}/{one.type}/{one.name}", count)
+    return total | _peak(tasks)
+
+
+def asked(group: TaskGroup, *, oversubscribe: bool) -> dict[str, int]:
+    """Return what one more allocation of a group takes. oversubscribe: whether memory_max counts at all."""
+    tasks: list[_Task] = []
+    total = {ALLOCATIONS: 1}
+    for task in group.tasks or ():
+        wanted = task.resources or Resources()
+        most = wanted.memory_max_mb if oversubscribe else 0
+        cpu = 0 if wanted.cores else wanted.cpu
+        tasks.append((task.lifecycle, _memory(wanted.memory_mb, most, cpu)))
+        _add(total, CORES, wanted.cores)
+        _add(total, UNLIMITED, most < 0)
+        for one in wanted.devices or ():
+            count = 1 if one.count is None else one.count
+            _add(total, f"{DEVICE}{one.name}", count * (one.share or WHOLE_DEVICE))
+    return total | _peak(tasks)
+
+
+def devices(use: Use, name: str) -> int:
+    """Return how many thousandths are of the devices that `name` (type, vendor/type or vendor/type/model) means.
+
+    What a job asks for counts as soon as it may be given one of them.
+    """
+    wanted = _parts(name)
+    return sum(
+        amount
+        for key, amount in use.items()
+        if key.startswith(DEVICE)
+        and all(
+            not mine or not theirs or mine == theirs
+            for mine, theirs in zip(wanted, _parts(key.removeprefix(DEVICE)), strict=True)
+        )
+    )
+
+
+def merged(uses: Iterable[Use]) -> dict[str, int]:
+    """Return the sum of several."""
+    total: dict[str, int] = {}
+    for use in uses:
+        for name, amount in use.items():
+            _add(total, name, amount)
+    return total
+
+
+def _parts(name: str) -> tuple[str, str, str]:
+    """Vendor, type and model; "" is any."""
+    parts = name.split("/", 2)
+    if len(parts) == 1:
+        return "", parts[0], ""
+    return parts[0], parts[1], parts[2] if len(parts) > 2 else ""
+
+
+def _memory(memory_mb: int, memory_max_mb: int, cpu: int) -> dict[str, int]:
+    return {CPU: cpu, MEMORY: memory_mb, MEMORY_MAX: max(memory_mb, memory_max_mb)}
+
+
+def _add(total: dict[str, int], name: str, amount: int) -> None:
+    if amount:
+        total[name] = total.get(name, 0) + amount
+
+
+def _peak(tasks: list[_Task]) -> dict[str, int]:
+    """Return the peak usage. Prestart, main and poststop tasks never overlap, but sidecars run with all of them."""
+    phases: dict[str, dict[str, int]] = {"before": {}, "main": {}, "after": {}}
+    sidecars: dict[str, int] = {}
+    for lifecycle, amounts in tasks:
+        if lifecycle is None or lifecycle.hook == "poststart":
+            phase = phases["main"]
+        elif lifecycle.hook == "poststop":
+            phase = phases["after"]
+        else:
+            phase = sidecars if lifecycle.sidecar else phases["before"]
+        for name, amount in amounts.items():
+            _add(phase, name, amount)
+    most = {
+        name: max(phase.get(name, 0) for phase in phases.values()) + sidecars.get(name, 0)
+        for name in (CPU, MEMORY, MEMORY_MAX)
+    }
+    return {name: amount for name, amount in most.items() if amount}

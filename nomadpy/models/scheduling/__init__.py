@@ -1,0 +1,1 @@
+"""Evaluations, plans, deployments and placement explanations."""

@@ -1,0 +1,398 @@
+"""A Raft server's main loop, which owns the core, the journal and the snapshots.
+
+Each round delivers incoming messages, ticks, sends appends, syncs the journal in a thread, and only then sends acknowledgments
+and votes. A leader counts its own entries only in a later round. Messages and proposals that arrive during the sync form the
+next batch. Any exception or failed sync is fatal, because a successful retry would not prove that the data is durable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import heapq
+import itertools
+import os
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+
+from nomadpy.raft import configuration as conf
+from nomadpy.raft.config import PeerSpec, PreparesRestore, RaftConfig, StateMachine
+from nomadpy.raft.core import RaftCore
+from nomadpy.raft.files import Files
+from nomadpy.raft.journal import Journal
+from nomadpy.raft.messages import Message
+from nomadpy.raft.recovery import recovered
+from nomadpy.raft.replica import LocalFailureError
+from nomadpy.raft.snapshots import SnapshotHeader, SnapshotStore
+from nomadpy.raft.transport import Link, RaftTransport
+from nomadpy.rpc.network import Network
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import CorruptionError
+
+EXIT_CODE = 73
+
+RunBlocking = Callable[[Callable[[], None]], Awaitable[None]]
+"""Runs a function that blocks on the disk, and waits for it."""
+
+log = logs.get(__name__)
+
+
+def exit_process(reason: str) -> None:
+    """Exit immediately, so that nothing more is sent based on a broken state."""
+    try:
+        log.error("raft is stopping the process", reason=reason)
+    finally:
+        # Also when there is no memory left to say why.
+        os._exit(EXIT_CODE)
+
+
+class RoundLoop:
+    """Runs rounds on one event loop. RaftNode (node.py) adds the public interface."""
+
+    def __init__(
+        self,
+        config: RaftConfig,
+        state_machine: StateMachine,
+        *,
+        network: Network,
+        files: Files,
+        clock: Clock,
+        entropy: Entropy,
+        run_blocking: RunBlocking | None = None,
+        fatal: Callable[[str], None] = exit_process,
+    ) -> None:
+        """Read journal and snapshots and restore the state machine. Raises CorruptionError when they are damaged."""
+        config.check()
+        self.config = config
+        self._clock = clock
+        self._fatal = fatal
+        self._started_at = clock.monotonic()
+        self._given_run_blocking = run_blocking
+        self._disk: ThreadPoolExecutor | None = None
+        self._snapshot_disk: ThreadPoolExecutor | None = None
+        self.snapshots = SnapshotStore(
+            files, os.path.join(config.data_dir, "snapshots"), fsync=config.fsync
+        )
+        damaged = self.snapshots.load()
+        self.journal = Journal(
+            files,
+            os.path.join(config.data_dir, "log"),
+            segment_bytes=config.segment_bytes,
+            fsync=config.fsync,
+        )
+        self._check_fit(damaged)
+        override = recovered(config, files, self.journal, self.snapshots)
+        self.transport = RaftTransport(
+            me=config.peer,
+            region=config.region,
+            network=network,
+            entropy=entropy,
+            cluster=lambda: self.core.history.current.cluster,
+            deliver=self._deliver,
+            on_link=self._on_link,
+            formats=config.formats,
+        )
+        self.core = self.make_core(
+            config=config,
+            journal=self.journal,
+            snapshots=self.snapshots,
+            outbox=self.transport,
+            state_machine=state_machine,
+            clock=clock,
+            entropy=entropy,
+            override=override,
+        )
+        self.core.on_applied = self._on_applied
+        self._state_machine = state_machine
+        self._inbox: list[tuple[Link, int, Message]] = []
+        self._actions: list[Callable[[], None]] = []
+        self._after_sync: list[Callable[[], None]] = []
+        self._wake = asyncio.Event()
+        self._timer: asyncio.TimerHandle | None = None
+        self._running = False
+        self._writing_snapshot = False
+        self._snapshot_work: asyncio.Queue[Callable[[], Awaitable[None]]] = asyncio.Queue()
+        self._listeners: list[Callable[[bool, int], None]] = []
+        self._applied_waiters: list[tuple[int, int, asyncio.Future[None]]] = []
+        self._order = itertools.count()
+        self._in_flight = 0
+        self._rounds = 0
+        self.on_persisted: Callable[[float], None] = lambda _seconds: None
+        """Called with the time that each write of the log to disk took."""
+
+    def make_core(
+        self,
+        *,
+        config: RaftConfig,
+        journal: Journal,
+        snapshots: SnapshotStore,
+        outbox: RaftTransport,
+        state_machine: StateMachine,
+        clock: Clock,
+        entropy: Entropy,
+        override: conf.Override | None,
+    ) -> RaftCore:
+        """Build the core; the simulation's mutants override this."""
+        return RaftCore(
+            config=config,
+            journal=journal,
+            snapshots=snapshots,
+            outbox=outbox,
+            state_machine=state_machine,
+            clock=clock,
+            entropy=entropy,
+            override=override,
+        )
+
+    def _check_fit(self, damaged: list[str]) -> None:
+        """A damaged snapshot may be done without only when an older one and the log reach beyond it."""
+        latest = self.snapshots.latest
+        reach = latest.index if latest is not None else 0
+        if self.journal.entries and self.journal.first_index > reach + 1:
+            raise CorruptionError(
+                f"{self.config.data_dir}: the log begins at {self.journal.first_index}, but the newest usable snapshot "
+                f"ends at {reach}. {' '.join(damaged)} Restore the snapshot files, or rename the raft directory "
+                "to keep it and let this server join again."
+            )
+        if damaged and (latest is None and not self.journal.entries):
+            raise CorruptionError(
+                f"{' '.join(damaged)} There is nothing else to start from: rename the raft directory to keep it "
+                "and let this server join again."
+            )
+        for message in damaged:
+            log.error("snapshot is damaged, using an older one and the log", reason=message)
+
+    def on_leadership(self, listener: Callable[[bool, int], None]) -> None:
+        """Call `listener(is_leader, term)` on every change; True only once the term's no-op is applied here."""
+        self._listeners.append(listener)
+
+    async def run(self) -> None:
+        """Work until cancelled. Raises what broke a round, after `fatal` has returned (it does in tests only)."""
+        self._running = True
+        if self._given_run_blocking is None:
+            self._disk = ThreadPoolExecutor(1, "raft-disk")
+            self._snapshot_disk = ThreadPoolExecutor(1, "raft-snapshot")
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self.transport.run(), name="raft-transport")
+                tasks.create_task(self._run_rounds(), name="raft-rounds")
+                tasks.create_task(self._run_snapshot_work(), name="raft-snapshots")
+        finally:
+            self._running = False
+            if self._timer is not None:
+                self._timer.cancel()
+            for executor in (self._disk, self._snapshot_disk):
+                if executor is not None:
+                    executor.shutdown(wait=True)
+            self.journal.close()
+
+    async def _run_rounds(self) -> None:
+        self._wake.set()
+        try:
+            while True:
+                await self._wake.wait()
+                self._wake.clear()
+                await self._round()
+                self._rounds += 1
+                self._set_timer()
+                if self._wake.is_set():
+                    # A long log to apply, and nothing to sync in between: let the others run.
+                    await asyncio.sleep(0)
+        except OSError as cause:
+            log.error(
+                "the disk failed, this server stops; no acknowledged write was lost",
+                server=self.config.name,
+                data_dir=self.config.data_dir,
+                error=str(cause),
+                advice=_advice(cause),
+            )
+            self._fatal(f"{type(cause).__name__}: {cause}")
+            raise
+        except LocalFailureError as cause:
+            log.error("raft cannot continue: this server failed", server=self.config.name)
+            self._fatal(str(cause))
+            raise
+        except Exception as cause:
+            try:
+                log.exception("raft cannot continue: a round failed", server=self.config.name)
+            finally:
+                self._fatal(f"{type(cause).__name__}: {cause}")
+            raise
+
+    async def _round(self) -> None:
+        core = self.core
+        await self._decode_received()
+        inbox, self._inbox = self._inbox, []
+        actions, self._actions = self._actions, []
+        for act in actions:
+            act()
+        for link, size, message in inbox:
+            self.transport.taken(size)
+            if link.current:
+                core.receive(link.peer, message)
+        installed = self._install_received()
+        core.tick()
+        self.transport.flush_early()
+        await self.persist_and_promise(installed)
+        self._tell_roles()
+        self._start_snapshot()
+        if core.more_to_do or (not core.members() and core.commit_index() < core.durable_index):
+            self._wake.set()
+
+    async def persist_and_promise(self, installed: SnapshotHeader | None) -> None:
+        """Second half of a round: make everything durable, then let the promises out."""
+        receiver = self.core.receiver
+        if installed is not None or self.journal.dirty or (receiver is not None and receiver.dirty):
+            started_s = self._clock.monotonic()
+            await self._blocking(lambda: self._persist(installed))
+            self.on_persisted(self._clock.monotonic() - started_s)
+            if receiver is not None and receiver.complete:
+                self._wake.set()
+        if installed is not None:
+            self.snapshots.adopt(installed)
+        self.core.note_durable()
+        self._run_after_sync()
+        self.transport.flush_late()
+
+    def _persist(self, installed: SnapshotHeader | None = None) -> None:
+        """In a thread. A snapshot gets its name before the log is replaced by it; a start in between knows both."""
+        if installed is not None:
+            self.snapshots.install(installed)
+        self.journal.sync()
+        receiver = self.core.receiver
+        if receiver is not None and receiver.dirty:
+            try:
+                self.snapshots.sync(receiver)
+            except CorruptionError as cause:
+                log.error("received snapshot is damaged, requesting it again", reason=cause.message)
+
+    async def _decode_received(self) -> None:
+        """Decode a snapshot that has arrived whole. That takes seconds, in which this server still forwards requests."""
+        receiver, machine = self.core.receiver, self._state_machine
+        if receiver is None or receiver.header is None or not isinstance(machine, PreparesRestore):
+            return
+        chunks = self.snapshots.chunks(receiver.header, staged=True)
+
+        def decode() -> None:
+            receiver.restore = machine.prepare_restore(chunks)
+
+        await self._blocking(decode)
+
+    def _install_received(self) -> SnapshotHeader | None:
+        receiver = self.core.receiver
+        if receiver is None or not receiver.durable:
+            return None
+        header = receiver.header
+        installed = header is not None and self.core.install(header, self.core.leader_peer())
+        self.core.receiver = None
+        if installed:
+            return header
+        receiver.discard()
+        return None
+
+    def _run_after_sync(self) -> None:
+        waiting, self._after_sync = self._after_sync, []
+        for call in waiting:
+            call()
+
+    def _tell_roles(self) -> None:
+        changes, self.core.role_changes = self.core.role_changes, []
+        loop = asyncio.get_running_loop()
+        for leads, term in changes:
+            log.info(
+                "leadership gained" if leads else "leadership lost",
+                server=self.config.name,
+                term=term,
+            )
+            for listener in self._listeners:
+                loop.call_soon(listener, leads, term)
+
+    def _set_timer(self) -> None:
+        """Wake when the core next has something to do; an earlier timer that is still set will do as well."""
+        loop = asyncio.get_running_loop()
+        delay = max(0.0, self.core.next_deadline() - self._clock.monotonic()) + 0.0005
+        when = loop.time() + delay
+        if self._timer is not None and not self._timer.cancelled():
+            if loop.time() < self._timer.when() <= when:
+                return
+            self._timer.cancel()
+        self._timer = loop.call_at(when, self._wake.set)
+
+    def _post(self, action: Callable[[], None]) -> None:
+        self._actions.append(action)
+        self._wake.set()
+
+    def _deliver(self, link: Link, size: int, message: Message) -> None:
+        self._inbox.append((link, size, message))
+        if not self.core.can_wait(message):
+            self._wake.set()
+
+    def _on_link(self, peer: PeerSpec, connected: bool) -> None:
+        self._post(lambda: self.core.link_changed(peer, connected))
+
+    def _on_applied(self, index: int) -> None:
+        waiters = self._applied_waiters
+        while waiters and waiters[0][0] <= index:
+            future = heapq.heappop(waiters)[2]
+            if not future.done():
+                future.set_result(None)
+
+    async def _blocking(self, work: Callable[[], None], *, snapshot: bool = False) -> None:
+        if self._given_run_blocking is not None:
+            await self._given_run_blocking(work)
+            return
+        executor = self._snapshot_disk if snapshot else self._disk
+        await asyncio.get_running_loop().run_in_executor(executor, work)
+
+    # ---- snapshots
+
+    def _start_snapshot(self) -> None:
+        if self._writing_snapshot:
+            return
+        header = self.core.snapshot_due()
+        if header is None:
+            return
+        self._writing_snapshot = True
+        produce = self._state_machine.snapshot()
+
+        async def work() -> None:
+            try:
+                await self._blocking(lambda: self.snapshots.write(header, produce), snapshot=True)
+            except Exception as cause:
+                # The log still holds everything; try again after a pause.
+                if isinstance(cause, OSError):
+                    log.error(
+                        "snapshot could not be written, trying again",
+                        index=header.index,
+                        error=str(cause),
+                    )
+                else:
+                    log.exception("snapshot could not be written", index=header.index)
+                await asyncio.sleep(self.config.election_max_s)
+                self._writing_snapshot = False
+                return
+
+            def adopt() -> None:
+                self._writing_snapshot = False
+                self.core.snapshot_written(header)
+                log.info("snapshot written", index=header.index, term=header.term)
+
+            self._post(adopt)
+
+        self._snapshot_work.put_nowait(work)
+
+    async def _run_snapshot_work(self) -> None:
+        while True:
+            # Without a name: it would hold the state of the last snapshot in memory until the next one.
+            await (await self._snapshot_work.get())()
+
+
+def _advice(cause: OSError) -> str:
+    if cause.errno in (errno.ENOSPC, errno.EDQUOT):
+        return "free up disk space and restart it"
+    return (
+        "check the disk and restart this server once it works, or point data_dir at another disk to join as a "
+        "new server"
+    )

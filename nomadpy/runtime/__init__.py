@@ -1,0 +1,1 @@
+"""What every process builds on: time, randomness, errors, logging, metrics and the event loop."""

@@ -1,0 +1,1 @@
+"""Keep the asyncio event loop fair and responsive."""

@@ -1,0 +1,59 @@
+"""Run staggered attempts concurrently, and return the first that succeeds."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
+
+from nomadpy.runtime.errors import NomadError
+
+T = TypeVar("T")
+
+
+async def first_success(
+    attempts: Sequence[Callable[[], Awaitable[T]]],
+    *,
+    head_start_s: float,
+    discard: Callable[[T], None],
+) -> T | list[NomadError]:
+    """Return what the first successful attempt gives, or the errors of all of them, in their order.
+
+    An attempt begins when the one before has failed, or `head_start_s` after it. The others are cancelled in the end; `discard`
+    gets what a second one has still given. An attempt raises NomadError; anything else ends all of them and is raised.
+    """
+    results: list[T] = []
+    errors: dict[int, NomadError] = {}
+    changed = asyncio.Event()
+
+    async def run(number: int, attempt: Callable[[], Awaitable[T]]) -> None:
+        try:
+            results.append(await attempt())
+        except NomadError as error:
+            errors[number] = error
+        changed.set()
+
+    try:
+        async with asyncio.TaskGroup() as group:
+            tasks = []
+            for number, attempt in enumerate(attempts):
+                changed.clear()
+                tasks.append(group.create_task(run(number, attempt), name=f"attempt-{number}"))
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(head_start_s):
+                        await changed.wait()
+                if results:
+                    break
+            while not results and len(errors) < len(tasks):
+                changed.clear()
+                await changed.wait()
+            for task in tasks:
+                task.cancel()
+    except BaseException:
+        for result in results:
+            discard(result)
+        raise
+    for result in results[1:]:
+        discard(result)
+    return results[0] if results else [errors[number] for number in sorted(errors)]

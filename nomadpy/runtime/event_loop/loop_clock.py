@@ -1,0 +1,49 @@
+"""A monotonic clock that pauses while the event loop is blocked.
+
+Server timeouts detect silence: missing node heartbeats, follower responses or leader messages.
+While the event loop is blocked, those messages sit in socket buffers. This clock excludes that
+time, so the server's own stall never marks a node down or makes a leader step down.
+
+Do not use it where safety depends on accurate time. Raft confirms reads with messages, not
+clocks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+
+from nomadpy.runtime.clock import Clock
+
+TICK_S = 0.1
+TOLERATED_S = 0.05
+"""A tick is often a little late; that is no stall."""
+
+
+class LoopClock:
+    """Wraps a clock, and matches it until `run` starts."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._expected_s = math.inf
+        self._stalled_s = 0.0
+
+    def now_ns(self) -> int:
+        """Wall clock, nanoseconds since 1970 UTC; stalls count."""
+        return self._clock.now_ns()
+
+    def monotonic(self) -> float:
+        """Seconds from an arbitrary start, without stalls; never falls."""
+        now_s = self._clock.monotonic()
+        return now_s - self._stalled_s - max(0.0, now_s - self._expected_s)
+
+    async def run(self) -> None:
+        """Measure stalls until canceled."""
+        try:
+            while True:
+                self._expected_s = self._clock.monotonic() + TICK_S + TOLERATED_S
+                await asyncio.sleep(TICK_S)
+                self._stalled_s += max(0.0, self._clock.monotonic() - self._expected_s)
+        finally:
+            self._stalled_s += max(0.0, self._clock.monotonic() - self._expected_s)
+            self._expected_s = math.inf

@@ -1,0 +1,45 @@
+"""A listening socket that spreads a burst of TLS handshakes over many event loop iterations.
+
+A handshake takes milliseconds, and a linearizable read needs about ten iterations, so one handshake per iteration would add ten
+to every read. Idle iterations take microseconds, so an idle server still accepts at full speed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from typing import Any
+
+from nomadpy.runtime.event_loop import fair_selector
+
+ITERATIONS_BETWEEN = 12
+LONGEST_PAUSE_S = 0.025
+"""A busy server still accepts 40 connections a second, or one in each iteration."""
+
+
+class PacedSocket(socket.socket):
+    """Use this only with the running event loop, which polls it again on the next iteration if connections are waiting."""
+
+    _refusals_left = 0
+    _paused_until_s = 0.0
+
+    def accept(self) -> tuple[socket.socket, Any]:
+        """Raises BlockingIOError also while it is too early for the next connection.
+
+        The connection is in the lane of handshakes, and its owner takes it out.
+        """
+        now_s = asyncio.get_running_loop().time()
+        if self._refusals_left and now_s < self._paused_until_s:
+            self._refusals_left -= 1
+            raise BlockingIOError
+        accepted = super().accept()
+        self._refusals_left, self._paused_until_s = ITERATIONS_BETWEEN, now_s + LONGEST_PAUSE_S
+        fair_selector.assign(accepted[0], fair_selector.Lane.HANDSHAKES)
+        return accepted
+
+
+def paced(listening: socket.socket) -> PacedSocket:
+    """Take over a socket, which is closed afterwards."""
+    taken = PacedSocket(fileno=listening.detach())
+    taken.setblocking(False)
+    return taken

@@ -1,0 +1,157 @@
+"""Report anything that blocks the event loop for more than 50 ms.
+
+A thread pings the event loop. If the reply is late, it captures the current task's name and the
+loop's stack, then logs both with the duration once the loop responds. This costs an idle agent
+about 0.1% of a core.
+
+`cpu_ms` is the process's CPU time during the stall and the preceding 50 ms. A value far below
+`stalled_ms` means that the process was waiting for a CPU or in a blocking call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import threading
+import time
+from collections.abc import Mapping
+from types import FrameType
+
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.metrics import Registry
+
+log = logs.get(__name__)
+
+STALL_S = 0.05
+ASK_EVERY_S = 0.05
+LOG_EVERY_S = 10.0
+LONGER = 3
+"""A stall that is this many times longer than the last logged one is logged immediately."""
+METRIC = "nomad.runtime.event_loop_stall"
+FRAMES_SHOWN = 8
+UNKNOWN = "unknown: a single call held the GIL"
+WAITED = "none: the loop was waiting for the GIL or a CPU"
+
+_SELECTING = ("/selectors.py", "/rpc/lanes.py")
+_IDLE = ("/threading.py", "/concurrent/futures/thread.py", "/queue.py", *_SELECTING)
+"""Where a thread's innermost function is while it waits for work."""
+
+
+class Watchdog:
+    """Watches one event loop. Call `start` and `stop` from that loop."""
+
+    def __init__(self, metrics: Registry, clock: Clock) -> None:
+        self._metrics = metrics
+        self._clock = clock
+        self._ended = threading.Event()
+        self._thread: threading.Thread | None = None
+        self._logged: dict[bool, tuple[float, float]] = {}
+        self._not_logged = 0
+
+    def start(self) -> None:
+        """Begin to watch the running loop."""
+        loop, thread_id = asyncio.get_running_loop(), threading.get_ident()
+        self._thread = threading.Thread(
+            target=self._watch, args=(loop, thread_id), name="watchdog", daemon=True
+        )
+        self._thread.start()
+
+    def stop(self) -> None:
+        """End the thread; it does not outlive the loop's next moment."""
+        self._ended.set()
+
+    def _watch(self, loop: asyncio.AbstractEventLoop, thread_id: int) -> None:
+        try:
+            while not self._ended.is_set():
+                self._ask(loop, thread_id)
+        except RuntimeError:
+            # The loop is closed.
+            log.debug("watchdog stopped because the event loop closed")
+
+    def _ask(self, loop: asyncio.AbstractEventLoop, thread_id: int) -> None:
+        """Wait until the loop runs a timer. Raises RuntimeError when the loop is closed."""
+        answered = threading.Event()
+        answered_s = due_s = self._clock.monotonic() + ASK_EVERY_S
+        cpu_before_s = cpu_after_s = time.process_time()
+
+        def answer() -> None:
+            nonlocal answered_s, cpu_after_s
+            answered_s, cpu_after_s = self._clock.monotonic(), time.process_time()
+            answered.set()
+
+        # Sleep on the loop itself, because a call that holds the GIL would go unnoticed while this thread
+        # sleeps.
+        loop.call_soon_threadsafe(loop.call_later, ASK_EVERY_S, answer)
+        task, work = "", UNKNOWN
+        if not answered.wait(ASK_EVERY_S + STALL_S):
+            current = asyncio.current_task(loop)
+            frames = other_frames()
+            if not answered.is_set():
+                task = current.get_name() if current is not None else ""
+                work = describe(frames.get(thread_id))
+            if work in (UNKNOWN, WAITED):
+                work += beside(frames, thread_id)
+            # They hold whatever the stopped functions hold, up to a whole state.
+            frames.clear()
+            while not answered.wait(STALL_S):
+                if self._ended.is_set():
+                    return
+        if answered_s - due_s > STALL_S:
+            self._report(loop, answered_s - due_s, cpu_after_s - cpu_before_s, task, work)
+
+    def _report(
+        self, loop: asyncio.AbstractEventLoop, stalled_s: float, cpu_s: float, task: str, work: str
+    ) -> None:
+        stalled_ms = round(stalled_s * 1000)
+        # The registry belongs to the loop's thread.
+        loop.call_soon_threadsafe(self._metrics.observe, METRIC, stalled_ms)
+        now_s = self._clock.monotonic()
+        # Each kind has its own limit, so that the many stalls of a busy machine do not hide one of ours.
+        worked = cpu_s > STALL_S
+        last_s, last_stalled_s = self._logged.get(worked, (now_s, 0.0))
+        if now_s - last_s < LOG_EVERY_S and stalled_s < LONGER * last_stalled_s:
+            self._not_logged += 1
+            return
+        log.warning(
+            "event loop stalled",
+            stalled_ms=stalled_ms,
+            cpu_ms=round(cpu_s * 1000),
+            task=task,
+            work=work,
+            not_logged=self._not_logged,
+        )
+        self._logged[worked], self._not_logged = (now_s, stalled_s), 0
+
+
+def other_frames() -> dict[int, FrameType]:
+    """What each other thread is doing. The caller's own frame would hold the result, and so never be freed."""
+    frames = sys._current_frames()
+    del frames[threading.get_ident()]
+    return frames
+
+
+def beside(frames: Mapping[int, FrameType], known: int) -> str:
+    """Describe what other threads are doing, because one may have held the GIL. Returns "" if all
+    are idle.
+    """
+    busy = [
+        describe(frame)
+        for thread_id, frame in frames.items()
+        if thread_id != known and not frame.f_code.co_filename.endswith(_IDLE)
+    ]
+    return "".join(f"; also running: {work}" for work in busy)
+
+
+def describe(frame: FrameType | None) -> str:
+    """The functions on a stack, the innermost first, as `file:line function`; asyncio's own are left out."""
+    if frame is not None and frame.f_code.co_filename.endswith(_SELECTING):
+        return WAITED
+    found: list[str] = []
+    while frame is not None and len(found) < FRAMES_SHOWN:
+        code = frame.f_code
+        if "/asyncio/" not in code.co_filename:
+            file = "/".join(code.co_filename.split("/")[-2:])
+            found.append(f"{file}:{frame.f_lineno} {code.co_name}")
+        frame = frame.f_back
+    return " < ".join(found) or UNKNOWN

@@ -1,0 +1,438 @@
+"""An agent's counters, gauges and timers, rendered as Nomad's /v1/metrics JSON or as Prometheus text.
+
+Record values with `count`, `gauge` and `observe`, or register a collector that sets gauges on demand. `json_body()` reports the
+last complete interval, and `prometheus_text()` reports totals since startup. Each type is limited to MAX_SERIES series, and
+drops are counted. Per-task and per-job gauges live in nomadpy/runtime/metric_table.py.
+"""
+
+from __future__ import annotations
+
+import bisect
+import collections
+import functools
+import math
+import re
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from typing import Any
+
+import msgspec
+
+from nomadpy.runtime.clock import Clock, SystemClock
+from nomadpy.runtime.metric_table import GaugeTable
+
+INTERVAL_S = 10
+SAMPLES_KEPT = 256
+MAX_SERIES = 2_000
+MAX_CALLER_SERIES = 1_000
+DROPPED = "nomad.metrics.series_dropped"
+
+Labels = tuple[tuple[str, str], ...]
+Key = tuple[str, Labels]
+
+# A colon is not allowed in the name of a label, and is reserved for recording rules in that of a series.
+_NOT_PROMETHEUS = re.compile(r"[^a-zA-Z0-9_]")
+_QUANTILES = (0.5, 0.9, 0.99)
+
+
+class _Window:
+    """The observations of one metric in one interval."""
+
+    __slots__ = ("count", "highest", "lowest", "squares", "total")
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.total = 0.0
+        self.squares = 0.0
+        self.lowest = math.inf
+        self.highest = -math.inf
+
+    def add(self, value: float) -> None:
+        self.count += 1
+        self.total += value
+        self.squares += value * value
+        # Not min() and max(): this runs for every call of the node, and they cost more than all of the above.
+        if value < self.lowest:
+            self.lowest = value
+        if value > self.highest:
+            self.highest = value
+
+    def deviation(self) -> float:
+        """The sample's standard deviation; 0 below two values."""
+        if self.count < 2:
+            return 0.0
+        spread = self.squares - self.total * self.total / self.count
+        return math.sqrt(max(spread, 0.0) / (self.count - 1))
+
+
+class _Interval:
+    """All observations since `started_ns`."""
+
+    def __init__(self, started_ns: int) -> None:
+        self.started_ns = started_ns
+        self.counters: dict[Key, _Window] = {}
+        self.timers: dict[Key, _Window] = {}
+
+
+class _Total:
+    """A timer as Prometheus sees it: the sum and count since startup, and quantiles of recent values."""
+
+    __slots__ = ("count", "recent", "total")
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.total = 0.0
+        self.recent: collections.deque[float] = collections.deque(maxlen=SAMPLES_KEPT)
+
+    def add(self, value: float) -> None:
+        self.count += 1
+        self.total += value
+        self.recent.append(value)
+
+
+class Registry:
+    """An agent's metrics. Names are dotted (`nomad.rpc.request`), and timers are in milliseconds.
+
+    Each combination of labels is a series, so keep their cardinality low. Not thread-safe: use it only on the event loop.
+    """
+
+    def __init__(self, clock: Clock | None = None, labels: dict[str, str] | None = None) -> None:
+        """labels: added to every series, e.g. {"host": "vm"}."""
+        self._clock = clock or SystemClock()
+        self._base = labels or {}
+        self._refreshers: list[Callable[[], Awaitable[None]]] = []
+        self._collectors: list[Callable[[Registry], None]] = []
+        self._gauges: dict[Key, float] = {}
+        self._tables: list[GaugeTable] = []
+        self._collected: dict[Key, float] | None = None
+        self._counter_totals: dict[Key, float] = {}
+        self._timer_totals: dict[Key, _Total] = {}
+        self._caller_totals: dict[Key, float] = {}
+        self._cumulative: set[str] = set()
+        self.label_callers = True
+        """Whether `count_for` adds the label `identity`."""
+        self._dropped = 0
+        self._finished: _Interval | None = None
+        self._begin(self._clock.now_ns())
+
+    def count(self, name: str, amount: float = 1, **labels: str) -> None:
+        """Something happened `amount` times."""
+        key = (name, _labels(labels) if labels else ())
+        total = self._counter_totals.get(key)
+        if total is None and self._is_full(self._counter_totals):
+            return
+        self._counter_totals[key] = (total or 0.0) + amount
+        window = self._interval().counters.get(key)
+        if window is None:
+            window = self._current.counters[key] = _Window()
+        window.add(amount)
+
+    def count_for(self, name: str, identity: str) -> None:
+        """Count one request of a caller. Callers come and go, so the series that was idle longest makes room for a new one."""
+        key = (name, (("identity", identity),) if self.label_callers else ())
+        totals = self._caller_totals
+        totals[key] = totals.pop(key, 0.0) + 1
+        if len(totals) > MAX_CALLER_SERIES:
+            del totals[next(iter(totals))]
+        counters = self._interval().counters
+        if key not in counters and not self._is_full(counters):
+            counters[key] = _Window()
+        if key in counters:
+            counters[key].add(1)
+
+    def total(self, name: str, value: float, **labels: str) -> None:
+        """Set a gauge that only grows, which Prometheus sees as a counter."""
+        self._cumulative.add(name)
+        self.gauge(name, value, **labels)
+
+    def gauge(self, name: str, value: float, **labels: str) -> None:
+        """The value is this now; it stays until it is set again or dropped.
+
+        One that a collector sets lasts for that rendering only. A value that is no finite number is left out.
+        """
+        gauges = self._gauges if self._collected is None else self._collected
+        key = (name, _labels(labels))
+        if math.isfinite(value) and (key in gauges or not self._is_full(gauges)):
+            gauges[key] = value
+
+    def drop_gauge(self, name: str, **labels: str) -> None:
+        """The thing that was measured is gone."""
+        self._gauges.pop((name, _labels(labels)), None)
+
+    def table(self, *names: str, totals: Iterable[str] = ()) -> GaugeTable:
+        """Return a table of gauges with these names, for things that are many. No other gauge has one of the names.
+
+        totals: those of the names that only grow, as in `total`.
+        """
+        self._cumulative.update(totals)
+        table = GaugeTable(names, self._base, _label_text)
+        self._tables.append(table)
+        return table
+
+    def observe(self, name: str, milliseconds: float, **labels: str) -> None:
+        """Something took this long."""
+        key = (name, _labels(labels) if labels else ())
+        total = self._timer_totals.get(key)
+        if total is None:
+            if self._is_full(self._timer_totals):
+                return
+            total = self._timer_totals[key] = _Total()
+        total.add(milliseconds)
+        window = self._interval().timers.get(key)
+        if window is None:
+            window = self._current.timers[key] = _Window()
+        window.add(milliseconds)
+
+    def meter(self, counters: tuple[str, ...], timer: str) -> Meter:
+        """Return what counts and times one kind of work that happens very often."""
+        return Meter(self, counters, timer)
+
+    def observe_since(self, name: str, started_s: float) -> None:
+        """Something began at `started_s` of `monotonic()` and is over now."""
+        self.observe(name, (self._clock.monotonic() - started_s) * 1000)
+
+    def monotonic(self) -> float:
+        """Seconds of the clock that timers are measured with."""
+        return self._clock.monotonic()
+
+    @contextmanager
+    def timed(self, name: str, **labels: str) -> Iterator[None]:
+        """Observe how long the block took, also when it raised."""
+        started = self._clock.monotonic()
+        try:
+            yield
+        finally:
+            self.observe(name, (self._clock.monotonic() - started) * 1000, **labels)
+
+    def collect_with(self, collector: Callable[[Registry], None]) -> None:
+        """Call `collector` once before every rendering; it sets gauges that are cheap to read and not worth pushing."""
+        if collector not in self._collectors:
+            self._collectors.append(collector)
+
+    def refresh_with(self, refresher: Callable[[], Awaitable[None]]) -> None:
+        """Await `refresher` in `refresh`: it measures what takes a thread, and its collector shows it."""
+        self._refreshers.append(refresher)
+
+    async def refresh(self) -> None:
+        """Run the asynchronous measurements that collectors cannot take themselves. Call this before rendering."""
+        for refresher in self._refreshers:
+            await refresher()
+
+    def json_body(self) -> bytes:
+        """Nomad's MetricsSummary of the last whole interval (of the running one in a node's first ten seconds)."""
+        gauges = self._collect()
+        current = self._interval()
+        shown = self._finished or current
+        stamp = datetime.fromtimestamp(shown.started_ns / 1e9, UTC)
+        rows = [
+            msgspec.json.encode(
+                {"Name": name, "Value": value, "Labels": self._all_labels(labels)}
+            ).decode()
+            for (name, labels), value in sorted(gauges.items())
+        ]
+        for table in self._tables:
+            rows += table.json_rows()
+        body = {
+            "Timestamp": stamp.strftime("%Y-%m-%d %H:%M:%S +0000 UTC"),
+            "Gauges": msgspec.Raw(f"[{','.join(rows)}]".encode()),
+            "Points": [],
+            "Counters": [
+                self._sampled(key, w) for key, w in sorted(shown.counters.items(), key=_by_key)
+            ],
+            "Samples": [
+                self._sampled(key, w) for key, w in sorted(shown.timers.items(), key=_by_key)
+            ],
+            "PrecisionGauges": [],
+        }
+        return msgspec.json.encode(body)
+
+    def prometheus_text(self) -> str:
+        """The text exposition format, version 0.0.4."""
+        gauges = self._collect()
+        lines: list[str] = []
+        for name, rows in _by_name(gauges):
+            lines.append(self._gauge_header(name))
+            lines += [_line(name, self._all_labels(labels), value) for labels, value in rows]
+        for table in self._tables:
+            lines.extend(table.lines(prometheus_name, self._gauge_header))
+        for name, rows in _by_name(self._counter_totals | self._caller_totals):
+            lines.append(_header(name, "counter"))
+            lines += [_line(name, self._all_labels(labels), value) for labels, value in rows]
+        for name, timers in _by_name(self._timer_totals):
+            lines.append(_header(name, "summary"))
+            for labels, total in timers:
+                mine = self._all_labels(labels)
+                ordered = sorted(total.recent)
+                lines += [
+                    _line(name, {**mine, "quantile": str(q)}, _quantile(ordered, q))
+                    for q in _QUANTILES
+                ]
+                lines.append(_line(name + "_sum", mine, total.total))
+                lines.append(_line(name + "_count", mine, total.count))
+        return "\n".join(lines) + "\n"
+
+    def _gauge_header(self, name: str) -> str:
+        return _header(name, "counter" if name in self._cumulative else "gauge")
+
+    def _interval(self) -> _Interval:
+        now = self._clock.now_ns()
+        # A clock that jumped back starts a new interval too: an interval in the future would never end.
+        if not self._current.started_ns <= now < self._ends_ns:
+            idle = now >= self._ends_ns + INTERVAL_S * 1_000_000_000
+            finished = self._current
+            started = now - now % (INTERVAL_S * 1_000_000_000)
+            self._begin(started)
+            self._finished = _Interval(started - INTERVAL_S * 1_000_000_000) if idle else finished
+        return self._current
+
+    def _begin(self, started_ns: int) -> None:
+        self._current = _Interval(started_ns)
+        self._ends_ns = started_ns + INTERVAL_S * 1_000_000_000
+
+    def _collect(self) -> dict[Key, float]:
+        """All gauges, those of the collectors as they are now."""
+        self._collected = {}
+        try:
+            for collector in self._collectors:
+                collector(self)
+            if dropped := self._dropped + sum(table.dropped for table in self._tables):
+                self._collected[DROPPED, ()] = dropped
+            return {**self._gauges, **self._collected}
+        finally:
+            self._collected = None
+
+    def _is_full(self, series: dict[Key, Any]) -> bool:
+        """Whether a new series must be dropped; labels with too many values must not fill the memory."""
+        if len(series) < MAX_SERIES:
+            return False
+        self._dropped += 1
+        return True
+
+    def _all_labels(self, labels: Labels) -> dict[str, str]:
+        return {**self._base, **dict(labels)}
+
+    def _sampled(self, key: Key, window: _Window) -> dict[str, Any]:
+        name, labels = key
+        return {
+            "Name": name,
+            "Count": window.count,
+            "Rate": window.total / INTERVAL_S,
+            "Sum": window.total,
+            "Min": window.lowest,
+            "Max": window.highest,
+            "Mean": window.total / window.count,
+            "Stddev": window.deviation(),
+            "Labels": self._all_labels(labels),
+        }
+
+
+class Meter:
+    """Counts and times a hot operation: `started_s = meter.begin()`, then `meter.end(started_s)`.
+
+    Equivalent to `count` and `observe_since`, but it looks up the series only once per interval.
+    """
+
+    __slots__ = (
+        "_counted",
+        "_counted_in",
+        "_counters",
+        "_registry",
+        "_timed",
+        "_timed_in",
+        "_timer",
+    )
+
+    def __init__(self, registry: Registry, counters: tuple[str, ...], timer: str) -> None:
+        self._registry = registry
+        self._counters = counters
+        self._timer = timer
+        self._counted_in: _Interval | None = None
+        self._counted: list[tuple[Key, _Window]] = []
+        self._timed_in: _Interval | None = None
+        self._timed: tuple[_Total, _Window] | None = None
+
+    def begin(self) -> float:
+        """It begins; return what `end` needs."""
+        registry = self._registry
+        interval = registry._interval()
+        if interval is self._counted_in:
+            totals = registry._counter_totals
+            for key, window in self._counted:
+                totals[key] += 1
+                window.add(1)
+        else:
+            for name in self._counters:
+                registry.count(name)
+            keys: list[Key] = [(name, ()) for name in self._counters]
+            if all(key in interval.counters for key in keys):
+                self._counted = [(key, interval.counters[key]) for key in keys]
+                self._counted_in = interval
+        return registry.monotonic()
+
+    def end(self, started_s: float) -> None:
+        """It is over, whether it succeeded or not."""
+        registry = self._registry
+        took_ms = (registry.monotonic() - started_s) * 1000
+        if self._timed is not None and registry._interval() is self._timed_in:
+            total, window = self._timed
+            total.add(took_ms)
+            window.add(took_ms)
+            return
+        registry.observe(self._timer, took_ms)
+        key: Key = (self._timer, ())
+        interval = registry._interval()
+        if key in interval.timers:
+            self._timed = registry._timer_totals[key], interval.timers[key]
+            self._timed_in = interval
+
+
+def _labels(labels: dict[str, str]) -> Labels:
+    return tuple(sorted(labels.items())) if labels else ()
+
+
+def _by_key(item: tuple[Key, _Window]) -> Key:
+    return item[0]
+
+
+def _by_name(series: dict[Key, Any]) -> Iterator[tuple[str, list[tuple[Labels, Any]]]]:
+    names: dict[str, list[tuple[Labels, Any]]] = {}
+    for (name, labels), value in sorted(series.items(), key=lambda item: item[0]):
+        names.setdefault(name, []).append((labels, value))
+    yield from names.items()
+
+
+def _quantile(ordered: list[float], quantile: float) -> float:
+    if not ordered:
+        return math.nan
+    return ordered[
+        min(len(ordered) - 1, bisect.bisect_left(range(len(ordered)), quantile * len(ordered)))
+    ]
+
+
+@functools.lru_cache(maxsize=4096)
+def prometheus_name(name: str) -> str:
+    """Return the name of a series or label as Prometheus allows it."""
+    fit = _NOT_PROMETHEUS.sub("_", name)
+    return fit if fit and not fit[0].isdigit() else "_" + fit
+
+
+def _header(name: str, kind: str) -> str:
+    """Return the HELP and TYPE lines of a metric. The help text is its name in the JSON format, and a timer's unit."""
+    shown, unit = prometheus_name(name), " in milliseconds" if kind == "summary" else ""
+    text = name.replace("\\", "\\\\").replace("\n", "\\n")
+    return f"# HELP {shown} {text}{unit}\n# TYPE {shown} {kind}"
+
+
+def _line(name: str, labels: dict[str, str], value: float) -> str:
+    shown = "NaN" if math.isnan(value) else repr(float(value))
+    return f"{prometheus_name(name)}{_label_text(labels)} {shown}"
+
+
+def _label_text(labels: dict[str, str]) -> str:
+    text = ",".join(f'{prometheus_name(k)}="{_escaped(v)}"' for k, v in sorted(labels.items()))
+    return f"{{{text}}}" if text else ""
+
+
+def _escaped(value: str) -> str:
+    return value.replace("\\", "\\\\").replace("\n", "\\n").replace('"', '\\"')

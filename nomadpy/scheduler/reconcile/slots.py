@@ -1,0 +1,100 @@
+"""List the slots in a group that need an allocation: replacements first, then new slots with unused indexes."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.models.allocations.allocation import Allocation, alloc_index
+from nomadpy.models.allocations.terminal_status import server_terminal
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.scheduler.reconcile.alloc_sets import AllocSets, replaced_while_unknown
+from nomadpy.scheduler.reconcile.descriptions import MIGRATING, NOT_NEEDED
+from nomadpy.scheduler.reconcile.reconciled import Placement
+
+
+def places_to_fill(
+    job: Job,
+    group: TaskGroup,
+    sets: AllocSets,
+    kept: list[Allocation],
+    migrating: list[Allocation],
+    *,
+    downgrade: bool,
+) -> list[Placement]:
+    """Return the places to fill: replacements first, then new ones with the lowest free indexes."""
+    room = group.count - len(kept) - len(migrating)
+    used = {alloc_index(alloc) for alloc in [*kept, *migrating]}
+    places: list[Placement] = []
+    for alloc, rescheduled in _to_replace(sets, group, kept):
+        if len(places) >= room:
+            break
+        index = alloc_index(alloc)
+        if index in used or not 0 <= index < group.count or (downgrade and is_canary(alloc)):
+            # What replaces a canary is a canary.
+            continue
+        used.add(index)
+        places.append(
+            Placement(
+                name=alloc.name,
+                group=group,
+                previous=alloc,
+                rescheduled=rescheduled,
+                downgrade=downgrade,
+            )
+        )
+    index = 0
+    while len(places) < room:
+        if index not in used:
+            places.append(Placement(name=f"{job.id}.{group.name}[{index}]", group=group))
+        index += 1
+    return places
+
+
+def _to_replace(
+    sets: AllocSets, group: TaskGroup, kept: list[Allocation]
+) -> list[tuple[Allocation, bool]]:
+    replaced = [(alloc, True) for alloc in sets.failed_now]
+    replaced += [(alloc, False) for alloc in sets.lost]
+    replaced += [(one, False) for one in sets.disconnecting if replaced_while_unknown(one, group)]
+    present = {alloc.id for alloc in kept}
+    replaced += [(alloc, False) for alloc in sets.unknown if alloc.next_allocation not in present]
+    return replaced
+
+
+def after_taken(
+    places: list[Placement], allocs: list[Allocation], *, downgrade: bool
+) -> list[Placement]:
+    """Link new slots to allocations that were taken from the group and could not be replaced at the time.
+
+    They existed before, so they are restored even while a deployment is halted or waiting for canaries.
+    """
+    taken = {
+        alloc.name: alloc
+        for alloc in sorted(allocs, key=lambda one: (one.create_index, one.id))
+        if server_terminal(alloc)
+        and not alloc.next_allocation
+        and not is_canary(alloc)
+        # A stopped allocation is also lost if its node fails before it exits.
+        and alloc.desired_description != NOT_NEEDED
+        and (
+            alloc.client_status == "lost"
+            or alloc.desired_status == "evict"
+            or alloc.desired_description == MIGRATING
+        )
+    }
+    return [
+        msgspec.structs.replace(place, previous=taken[place.name], downgrade=downgrade)
+        if place.previous is None and place.name in taken
+        else place
+        for place in places
+    ]
+
+
+def is_canary(alloc: Allocation) -> bool:
+    """Whether the allocation was placed as a canary."""
+    return alloc.deployment_status is not None and alloc.deployment_status.canary
+
+
+def by_name(alloc: Allocation) -> tuple[int, int, str]:
+    """The order in which a group's allocations are considered: by index, the oldest first."""
+    return alloc_index(alloc), alloc.create_index, alloc.id

@@ -1,0 +1,201 @@
+"""Hold groups that are waiting for their dependencies or for their turn in a dispatch queue. Pure.
+
+A group is no longer held once it has started: after an allocation of the current version is placed, or while one is
+running that needs only an in-place update, lost and failed allocations are replaced regardless of the dependencies.
+While a new version waits, the previous version keeps running, and its lost allocations are replaced at that
+version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from nomadpy.jobspec.dependencies import RUN, WAIT, all_dependencies, target_of
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.jobs.dependency_wait import Wait
+from nomadpy.models.jobs.job import Dependency, Job
+from nomadpy.scheduler.dependencies import Dependencies, Standing, condition_of
+from nomadpy.scheduler.reconcile.nodes import NodeWork
+from nomadpy.scheduler.reconcile.reconciled import Reconciled
+from nomadpy.scheduler.reconcile.updates import needs_replacement, same_version
+from nomadpy.scheduler.snapshot import Snapshot
+
+PLACE = "place"
+"""The condition of a wait for a place in the queue."""
+
+
+class Holds(msgspec.Struct):
+    """The holds on a job.
+
+    groups: the groups that cannot be placed yet. waits: what they are waiting for. failure: why some will never be
+    placed, or "" if all still can be.
+    """
+
+    groups: frozenset[str] = frozenset()
+    waits: list[Wait] = []
+    failure: str = ""
+
+
+NOTHING = Holds()
+
+
+def holds(
+    job: Job | None,
+    allocs: Iterable[Allocation],
+    snapshot: Snapshot,
+    dependencies: Dependencies | None = None,
+) -> Holds:
+    """Return what holds back the groups of a job. dependencies: of the same snapshot, where the caller asks for many jobs."""
+    if job is None or job.stop:
+        return NOTHING
+    if job.parent_id:
+        queued = snapshot.queued_child(job.namespace, job.id)
+        if queued is not None and not queued.running:
+            text = f'its turn in the queue for job "{job.parent_id}"'
+            wait = Wait(job=job.parent_id, namespace=job.namespace, condition=PLACE, text=text)
+            groups = frozenset(group.name for group in job.task_groups or ())
+            return Holds(groups, [wait])
+    if next(all_dependencies(job), None) is None:
+        return NOTHING
+    return _by_dependencies(job, list(allocs), dependencies or Dependencies(snapshot))
+
+
+def _by_dependencies(job: Job, allocs: list[Allocation], known: Dependencies) -> Holds:
+    begun = _begun(job, allocs)
+    waiting = [group.name for group in job.task_groups or () if group.name not in begun]
+    found = [
+        (
+            holder,
+            dependency,
+            [name for name in waiting if holder in ("", name)],
+            known.standing(job, dependency),
+        )
+        for holder, dependency in all_dependencies(job)
+        if waiting
+    ]
+    failed = _failed(job, found)
+    held: dict[str, None] = {}
+    waits: list[Wait] = []
+    for holder, dependency, concerned, standing in found:
+        standing = _within(job, dependency, standing, failed)
+        if standing.state == "holds" or (
+            standing.state == "failed" and dependency.on_failure == RUN
+        ):
+            continue
+        held.update(dict.fromkeys(concerned))
+        if failed.keys() >= set(concerned):
+            continue
+        text = standing.text
+        if standing.state == "failed":
+            text = f'job "{target_of(job, dependency)[1]}", which failed, to be run again'
+        waits.append(_wait(job, holder, dependency, text))
+    return Holds(frozenset(held), waits, next(iter(failed.values()), ""))
+
+
+_Found = tuple[str, Dependency, list[str], Standing]
+"""A dependency's owner, the dependency, the groups that it holds, and its status."""
+
+
+def _failed(job: Job, found: list[_Found]) -> dict[str, str]:
+    """The groups that will not be placed, and why; those that wait for such a group of the same job are among them."""
+    failed: dict[str, str] = {}
+    before = -1
+    while len(failed) > before:
+        before = len(failed)
+        for _, dependency, concerned, standing in found:
+            standing = _within(job, dependency, standing, failed)
+            if standing.state == "failed" and dependency.on_failure not in (RUN, WAIT):
+                for name in concerned:
+                    failed.setdefault(name, standing.text)
+    return failed
+
+
+def _within(
+    job: Job, dependency: Dependency, standing: Standing, failed: dict[str, str]
+) -> Standing:
+    """How far a dependency is, when some groups of its own job will not be placed."""
+    own = target_of(job, dependency) == (job.namespace, job.id)
+    if standing.state == "waits" and own and dependency.group in failed:
+        return Standing("failed", failed[dependency.group])
+    return standing
+
+
+def _wait(job: Job, holder: str, dependency: Dependency, text: str) -> Wait:
+    namespace, job_id = target_of(job, dependency)
+    return Wait(
+        group=holder,
+        job=job_id,
+        namespace=namespace,
+        on_group=dependency.group,
+        condition=condition_of(dependency, None),
+        text=text,
+    )
+
+
+def _begun(job: Job, allocs: list[Allocation]) -> set[str]:
+    """Return the groups that have an allocation of the current version, or one that can keep running as is."""
+    found: set[str] = set()
+    verdicts: dict[tuple[str, int], bool] = {}
+    for alloc in allocs:
+        name, placed = alloc.task_group, alloc.job
+        if name in found or placed is None or placed.create_index != job.create_index:
+            continue
+        if same_version(placed, job):
+            found.add(name)
+        elif not terminal(alloc):
+            key = (name, placed.version)
+            if key not in verdicts:
+                verdicts[key] = needs_replacement(placed, job, name)
+            if not verdicts[key]:
+                found.add(name)
+    return found
+
+
+def withhold_nodes(work: NodeWork, groups: frozenset[str]) -> dict[str, int]:
+    """The same for a job that runs on every node."""
+    missing: dict[str, int] = {}
+    for name in (
+        *(one.group for one in work.places),
+        *(one.task_group for one in work.destructive),
+    ):
+        if name in groups:
+            missing[name] = missing.get(name, 0) + 1
+    work.places = [one for one in work.places if one.group not in groups]
+    work.destructive = [one for one in work.destructive if one.task_group not in groups]
+    return missing
+
+
+def withhold(wanted: Reconciled, groups: frozenset[str]) -> dict[str, int]:
+    """Remove these groups' placements, and return the number of slots left empty or outdated per group.
+
+    Lost, migrating, or failed allocations of an earlier version are replaced at that version.
+    """
+    missing: dict[str, int] = {}
+    placements = []
+    for place in wanted.placements:
+        if place.group.name not in groups:
+            placements.append(place)
+        elif place.previous is not None and place.previous.job is not None and not place.canary:
+            placements.append(msgspec.structs.replace(place, former=True))
+        else:
+            missing[place.group.name] = missing.get(place.group.name, 0) + 1
+    destructive = []
+    for place in wanted.destructive:
+        if place.group.name in groups:
+            missing[place.group.name] = missing.get(place.group.name, 0) + 1
+        else:
+            destructive.append(place)
+    wanted.placements, wanted.destructive = placements, destructive
+    deployment = wanted.deployment
+    if (
+        missing
+        and wanted.new_deployment
+        and deployment is not None
+        and groups.issuperset(deployment.task_groups or ())
+    ):
+        # It begins when the first of them may.
+        wanted.deployment, wanted.new_deployment = None, False
+    return missing

@@ -1,0 +1,1 @@
+"""Check and complete a job before it is registered."""

@@ -1,0 +1,156 @@
+"""Prepare a job for registration: apply defaults, validate it, and look up its namespace and node
+pool.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from nomadpy.acl.rights import NOTHING, Rights
+from nomadpy.fsm.formats import needs_finalization
+from nomadpy.jobspec.availability import AVAILABILITY_FORMAT, uses_availability
+from nomadpy.jobspec.canonical.canonicalize import canonicalize
+from nomadpy.jobspec.dependencies import (
+    DEPENDENCIES_FORMAT,
+    cycle_fault,
+    uses_queue_or_dependencies,
+)
+from nomadpy.jobspec.multiregion import multiregion_faults
+from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.jobspec.schedules.periodic import REPEATS_FORMAT, uses_repeats
+from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
+from nomadpy.jobspec.validation.job import validate, warnings
+from nomadpy.jobspec.validation.limits import size_errors
+from nomadpy.models.allocations.template_inputs import SINCE_FORMAT, deploys_inputs
+from nomadpy.models.cluster.regions import REGIONS_FORMAT
+from nomadpy.models.envelope import DEFAULT_NAMESPACE
+from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
+from nomadpy.runtime.errors import InvalidRequestError, ValidationError
+from nomadpy.server.job_admission.namespace_rules import rule_errors, with_default_pool
+from nomadpy.server.job_admission.scaling_policies import policy_notes
+from nomadpy.server.job_admission.unsupported import refused, without_effect
+from nomadpy.server.settings import ServerSettings
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables import port_claims, proxies
+
+
+class Admitted(msgspec.Struct, frozen=True):
+    """A job that passed admission. `notes` holds the warnings for the response."""
+
+    job: Job
+    notes: tuple[str, ...] = ()
+
+    @property
+    def warnings(self) -> str:
+        """Return the notes as response text, or "" if there are none."""
+        return format_warnings(self.notes)
+
+
+def admit(
+    raw: dict[str, Any],
+    settings: ServerSettings,
+    snapshot: Snapshot,
+    *,
+    namespace: str = "",
+    new_id: Callable[[], str] | None = None,
+    rights: Rights = NOTHING,
+) -> Admitted:
+    """Return the job with defaults applied. Raises InvalidRequestError (400) or ValidationError
+    (500) listing every error.
+
+    A non-empty `namespace` overrides the job's own. Errors mention jobs in other namespaces
+    only if the caller's `rights` allow reading them.
+    """
+    if not raw.get("ID"):
+        raise InvalidRequestError("Job ID hasn't been provided")
+    too_large = size_errors(raw)
+    if too_large:
+        raise ValidationError(format_errors(too_large))
+    place = namespace or raw.get("Namespace") or DEFAULT_NAMESPACE
+    raw = with_default_pool(raw, snapshot.namespace(str(place)))
+    previous = snapshot.job(place, str(raw["ID"]))
+    job = canonicalize(
+        raw, region=settings.region, namespace=namespace, previous=previous, new_policy_id=new_id
+    )
+    faults = validate(job, max_priority=settings.job_max_priority, max_count=settings.job_max_count)
+    faults += refused(job)
+    federated = bool(settings.federated_regions)
+    if job.multiregion is not None and federated:
+        faults += region_faults(job.multiregion, job.type, settings)
+    elif job.multiregion is not None:
+        # A copy from another federation would wait for regions that this cluster does not have.
+        block = Multiregion(strategy=job.multiregion.strategy, regions=job.multiregion.regions)
+        job = msgspec.structs.replace(job, multiregion=block)
+    faults += _too_new(job, snapshot, federated=federated)
+    if faults:
+        raise ValidationError(format_errors(faults))
+    own = snapshot.namespace(job.namespace)
+    if own is None:
+        raise ValidationError(
+            format_errors([f'job "{job.id}" is in nonexistent namespace "{job.namespace}"'])
+        )
+    if snapshot.node_pool(job.node_pool) is None:
+        raise ValidationError(
+            format_errors([f'job "{job.id}" is in nonexistent node pool "{job.node_pool}"'])
+        )
+    broken = rule_errors(job, own, restrict_privileged=settings.restrict_privileged_ports)
+    broken += cycle_fault(job, snapshot.job)
+    if broken:
+        raise ValidationError(format_errors(broken))
+    clashes = port_claims.conflicts(
+        snapshot, job, lambda name: rights.allows("namespace:read-job", name)
+    )
+    if clashes:
+        raise ValidationError(format_errors(clashes))
+    notes = (
+        *warnings(job),
+        *without_effect(job, federated=federated),
+        *policy_notes(job, settings.autoscaler),
+    )
+    return Admitted(job, notes)
+
+
+def check_registration_enabled(snapshot: Snapshot) -> None:
+    """Raise ValidationError if the operator has disabled job registration."""
+    if snapshot.scheduler_config().reject_job_registration:
+        raise ValidationError("job registration is currently disabled by the operator")
+
+
+def region_faults(block: Multiregion, job_type: str, settings: ServerSettings) -> list[str]:
+    """Return the errors in a multiregion block for this federation."""
+    known = (settings.region, *settings.federated_regions)
+    if block.rollout is not None and settings.region not in block.names:
+        return [
+            (
+                "this is another region's copy of a multi-region job; submit the original job file "
+                "instead"
+            )
+        ]
+    return multiregion_faults(block, job_type) or [
+        f"the multiregion block lists region {go_quote(name)}, which is not federated; the "
+        f"federated regions are {', '.join(known)}"
+        for name in block.names
+        if name not in known
+    ]
+
+
+def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
+    """Return an error for each feature that must wait until the upgrade is finalized."""
+    if snapshot.cluster_metadata() is None:
+        return []
+    wanted = {
+        "depends_on or max_running": DEPENDENCIES_FORMAT if uses_queue_or_dependencies(job) else 0,
+        "the multiregion block": REGIONS_FORMAT if job.multiregion and federated else 0,
+        'template change_mode "deploy"': SINCE_FORMAT if deploys_inputs(job) else 0,
+        "the group availability block": AVAILABILITY_FORMAT if uses_availability(job) else 0,
+        "an ISO 8601 repeating schedule": REPEATS_FORMAT if uses_repeats(job) else 0,
+        "the service proxy block": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,
+    }
+    return [
+        needs_finalization(what, since, snapshot.log_format())
+        for what, since in wanted.items()
+        if snapshot.log_format() < since
+    ]

@@ -1,0 +1,89 @@
+"""Check a job against the current nodes, variables and policies that the caller is allowed to read."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+
+from nomadpy.acl.rights import Rights
+from nomadpy.acl.shared_rights import SharedRights
+from nomadpy.acl.workload import Workload, WorkloadRights
+from nomadpy.jobspec.findings.blocks import Block
+from nomadpy.jobspec.findings.cluster import Cluster
+from nomadpy.jobspec.findings.report import findings
+from nomadpy.models.calls import JobWrite
+from nomadpy.models.envelope import DEFAULT_NAMESPACE
+from nomadpy.models.nodes.node import Node
+from nomadpy.scheduler.placement.feasibility import has_driver, has_network
+from nomadpy.server.endpoints.base import Services
+from nomadpy.server.identity.workloads import bound_policies
+from nomadpy.state.engine.snapshot import Snapshot
+
+NODES_NOT_CHECKED = (
+    "drivers, volumes and node attributes were not checked because the token lacks node:read"
+)
+MAX_NODE_SEARCHES = 200
+"""Distinct names that are looked up for one job, since each may visit every node."""
+
+_ON_NODE: dict[str, Callable[[Node, str], bool]] = {
+    "driver": has_driver,
+    "network": has_network,
+    "attr": lambda node, name: name in (node.attributes or {}),
+    "meta": lambda node, name: name in (node.meta or {}),
+    "volume": lambda node, name: name in (node.host_volumes or {}),
+    "host_network": lambda node, name: name in (node.host_networks or {}),
+}
+
+
+def job_findings(
+    services: Services, request: JobWrite, snapshot: Snapshot, rights: Rights
+) -> list[str]:
+    """Return the warnings for a job as it was submitted. rights: the caller's."""
+    raw = request.job
+    namespace = request.options.namespace or raw.get("Namespace") or DEFAULT_NAMESPACE
+    acl_enabled = services.core.settings.acl_enabled
+    cluster = _CurrentCluster(snapshot, rights, namespace, str(raw.get("ID") or ""), acl_enabled)
+    return findings(raw, cluster, services.job_checks)
+
+
+class _CurrentCluster(Cluster):
+    def __init__(
+        self, snapshot: Snapshot, rights: Rights, namespace: str, job_id: str, acl_enabled: bool
+    ) -> None:
+        self._snapshot = snapshot
+        self._rights = rights
+        self._namespace = namespace
+        self._job_id = job_id
+        self._acl_enabled = acl_enabled
+        self._on_nodes: dict[tuple[str, str], bool] = {}
+
+    @functools.cached_property
+    def _compiled(self) -> SharedRights:
+        return SharedRights()
+
+    def has(self, kind: str, name: str) -> bool | None:
+        # Without any node, everything is missing; the scheduler reports that once.
+        if not self._rights.allows("node:read") or not self._snapshot.node_count():
+            return None
+        key = (kind, name)
+        if key not in self._on_nodes and len(self._on_nodes) < MAX_NODE_SEARCHES:
+            self._on_nodes[key] = any(_ON_NODE[kind](node, name) for node in self._snapshot.nodes())
+        return self._on_nodes.get(key)
+
+    def variable_exists(self, namespace: str, path: str) -> bool | None:
+        namespace = namespace or self._namespace
+        if not any(self._rights.allows_variable(namespace, path, op) for op in ("list", "read")):
+            return None
+        return self._snapshot.variable(namespace, path) is not None
+
+    def task_may_read(self, block: Block, namespace: str, path: str) -> bool | None:
+        if not self._acl_enabled:
+            return True
+        # Whoever may submit the job could learn this by running it. Others must not learn what its policies grant.
+        if not self._rights.allows("namespace:submit-job", self._namespace):
+            return None
+        workload = Workload(self._namespace, self._job_id, block.group, block.task)
+        granted = self._compiled.of(one.rules for one in bound_policies(self._snapshot, workload))
+        return WorkloadRights(workload, granted).allows_variable(
+            namespace or self._namespace, path, "read"
+        )

@@ -1,0 +1,130 @@
+"""Check a job against its namespace's rules for task drivers, network modes, node pools, ports and
+hostnames.
+
+Rules are checked when a job is registered, planned, validated or reverted. Tightening a rule
+does not affect running jobs.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, TypeVar
+
+from nomadpy.acl.compiled import glob_matches
+from nomadpy.models.access.namespace import ClaimRules, Namespace, Places
+from nomadpy.models.envelope import DEFAULT_NAMESPACE
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.nodes.host_ports import host_names, port_range, proxy_ports, static_ports
+from nomadpy.models.nodes.node import DEFAULT_POOL
+
+T = TypeVar("T")
+
+HOST = "host"
+"""The network mode of a network block that names none."""
+FIRST_UNPRIVILEGED_PORT = 1024
+
+
+def with_default_pool(raw: dict[str, Any], namespace: Namespace | None) -> dict[str, Any]:
+    """Return the job as it was sent, in the namespace's own node pool when it names none."""
+    pools = namespace.node_pool_configuration if namespace is not None else None
+    if pools is None or not pools.default or raw.get("NodePool"):
+        return raw
+    return {**raw, "NodePool": pools.default}
+
+
+def rule_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool = False) -> list[str]:
+    """Return every rule that the job breaks, in Nomad's words where it has some.
+
+    restrict_privileged: the server setting `restrict_privileged_ports`.
+    """
+    found: list[str] = []
+    may = namespace.capabilities
+    groups = job.task_groups or []
+    if may is not None:
+        drivers = [task.driver for group in groups for task in group.tasks or ()]
+        modes = [one.mode or HOST for group in groups for one in group.networks or ()]
+        found += _not_allowed(
+            "task driver",
+            _refused(drivers, may.enabled_task_drivers, may.disabled_task_drivers),
+            namespace.name,
+        )
+        found += _not_allowed(
+            "group network mode",
+            _refused(modes, may.enabled_network_modes, may.disabled_network_modes),
+            namespace.name,
+        )
+    pools = namespace.node_pool_configuration
+    if pools is not None and not allows(pools, job.node_pool):
+        found.append(
+            f'node pool "{job.node_pool}" is not allowed in namespace "{namespace.name}"; {_open(pools)}'
+        )
+    found += _claim_errors(job, namespace, restrict_privileged=restrict_privileged)
+    return found
+
+
+def _claim_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool) -> Iterator[str]:
+    rejected = f'is not allowed in namespace "{namespace.name}"'
+    rules = namespace.port_configuration or ClaimRules()
+    restricted = (
+        restrict_privileged and namespace.name != DEFAULT_NAMESPACE and rules.allowed is None
+    )
+    ports = [("static", port) for port in static_ports(job)]
+    ports += dict.fromkeys(("proxy", port) for _, port in proxy_ports(job))
+    for kind, port in ports:
+        if reason := _broken(rules, port, lambda entry, port: port in port_range(entry)):
+            yield f"{kind} port {port} {rejected}: {reason}"
+        elif restricted and port < FIRST_UNPRIVILEGED_PORT:
+            yield (
+                f"{kind} port {port} {rejected}: the servers set restrict_privileged_ports. Use a port of "
+                f"{FIRST_UNPRIVILEGED_PORT} or above, or ask an operator to list it in the namespace's port_config"
+            )
+    rules = namespace.host_name_configuration or ClaimRules()
+    for name in host_names(job):
+        if reason := _broken(rules, name, lambda entry, name: glob_matches(entry.lower(), name)):
+            yield f'host name "{name}" {rejected}: {reason}'
+
+
+def _broken(rules: ClaimRules, claim: T, matches: Callable[[str, T], bool]) -> str:
+    """The rule that rejects a claim, or ""."""
+    for entry in rules.denied or ():
+        if matches(entry, claim):
+            return f"it denies {entry}"
+    if rules.allowed is None or any(matches(entry, claim) for entry in rules.allowed):
+        return ""
+    return f"it allows only {', '.join(rules.allowed)}" if rules.allowed else "it allows none"
+
+
+def allows(pools: Places, name: str) -> bool:
+    """Whether jobs may use a node pool. The namespace's default one is always allowed."""
+    if name == (pools.default or DEFAULT_POOL):
+        return True
+    if pools.allowed is not None:
+        return any(glob_matches(pattern, name) for pattern in pools.allowed)
+    return not any(glob_matches(pattern, name) for pattern in pools.denied or ())
+
+
+def _refused(
+    used: Iterable[str], enabled: Sequence[str] | None, disabled: Sequence[str] | None
+) -> list[str]:
+    only, never = frozenset(enabled or ()), frozenset(disabled or ())
+    return [one for one in dict.fromkeys(used) if (only and one not in only) or one in never]
+
+
+def _not_allowed(what: str, refused: list[str], namespace: str) -> list[str]:
+    if not refused:
+        return []
+    names = [json.dumps(one, ensure_ascii=False) for one in refused]
+    if len(names) == 1:
+        return [f'used {what} {names[0]} is not allowed in namespace "{namespace}"']
+    return [f'used {what}s [{" ".join(names)}] are not allowed in namespace "{namespace}"']
+
+
+def _open(pools: Places) -> str:
+    """What may be used instead."""
+    if pools.allowed is None:
+        return f"allowed pools: all except {', '.join(pools.denied or ())}"
+    return (
+        "allowed pools: "
+        f"{', '.join(dict.fromkeys((pools.default or DEFAULT_POOL, *pools.allowed)))}"
+    )

@@ -1,0 +1,1 @@
+"""Scale task groups and node pools, and recommend task resources."""

@@ -1,0 +1,113 @@
+"""Per-service request and connection counts from the nodes' proxies. Only the leader's copy is
+current.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+
+import msgspec
+
+from nomadpy.models.calls import ServiceTraffic
+from nomadpy.runtime.errors import InvalidRequestError
+
+REPORT_INTERVAL_S = 5.0
+"""How often a node reports while one of its services has traffic."""
+KEPT_S = 3 * REPORT_INTERVAL_S
+"""How long a report is valid. A node that is silent for longer counts as having no traffic."""
+MAX_SERVICES = 1000
+"""The limit per report."""
+MAX_ROWS = 200_000
+"""The limit across all nodes."""
+MAX_NAME = 256
+
+ServiceKey = tuple[str, str]
+"""Namespace and name of a service."""
+
+
+class _Report(msgspec.Struct, frozen=True):
+    services: list[ServiceTraffic]
+    at_s: float
+
+
+class Traffic:
+    """The latest report from each node. `now_s` is monotonic time."""
+
+    def __init__(self) -> None:
+        self._reports: dict[str, _Report] = {}
+        self._by_service: dict[ServiceKey, dict[str, ServiceTraffic]] = {}
+        self._rows = 0
+        self.on_waiting: Callable[[list[ServiceKey]], None] = lambda _services: None
+        """Called with the services of a report for which connections wait."""
+
+    def report(self, node_id: str, services: list[ServiceTraffic], *, now_s: float) -> None:
+        """Replace what the node reported before. Raises InvalidRequestError for a report that is too large or senseless."""
+        _check(services)
+        self._drop_old(now_s)
+        self._drop(node_id)
+        if self._rows + len(services) > MAX_ROWS:
+            raise InvalidRequestError(
+                f"nodes reported traffic for more than {MAX_ROWS} services in total; omit idle "
+                "services"
+            )
+        if services:
+            # The newest report is the last one, so the oldest are found at the front.
+            self._reports[node_id] = _Report(services, now_s)
+            self._rows += len(services)
+        for one in services:
+            self._by_service.setdefault((one.namespace, one.service), {})[node_id] = one
+        if waited := [(one.namespace, one.service) for one in services if one.waiting]:
+            self.on_waiting(waited)
+
+    def total(self, key: ServiceKey, *, now_s: float) -> ServiceTraffic:
+        """What all nodes together measured of a service."""
+        self._drop_old(now_s)
+        found = self._by_service.get(key, {}).values()
+        return ServiceTraffic(
+            namespace=key[0],
+            service=key[1],
+            requests_per_s=math.fsum(one.requests_per_s for one in found),
+            connections=sum(one.connections for one in found),
+            waiting=sum(one.waiting for one in found),
+        )
+
+    def _drop_old(self, now_s: float) -> None:
+        while self._reports:
+            node_id, oldest = next(iter(self._reports.items()))
+            if now_s - oldest.at_s <= KEPT_S:
+                return
+            self._drop(node_id)
+
+    def _drop(self, node_id: str) -> None:
+        report = self._reports.pop(node_id, None)
+        if report is None:
+            return
+        self._rows -= len(report.services)
+        for one in report.services:
+            key = (one.namespace, one.service)
+            nodes = self._by_service.get(key, {})
+            nodes.pop(node_id, None)
+            if not nodes:
+                self._by_service.pop(key, None)
+
+
+def _check(services: list[ServiceTraffic]) -> None:
+    if len(services) > MAX_SERVICES:
+        raise InvalidRequestError(
+            f"the traffic report has {len(services)} services, but the limit is {MAX_SERVICES}; "
+            "omit idle services"
+        )
+    for one in services:
+        if not one.service or max(len(one.service), len(one.namespace)) > MAX_NAME:
+            raise InvalidRequestError(
+                f"service names in a traffic report must be 1 to {MAX_NAME} characters: "
+                f"{one.service[:80]!r}"
+            )
+        if (
+            not math.isfinite(one.requests_per_s)
+            or min(one.requests_per_s, one.connections, one.waiting) < 0
+        ):
+            raise InvalidRequestError(
+                f"traffic values for service {one.service!r} must be non-negative numbers"
+            )

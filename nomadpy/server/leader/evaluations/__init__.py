@@ -1,0 +1,1 @@
+"""Queue evaluations, and hold those that must wait."""

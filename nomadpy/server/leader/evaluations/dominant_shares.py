@@ -1,0 +1,91 @@
+"""Compute each owner's dominant share: its largest share of the cluster's CPU, memory or disk.
+
+Shares are updated from the change feed. They are used only with `fair_share { mode = "dominant"
+}` or when frameworks are registered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.frameworks.framework import Size
+from nomadpy.models.nodes.node import Node
+from nomadpy.scheduler.capacity.fit import Amount, capacity, usage
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import ALLOCS
+
+K = TypeVar("K")
+
+
+class Shares(Generic[K]):
+    """Resource totals for each owner's live allocations, and for all nodes."""
+
+    def __init__(self, owner_of: Callable[[Allocation], K]) -> None:
+        self._owner_of = owner_of
+        self._used: dict[K, list[int]] = {}
+        self._have = [0, 0, 0]
+
+    def restore(self, snapshot: Snapshot) -> None:
+        """Rebuild from a state."""
+        self._used.clear()
+        self._have = [0, 0, 0]
+        for node in snapshot.nodes():
+            self._node(node, 1)
+        # Most allocations share their resources with others, so those are counted first and added up once.
+        alike: dict[tuple[K, int], list[Allocation]] = {}
+        for _, alloc in snapshot.tables[ALLOCS.name].items():  # noqa: PERF102 - a table is no dict
+            if not terminal(alloc):
+                alike.setdefault((self._owner_of(alloc), id(alloc.allocated_resources)), []).append(
+                    alloc
+                )
+        for (owner, _), allocs in alike.items():
+            self._add(owner, usage(allocs[0]), len(allocs))
+
+    def note(self, changes: ChangeSet) -> None:
+        """Follow one entry."""
+        for change in changes.changes:
+            if change.table == "allocs":
+                self._alloc(change.before, -1)
+                self._alloc(change.after, 1)
+            elif change.table == "nodes":
+                self._node(change.before, -1)
+                self._node(change.after, 1)
+
+    def dominant(self, owner: K) -> float:
+        """Return the largest share that the owner has of any resource, 0 to 1."""
+        used = self._used.get(owner)
+        if used is None:
+            return 0.0
+        shares = [mine / all_ for mine, all_ in zip(used, self._have, strict=True) if all_ > 0]
+        return min(1.0, max(shares, default=0.0))
+
+    def total(self) -> Size:
+        """The total resources of the nodes that are not down."""
+        return Size(*self._have)
+
+    def used(self) -> dict[K, Size]:
+        """What each owner's live allocations take."""
+        return {owner: Size(*amounts) for owner, amounts in self._used.items()}
+
+    def _alloc(self, alloc: Allocation | None, by: int) -> None:
+        if alloc is None or terminal(alloc):
+            return
+        self._add(self._owner_of(alloc), usage(alloc), by)
+
+    def _add(self, owner: K, amount: Amount, by: int) -> None:
+        used = self._used.setdefault(owner, [0, 0, 0])
+        for place, value in enumerate((amount.cpu, amount.memory_mb, amount.disk_mb)):
+            used[place] += by * value
+        if not any(used):
+            del self._used[owner]
+
+    def _node(self, node: Node | None, by: int) -> None:
+        if node is None or node.status == "down":
+            return
+        have = capacity(node)
+        for place, value in enumerate((have.cpu, have.memory_mb, have.disk_mb)):
+            self._have[place] += by * value

@@ -1,0 +1,347 @@
+"""Garbage collect finished evaluations and their allocations, dead jobs, finished deployments, down
+nodes and expired tokens.
+
+`collect` is the pure decision; `Garbage` calls it periodically and on operator request. Ages
+come from the objects' own timestamps, so every leader reaches the same result.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import itertools
+from collections.abc import Coroutine, Iterator
+from typing import TypeVar
+
+import msgspec
+
+from nomadpy.fsm.commands import (
+    ACLTokenDelete,
+    DeploymentDelete,
+    EvalDelete,
+    JobBatchPurge,
+    JoinTokenDelete,
+    NodeDeregister,
+    OneTimeTokenDelete,
+)
+from nomadpy.jobspec.dependencies import targets
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.base import ZERO_TIME
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.statuses import CLIENT_TERMINAL, DESIRED_TERMINAL, EVAL_TERMINAL
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.task_pacing import in_steps
+from nomadpy.server.core import Core
+from nomadpy.server.leader.duty import Duty
+from nomadpy.server.leader.duty_activity import counted
+from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.server.settings import ServerSettings
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import ALLOCS, EVALS, JobKey
+
+log = logs.get(__name__)
+
+IN_ONE_ENTRY = 120
+"""Few enough for a short pause. Fewer would not make a large entry, which is applied without scans (daemon/gauges/fsm_timing.py)."""
+PURGE_LOOK_S = 0.5
+JOIN_TOKEN_GC_S = 3600.0
+"""How long an expired join token stays listed, so that its creator can see why it is rejected."""
+
+T = TypeVar("T")
+
+
+class Collected(msgspec.Struct, frozen=True, kw_only=True):
+    """The IDs to delete: jobs as (namespace, ID), and tokens by accessor. `one_time_tokens` and
+    `join_tokens` count expired ones.
+    """
+
+    evals: list[str] = []
+    allocs: list[str] = []
+    jobs: list[tuple[str, str]] = []
+    deployments: list[str] = []
+    nodes: list[str] = []
+    tokens: list[str] = []
+    one_time_tokens: int = 0
+    join_tokens: int = 0
+
+
+def _sleeps(job: Job) -> bool:
+    """Whether a group is only temporarily scaled to zero by its scaling policy."""
+    return any(
+        not group.count and group.scaling is not None and group.scaling.enabled
+        for group in job.task_groups or []
+    )
+
+
+def collect(
+    snapshot: Snapshot, settings: ServerSettings, *, now_ns: int, force: bool = False
+) -> Collected:
+    """Return the objects that have been terminal for longer than their threshold, or all terminal
+    ones with `force`.
+    """
+
+    def old(moment_ns: int, threshold_s: float) -> bool:
+        return force or moment_ns <= now_ns - int(threshold_s * 1e9)
+
+    needed = _needed(snapshot)
+    jobs = [
+        (job.namespace, job.id)
+        for job in snapshot.jobs(None)
+        if job.status == "dead"
+        and (job.namespace, job.id) not in needed
+        and (job.stop or (job.type in ("batch", "sysbatch") and not _sleeps(job)))
+        and old(job.submit_time, settings.job_gc_s)
+        and all(
+            _is_over(a) and old(a.modify_time, settings.job_gc_s)
+            for a in snapshot.allocs_by_job(job.namespace, job.id)
+        )
+        and all(
+            _is_done(e) and old(e.modify_time, settings.eval_gc_s)
+            for e in snapshot.evals_by_job(job.namespace, job.id)
+        )
+    ]
+    gone = set(jobs)
+    evals: list[str] = []
+    allocs: list[str] = []
+    for evaluation in snapshot.evals():
+        if not _is_done(evaluation):
+            continue
+        key = (evaluation.namespace, evaluation.job_id)
+        job = snapshot.job(*key)
+        batch = evaluation.type in ("batch", "sysbatch")
+        threshold = settings.batch_eval_gc_s if batch else settings.eval_gc_s
+        if key not in gone and not old(evaluation.modify_time, threshold):
+            continue
+        mine = snapshot.allocs_by_eval(evaluation.id)
+        # A batch job's finished allocations record that its work is done, so they are kept as long as the
+        # job.
+        keep = batch and job is not None and key not in gone and (not job.stop or key in needed)
+        removable = [a for a in mine if _is_over(a) and not keep and _unneeded(snapshot, a)]
+        if len(removable) == len(mine):
+            evals.append(evaluation.id)
+        allocs.extend(a.id for a in removable)
+    allocs += [
+        a.id
+        for eval_id in sorted(
+            one
+            for one in snapshot.tables[ALLOCS.name].index_keys("eval")
+            if snapshot.eval(one) is None
+        )
+        for a in snapshot.allocs_by_eval(eval_id)
+        if _is_over(a) and _outlived(snapshot, a) and old(a.modify_time, settings.job_gc_s)
+    ]
+    deployments = [
+        d.id
+        for d in snapshot.deployments()
+        if d.status in ("successful", "failed", "cancelled")
+        and old(d.modify_time, settings.deployment_gc_s)
+        and all(_is_over(a) for a in snapshot.allocs_by_deployment(d.id))
+    ]
+    nodes = [
+        n.id
+        for n in snapshot.nodes()
+        if n.status in ("down", "disconnected")
+        and old(n.status_updated_at * 1_000_000_000, settings.node_gc_s)
+        and all(_is_over(a) for a in snapshot.allocs_by_node(n.id))
+    ]
+    tokens = [
+        token.accessor_id
+        for token in snapshot.acl_tokens_that_expire()
+        if token.expires_ns <= now_ns and old(token.expires_ns, settings.acl_token_gc_s)
+    ]
+    return Collected(
+        evals=evals,
+        allocs=allocs,
+        jobs=jobs,
+        deployments=deployments,
+        nodes=nodes,
+        tokens=tokens,
+        one_time_tokens=sum(t.expires_ns <= now_ns for t in snapshot.one_time_tokens()),
+        join_tokens=sum(
+            old(t.expires_ns, JOIN_TOKEN_GC_S)
+            for t in snapshot.join_tokens()
+            if t.expires_ns <= now_ns
+        ),
+    )
+
+
+def _needed(snapshot: Snapshot) -> set[JobKey]:
+    """Return the jobs that live jobs depend on, because their outcome is checked again for each new
+    version.
+    """
+    needed: set[JobKey] = set()
+    for job in snapshot.jobs_with_dependencies():
+        for key in targets(job) if job.status != "dead" else ():
+            needed.add(key)
+            target = snapshot.job(*key)
+            if target is not None and target.periodic is not None:
+                launches = snapshot.jobs_by_parent(*key)
+                newest = max(launches, key=lambda one: (one.create_index, one.id), default=target)
+                needed.add((newest.namespace, newest.id))
+    return needed
+
+
+def _is_done(evaluation: Evaluation) -> bool:
+    return evaluation.status in EVAL_TERMINAL
+
+
+def _is_over(alloc: Allocation) -> bool:
+    """Whether nothing of it runs or will run."""
+    if alloc.client_status in CLIENT_TERMINAL:
+        return True
+    # "pending" is also the status between the main tasks' end and the start of poststop tasks.
+    never_started = all(state.state == "pending" for state in (alloc.task_states or {}).values())
+    return (
+        alloc.desired_status in DESIRED_TERMINAL
+        and alloc.client_status == "pending"
+        and never_started
+    )
+
+
+def _unneeded(snapshot: Snapshot, alloc: Allocation) -> bool:
+    """Whether the job no longer needs the allocation: a failed one is needed until it is rescheduled."""
+    job = snapshot.job(alloc.namespace, alloc.job_id)
+    if job is None or job.stop or alloc.desired_status != "run":
+        return True
+    return alloc.client_status != "failed" or bool(alloc.next_allocation)
+
+
+def _outlived(snapshot: Snapshot, alloc: Allocation) -> bool:
+    """Whether an allocation without an evaluation can be deleted. Operators can delete evaluations
+    of live jobs.
+    """
+    job = snapshot.job(alloc.namespace, alloc.job_id)
+    if job is None:
+        return True
+    return (job.stop or job.type not in ("batch", "sysbatch")) and _unneeded(snapshot, alloc)
+
+
+def _pieces(ids: list[T]) -> Iterator[list[T]]:
+    """Empty the list in order. It may have the last references to a million IDs, which must not be freed at once."""
+    ids.reverse()
+    while ids:
+        yield [ids.pop() for _ in range(min(IN_ONE_ENTRY, len(ids)))]
+
+
+class Garbage(Duty):
+    """Runs periodic garbage collection and cleans up after purged jobs."""
+
+    name = "garbage"
+
+    def __init__(self, core: Core, run_blocking: RunBlocking) -> None:
+        """run_blocking: runs a function off the event loop."""
+        self._core = core
+        self._run_blocking = run_blocking
+        self._purged: dict[tuple[str, str], None] = {}
+        self._wake = asyncio.Event()
+
+    async def _resume_purges(self) -> None:
+        """Take up purges that an earlier leader did not finish. Reads no allocation."""
+        snapshot = self._core.snapshot()
+        named = itertools.chain.from_iterable(
+            snapshot.tables[table.name].index_keys("job") for table in (ALLOCS, EVALS)
+        )
+        gone = {key async for key in in_steps(named) if snapshot.job(*key) is None}
+        for namespace, job_id in sorted(gone):
+            self._purge(namespace, job_id)
+
+    def changed(self, changes: ChangeSet) -> None:
+        """Start purging every deleted job."""
+        for change in changes.changes:
+            if change.table == "jobs" and change.after is None:
+                self._purge(change.before.namespace, change.before.id)
+
+    def _purge(self, namespace: str, job_id: str) -> None:
+        """Delete the allocations and evaluations of a deleted job once its tasks have ended."""
+        self._purged[(namespace, job_id)] = None
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Sweep on the interval, and after purges, until canceled."""
+        await self._resume_purges()
+        loop = asyncio.get_running_loop()
+        next_sweep = loop.time() + self._core.settings.gc_interval_s
+        while True:
+            try:
+                async with asyncio.timeout_at(next_sweep):
+                    if not self._purged:
+                        self._wake.clear()
+                        await self._wake.wait()
+                    await asyncio.sleep(PURGE_LOOK_S)
+            except TimeoutError:
+                next_sweep = loop.time() + self._core.settings.gc_interval_s
+                await self._attempt(self.sweep(force=False))
+            if self._purged:
+                await self._attempt(self._finish_purges())
+
+    async def _attempt(self, work: Coroutine[None, None, object]) -> None:
+        try:
+            await work
+        except NomadError as error:
+            log.warning("garbage collection failed", error=error.message)
+
+    async def _finish_purges(self) -> None:
+        async for key in in_steps(list(self._purged)):
+            snapshot = self._core.snapshot()
+            if snapshot.job(*key) is not None:
+                # The job was registered again, so the old one's leftovers are now its history.
+                del self._purged[key]
+                continue
+            allocs = list(snapshot.allocs_by_job(*key))
+            evals = list(snapshot.evals_by_job(*key))
+            if not all(_is_over(a) for a in allocs):
+                continue
+            # Delayed evaluations are waiting for a job that no longer exists.
+            if not all(_is_done(e) or e.wait_until != ZERO_TIME for e in evals):
+                continue
+            deployments = [d.id for d in snapshot.deployments_by_job(*key)]
+            await self._delete([e.id for e in evals], [a.id for a in allocs])
+            if deployments:
+                await self._core.propose(DeploymentDelete(ids=deployments))
+            del self._purged[key]
+
+    async def _delete(self, evals: list[str], allocs: list[str]) -> None:
+        for eval_ids, alloc_ids in itertools.zip_longest(_pieces(evals), _pieces(allocs)):
+            await self._core.propose(EvalDelete(eval_ids=eval_ids or [], alloc_ids=alloc_ids or []))
+
+    async def _deregister(self, node_ids: list[str], seen_at: int) -> None:
+        """Remove the nodes that have not changed since index `seen_at`: a sweep can take minutes, and nodes come back."""
+        nodes = map(self._core.snapshot().node, node_ids)
+        still_down = [node.id for node in nodes if node and node.modify_index <= seen_at]
+        if still_down:
+            await self._core.propose(NodeDeregister(node_ids=still_down, evaluations=[]))
+
+    @counted
+    async def sweep(self, *, force: bool) -> None:
+        """Collect once. With `force`, ignore the age thresholds."""
+        core = self._core
+        seen_at = core.snapshot().index
+        look = functools.partial(
+            collect, core.snapshot(), core.settings, now_ns=core.clock.now_ns(), force=force
+        )
+        # This scans every object. Terminal objects stay terminal, so the result remains valid as the state
+        # advances.
+        found: Collected = await self._run_blocking(look)
+        # Its state would keep every deleted row in memory.
+        del look
+        if found == Collected():
+            return
+        kinds = ("evals", "allocs", "jobs", "deployments", "nodes", "tokens")
+        counts = {kind: len(getattr(found, kind)) for kind in kinds}
+        await self._delete(found.evals, found.allocs)
+        for jobs in _pieces(found.jobs):
+            await core.propose(JobBatchPurge(jobs=jobs, only_dead=True))
+        for deployments in _pieces(found.deployments):
+            await core.propose(DeploymentDelete(ids=deployments))
+        for nodes in _pieces(found.nodes):
+            await self._deregister(nodes, seen_at)
+        for expired in _pieces(found.tokens):
+            await core.propose(ACLTokenDelete(accessor_ids=expired, only_expired=True))
+        if found.one_time_tokens:
+            await core.propose(OneTimeTokenDelete())
+        if found.join_tokens:
+            await core.propose(JoinTokenDelete())
+        log.info("garbage collection finished", **counts)

@@ -1,0 +1,1 @@
+"""Track node heartbeats, and drain nodes."""

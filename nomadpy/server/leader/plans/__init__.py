@@ -1,0 +1,1 @@
+"""Run the scheduler workers, and verify and commit their plans."""

@@ -1,0 +1,1 @@
+"""Create evaluations, and run the scheduler on them."""

@@ -1,0 +1,28 @@
+"""Route a request to the server that it names."""
+
+from __future__ import annotations
+
+from typing import Any, TypeVar
+
+from nomadpy.models.calls import FaultStart, Inspect
+from nomadpy.models.envelope import Answer
+from nomadpy.rpc.dispatch import CallContext, Handler
+from nomadpy.rpc.method import Method
+from nomadpy.server.peers.named_server import address_of
+from nomadpy.server.server import Server
+
+Q = TypeVar("Q", Inspect, FaultStart)
+
+
+def routed_to_server(
+    server: Server, method: Method[Q, Answer], handler: Handler[Q, Answer]
+) -> Handler[Q, Answer]:
+    """Return a handler that serves requests for this server and forwards the rest."""
+
+    async def routed(context: CallContext, request: Q) -> Any:
+        address = address_of(server.core, server.members, request.server_id)
+        if address == server.settings.rpc_address:
+            return await handler(context, request)
+        return await server.router.call_at(address, method, request)
+
+    return routed

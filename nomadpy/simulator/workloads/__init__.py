@@ -1,0 +1,1 @@
+"""Simulated users, each with the invariants that their requests must preserve."""

@@ -1,0 +1,1 @@
+"""The storage engine: immutable tables, transactions, snapshots and watches."""

@@ -1,0 +1,53 @@
+"""Intern the strings and task events that log entries repeat.
+
+Decoding creates a new object for every status, node ID and event message, and rows would keep all of those copies alive. The
+caches are bounded, and no result depends on their contents.
+"""
+
+from __future__ import annotations
+
+import functools
+
+import msgspec
+
+from nomadpy.models.allocations.allocation import TaskEvent, TaskState
+from nomadpy.models.allocations.compact_event import compact, whole
+
+_LONGEST = 1_024
+"""Longer values seldom repeat, and would stay in a cache after their rows have gone."""
+
+_encode = msgspec.msgpack.Encoder().encode
+_replace = msgspec.structs.replace
+
+
+@functools.lru_cache(maxsize=1 << 15)
+def _first_text(value: str) -> str:
+    # Not sys.intern: Python 3.12 never frees what that has seen.
+    return value
+
+
+@functools.lru_cache(maxsize=1 << 10)
+def _first_event(encoded: bytes) -> TaskEvent:
+    return msgspec.msgpack.decode(encoded, type=TaskEvent)
+
+
+def text(value: str) -> str:
+    """Return an equal text."""
+    return _first_text(value) if len(value) <= _LONGEST else value
+
+
+def task_states(states: dict[str, TaskState] | None) -> dict[str, TaskState] | None:
+    """Return equal states whose texts are shared, and whose events share all but their time."""
+    return states and {
+        text(name): _replace(
+            state,
+            state=text(state.state),
+            events=state.events and [_event(one) for one in state.events],
+        )
+        for name, state in states.items()
+    }
+
+
+def _event(event: TaskEvent) -> TaskEvent:
+    encoded = _encode(_replace(whole(event), time=0))
+    return compact(_first_event(encoded), event.time) if len(encoded) <= _LONGEST else event

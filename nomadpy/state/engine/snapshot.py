@@ -1,0 +1,53 @@
+"""The state at one index, as an immutable value."""
+
+from __future__ import annotations
+
+from typing import Any, TypeVar
+
+from nomadpy.state.engine.table import Rows, Table, TableSpec, select
+from nomadpy.state.reads import Reads
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class Snapshot(Reads):
+    """The whole state at one index. It is immutable, free to create, and safe to read from any thread."""
+
+    __slots__ = ("_index", "_table_indexes", "_tables")
+
+    def __init__(
+        self, index: int, tables: dict[str, Table[Any, Any]], table_indexes: dict[str, int]
+    ) -> None:
+        self._index = index
+        self._tables = tables
+        self._table_indexes = table_indexes
+
+    @property
+    def index(self) -> int:
+        """The index of the last entry that this state has."""
+        return self._index
+
+    @property
+    def tables(self) -> dict[str, Table[Any, Any]]:
+        """All tables by name; not to be changed."""
+        return self._tables
+
+    @property
+    def table_indexes(self) -> dict[str, int]:
+        """The index of each table; not to be changed."""
+        return self._table_indexes
+
+    def rows(self, spec: TableSpec[K, V]) -> Rows[K, V]:
+        """One table."""
+        return self._tables[spec.name]
+
+    def live(self, spec: TableSpec[K, V]) -> list[V]:
+        """The evaluations, deployments or allocations that have not ended, by job; the others are not read."""
+        table = self._tables[spec.name]
+        jobs = sorted(table.index_keys("live_job"))
+        return [row for job in jobs for row in select(table, "live_job", job)]
+
+    def table_index(self, *tables: str) -> int:
+        """The highest index at which any of these tables was written."""
+        return max((self._table_indexes[name] for name in tables), default=0)

@@ -1,0 +1,108 @@
+"""The set of tables at one index: transactions move it on, snapshots keep what it was.
+
+    with store.transaction(index, now_ns) as tx:
+        nodes.register(tx, node)
+
+Leaving the block commits: what follows from the changes (derive.py) is written in the same transaction, the store
+moves to `index`, subscribers get one ChangeSet, watches fire. An exception discards everything and passes on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from nomadpy.runtime import logs
+from nomadpy.state import derive
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import TableWriter
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.engine.watch import Watches
+from nomadpy.state.persistence.checksum import checksum
+from nomadpy.state.schema import FIRST_INDEXES, TABLES, first_tables
+
+log = logs.get(__name__)
+
+Listener = Callable[[ChangeSet], None]
+
+
+class StateStore:
+    """One server's state. A single thread writes to it, and snapshots can be read from any thread."""
+
+    def __init__(self) -> None:
+        self._current = Snapshot(0, first_tables(), dict(FIRST_INDEXES))
+        self._listeners: list[Listener] = []
+        self.watch = Watches({name: spec.indexes for name, spec in TABLES.items()})
+
+    @property
+    def index(self) -> int:
+        """The index of the last entry that was applied."""
+        return self._current.index
+
+    def snapshot(self) -> Snapshot:
+        """The state at this moment."""
+        return self._current
+
+    def transaction(self, index: int, now_ns: int = 0, command: str = "") -> Transaction:
+        """Open the transaction of one entry. now_ns: the entry's time, the only one there is. command: its name.
+
+        Raises ValueError when the store is at this index already: entries are applied once, in order.
+        """
+        self._check(index)
+        return Transaction(self._current, index, now_ns, command, self._commit)
+
+    def advance(self, index: int) -> None:
+        """Move to an index whose entry changes nothing. Raises ValueError as `transaction` does."""
+        self._check(index)
+        self._publish(
+            Snapshot(index, self._current.tables, self._current.table_indexes),
+            ChangeSet(index, []),
+        )
+
+    def subscribe(self, listener: Listener) -> None:
+        """Call `listener` with the changes of each entry from now on, in order, before watches fire."""
+        self._listeners.append(listener)
+
+    def replace(self, snapshot: Snapshot, command: str = "") -> None:
+        """Replace everything by a restored state; calls subscribers, fires every watch. command: as for a transaction."""
+        self._current = snapshot
+        self._tell(ChangeSet(snapshot.index, [], restored=True, command=command))
+        self.watch.fire_all(snapshot.index)
+
+    def checksum(self) -> str:
+        """A digest of the content, equal on servers that are equal at this index; O(n)."""
+        return checksum(self._current)
+
+    def _check(self, index: int) -> None:
+        if index <= self._current.index:
+            raise ValueError(f"entry {index} comes after {self._current.index} was applied")
+
+    def _commit(self, tx: Transaction, writers: dict[str, TableWriter[Any, Any]]) -> None:
+        derive.settle(tx)
+        self._check(tx.index)
+        changes = tx.changes()
+        tables = dict(self._current.tables)
+        table_indexes = dict(self._current.table_indexes)
+        for name in {change.table: None for change in changes}:
+            tables[name] = writers[name].commit()
+            table_indexes[name] = max(table_indexes[name], tx.index)
+        self._publish(
+            Snapshot(tx.index, tables, table_indexes),
+            ChangeSet(tx.index, changes, command=tx.command),
+        )
+
+    def _publish(self, snapshot: Snapshot, changes: ChangeSet) -> None:
+        self._current = snapshot
+        self._tell(changes)
+        self.watch.fire(snapshot.index, changes.changes)
+
+    def _tell(self, changes: ChangeSet) -> None:
+        for listener in list(self._listeners):
+            try:
+                listener(changes)
+            except MemoryError:
+                # A listener that missed a change would act on an old state from now on: the server must restart.
+                raise
+            except Exception:
+                log.exception("change listener failed", index=changes.index)

@@ -1,0 +1,566 @@
+"""An immutable table with secondary indexes, sorted keys and running sums, and its transactional writer.
+
+Rows are stored in a persistent hash trie, so a table version is one pointer, and a transaction shares everything that it does
+not change. A secondary index maps index keys to persistent sets of row keys. Reads sort by key, so nothing depends on hash
+order. Sorted orders (ordered.py) are built on first use, and later readers merge inserts and deletes into them.
+
+With 50,000 rows (bench/state.py), one write costs 0.4 us and a thousand cost 0.5 ms. Copying a dict costs 0.14 ms even for one
+write, and every transaction would pay that for each index. Sorting all keys costs 35 ms once, and a listing 40 ms.
+"""
+
+from __future__ import annotations
+
+import itertools
+import sys
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+
+from nomadpy.state.engine.ordered import SortedKeys, Span
+
+# immutables has no wheels for newer versions.
+if sys.version_info < (3, 14):
+    from immutables import Map, MapMutation
+else:
+    from nomadpy.state.engine.hash_trie import Map, MapMutation
+
+K = TypeVar("K", bound=Hashable)
+V = TypeVar("V")
+V_co = TypeVar("V_co", covariant=True)
+
+IndexKey = Hashable
+IndexOf = Callable[[Any], IndexKey | None]
+"""Names the index key of a row; None leaves the row out of the index."""
+
+LAST_CHARACTER = "\U0010ffff"
+"""Sorts behind every text that begins with the same prefix."""
+
+_Members = Map[Any, None]
+_NO_MEMBERS: _Members = Map()
+
+Amounts = Mapping[str, int]
+"""Numbers by name; one that is missing is 0."""
+_NOTHING: Amounts = {}
+
+
+class OrderSpec(NamedTuple):
+    """A secondary sort order. Each row must have a unique position in it."""
+
+    place: Callable[[Any], Any]
+    """The place of a row."""
+    key: Callable[[Any], Any]
+    """The key of the row at a place."""
+
+
+class SumSpec(NamedTuple):
+    """Amounts that are summed over a table's rows by group, such as usage per namespace."""
+
+    kind: Callable[[Any], Hashable | None]
+    """Rows of one kind have the same group and the same amounts, which are then computed once. None: a row is not counted."""
+    amounts: Callable[[Any], tuple[Hashable, Amounts]]
+    """The group and the amounts of a row that is counted."""
+
+
+class TableSpec(Generic[K, V]):
+    """A table's name, types, indexes and sums.
+
+    msgspec decodes rows and keys as `row_type` and `key_type`. `first_index` is the table's index before its first write.
+    """
+
+    __slots__ = ("first_index", "indexes", "key_type", "name", "orders", "row_type", "sums")
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        key_type: Any,
+        row_type: Any,
+        indexes: Mapping[str, IndexOf] | None = None,
+        orders: Mapping[str, OrderSpec] | None = None,
+        sums: SumSpec | None = None,
+        first_index: int = 0,
+    ) -> None:
+        self.name = name
+        self.key_type = key_type
+        self.row_type = row_type
+        self.indexes: dict[str, IndexOf] = dict(indexes or {})
+        self.orders: dict[str, OrderSpec] = dict(orders or {})
+        self.sums = sums
+        self.first_index = first_index
+
+
+class Rows(Protocol[K, V_co]):
+    """The read interface of a table, either committed or within a transaction."""
+
+    def get(self, key: K) -> V_co | None:
+        """Return the row, or None."""
+        ...
+
+    def __len__(self) -> int: ...
+
+    def keys(self) -> SortedKeys[K]:
+        """All keys in order."""
+        ...
+
+    def places(self, order: str) -> SortedKeys[Any]:
+        """All places of one of the table's other orders."""
+        ...
+
+    def members(self, index: str, index_key: IndexKey) -> Sequence[K]:
+        """Keys of the rows under one index key, in order."""
+        ...
+
+    def count(self, index: str, index_key: IndexKey) -> int:
+        """How many rows are under one index key."""
+        ...
+
+    def total(self, group: Hashable) -> Amounts:
+        """The sums of one group; not to be changed."""
+        ...
+
+
+def values(rows: Rows[K, V]) -> Span[V]:
+    """All rows in key order."""
+    return Span(rows.keys(), rows.get)  # type: ignore[arg-type]
+
+
+def select(rows: Rows[K, V], index: str, index_key: IndexKey) -> list[V]:
+    """The rows under one index key, in key order."""
+    get = rows.get
+    return [get(key) for key in rows.members(index, index_key)]  # type: ignore[misc]
+
+
+def selected(rows: Rows[K, V], index: str, index_key: IndexKey) -> Span[V]:
+    """The same, each row read when its turn comes."""
+    members = list(rows.members(index, index_key))
+    return Span(SortedKeys([members] if members else []), rows.get)  # type: ignore[arg-type]
+
+
+def between(rows: Rows[K, V], low: Any, high: Any) -> Span[V]:
+    """Rows with low <= key < high, in key order."""
+    return Span(rows.keys(), rows.get, low=low, high=high)  # type: ignore[arg-type]
+
+
+def ordered(rows: Rows[K, V], spec: TableSpec[K, V], order: str) -> Span[V]:
+    """All rows in one of the table's other orders."""
+    get, key = rows.get, spec.orders[order].key
+    return Span(rows.places(order), lambda place: get(key(place)))  # type: ignore[arg-type, return-value]
+
+
+class _Order(Generic[K]):
+    """The sort order of one table version, stored as an older order plus the changes since.
+
+    The first reader merges them, and later versions start from that result. A writer also merges after MOST_UNMERGED changes,
+    which bounds a reader's wait.
+    """
+
+    __slots__ = ("_state",)
+
+    def __init__(self, base: SortedKeys[K] | None, delta: Map[K, bool]) -> None:
+        # One attribute, so that a reader in another thread sees a matching pair.
+        self._state = (base, delta)
+
+    def places(self, everything: Callable[[], Iterable[K]]) -> SortedKeys[K]:
+        """All places in order. everything: yields them in any order."""
+        base, delta = self._state
+        if base is not None and not delta:
+            return base
+        merged = SortedKeys.of(everything()) if base is None else base.changed(delta.items())
+        self._state = (merged, Map())
+        return merged
+
+    def changed(self, changes: dict[K, bool]) -> _Order[K]:
+        """The order after places came (True) and went (False)."""
+        base, delta = self._state
+        if base is None:
+            return _Order(None, delta)
+        if len(delta) + len(changes) > MOST_UNMERGED:
+            if delta:
+                base = base.changed(delta.items())
+            return _Order(base.changed(changes.items()), Map())
+        mutation = delta.mutate()
+        for place, present in changes.items():
+            # Two changes of one place undo each other: the base is right about it again.
+            if place in mutation:
+                del mutation[place]
+            else:
+                mutation[place] = present
+        return _Order(base, mutation.finish())
+
+
+MOST_UNMERGED = 192
+_NO_PLACES: SortedKeys[Any] = SortedKeys([])
+_BY_KEY = ""
+"""The name of the order of the keys themselves."""
+
+
+class Table(Generic[K, V]):
+    """An immutable version of a table. `writer()` starts the next one."""
+
+    __slots__ = ("_indexes", "_orders", "_rows", "_sums", "spec")
+
+    def __init__(
+        self,
+        spec: TableSpec[K, V],
+        rows: Map[K, V],
+        indexes: dict[str, Map[Any, _Members]],
+        orders: dict[str, _Order[Any]],
+        sums: Map[Any, Amounts],
+    ) -> None:
+        self.spec = spec
+        self._rows = rows
+        self._indexes = indexes
+        self._orders = orders
+        self._sums = sums
+
+    @staticmethod
+    def of(spec: TableSpec[K, V], rows: Mapping[K, V]) -> Table[K, V]:
+        """A table with these rows."""
+        indexes: dict[str, Map[Any, _Members]] = {}
+        for name, index_of in spec.indexes.items():
+            groups: dict[Any, dict[Any, None]] = {}
+            for key, row in rows.items():
+                index_key = index_of(row)
+                if index_key is not None:
+                    groups.setdefault(index_key, {})[key] = None
+            indexes[name] = Map({k: Map(v) for k, v in groups.items()})
+        base = None if rows else _NO_PLACES
+        orders = {name: _Order[Any](base, Map()) for name in (_BY_KEY, *spec.orders)}
+        sums: dict[Any, dict[str, int]] = {}
+        if spec.sums is not None:
+            for group, amounts, count in _by_kind(spec.sums, rows.values()):
+                _add(sums.setdefault(group, {}), amounts, count)
+        totals = {group: left for group, total in sums.items() if (left := _without_zeros(total))}
+        return Table(spec, Map(rows), indexes, orders, Map(totals))
+
+    def get(self, key: K) -> V | None:
+        """Return the row, or None."""
+        return self._rows.get(key)
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def keys(self) -> SortedKeys[K]:
+        """All keys in order."""
+        return self._orders[_BY_KEY].places(self._rows.keys)
+
+    def places(self, order: str) -> SortedKeys[Any]:
+        """All places of one of the table's other orders."""
+        place = self.spec.orders[order].place
+        return self._orders[order].places(lambda: map(place, self._rows.values()))
+
+    def items(self) -> Iterator[tuple[K, V]]:
+        """All keys and rows, in no order that means anything; nothing is sorted for it."""
+        return iter(self._rows.items())
+
+    def members(self, index: str, index_key: IndexKey) -> Sequence[K]:
+        """Keys of the rows under one index key, in order."""
+        return sorted(self._indexes[index].get(index_key, _NO_MEMBERS))
+
+    def count(self, index: str, index_key: IndexKey) -> int:
+        """How many rows are under one index key."""
+        return len(self._indexes[index].get(index_key, _NO_MEMBERS))
+
+    def unordered(self, index: str, index_key: IndexKey) -> Iterator[V]:
+        """The rows under one index key, in no order that means anything; the first ones cost no sorting."""
+        return (self._rows[key] for key in self._indexes[index].get(index_key, _NO_MEMBERS))
+
+    def index_keys(self, index: str) -> Iterator[Any]:
+        """The keys of one index that have rows, in no order that means anything."""
+        return (key for key, members in self._indexes[index].items() if members)
+
+    def total(self, group: Hashable) -> Amounts:
+        """The sums of one group; not to be changed."""
+        return self._sums.get(group, _NOTHING)
+
+    def writer(self) -> TableWriter[K, V]:
+        """A mutable view that leaves this version as it is."""
+        return TableWriter(self.spec, self._rows, self._indexes, self._orders, self._sums)
+
+
+class TableWriter(Generic[K, V]):
+    """A transaction's changes to one table. Reads see its own writes."""
+
+    __slots__ = (
+        "_amounts",
+        "_came_and_went",
+        "_indexes",
+        "_members",
+        "_moved",
+        "_open",
+        "_orders",
+        "_rows",
+        "_sorted",
+        "_sums",
+        "_totals",
+        "spec",
+    )
+
+    def __init__(
+        self,
+        spec: TableSpec[K, V],
+        rows: Map[K, V],
+        indexes: dict[str, Map[Any, _Members]],
+        orders: dict[str, _Order[Any]],
+        sums: Map[Any, Amounts],
+    ) -> None:
+        self.spec = spec
+        self._rows = rows.mutate()
+        self._indexes = indexes
+        self._orders = orders
+        self._sums = sums
+        # The sums of the groups that this transaction changed.
+        self._totals: dict[Any, dict[str, int]] = {}
+        # By kind, with a row of it: a kind may name an object of that row by its identity.
+        self._amounts: dict[Hashable, tuple[V | None, Hashable, Amounts]] = {}
+        # The sets that this transaction changed, by index and index key.
+        self._members: dict[str, dict[Any, _Members]] = {name: {} for name in indexes}
+        # Those that it changes at the moment: a plan puts thousands into one set, which is cheaper in place.
+        self._open: dict[str, dict[Any, MapMutation[Any, None]]] = {name: {} for name in indexes}
+        self._came_and_went: dict[K, bool] = {}
+        # The same for the places of the other orders.
+        self._moved: dict[str, dict[Any, bool]] = {name: {} for name in self.spec.orders}
+        self._sorted: tuple[int, Table[K, V]] | None = None
+
+    def get(self, key: K) -> V | None:
+        """Return the row, or None."""
+        return self._rows.get(key)
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def put(self, key: K, row: V) -> V | None:
+        """Insert or replace a row; return the one it replaces."""
+        before = self._rows.get(key)
+        if before is row:
+            return before
+        self._rows[key] = row
+        for name, index_of in self.spec.indexes.items():
+            new = index_of(row)
+            old = None if before is None else index_of(before)
+            if new == old:
+                continue
+            if old is not None:
+                self._change(name, old, key, present=False)
+            if new is not None:
+                self._change(name, new, key, present=True)
+        for name, order in self.spec.orders.items():
+            place = order.place(row)
+            if before is not None:
+                left = order.place(before)
+                if left == place:
+                    continue
+                _toggle(self._moved[name], left, present=False)
+            _toggle(self._moved[name], place, present=True)
+        if before is None:
+            self._mark(key, present=True)
+        if self.spec.sums is not None:
+            self._move_sums(self.spec.sums, before, row)
+        return before
+
+    def insert(self, rows: dict[K, V]) -> None:
+        """Insert rows under keys that the table does not have; as `put` for each, at half the cost."""
+        self._rows.update(rows)
+        self._index_new(rows)
+        for name, order in self.spec.orders.items():
+            for place in map(order.place, rows.values()):
+                _toggle(self._moved[name], place, present=True)
+        if self.spec.sums is not None:
+            for group, amounts, count in _by_kind(self.spec.sums, rows.values()):
+                _add(self._total(group), amounts, count)
+        if self._came_and_went.keys().isdisjoint(rows):
+            self._came_and_went.update(dict.fromkeys(rows, True))
+        else:
+            for key in rows:
+                self._mark(key, present=True)
+
+    def delete(self, key: K) -> V | None:
+        """Remove a row; return it, or None when there was none."""
+        before = self._rows.get(key)
+        if before is None:
+            return None
+        del self._rows[key]
+        for name, index_of in self.spec.indexes.items():
+            old = index_of(before)
+            if old is not None:
+                self._change(name, old, key, present=False)
+        for name, order in self.spec.orders.items():
+            _toggle(self._moved[name], order.place(before), present=False)
+        self._mark(key, present=False)
+        if self.spec.sums is not None:
+            self._move_sums(self.spec.sums, before, None)
+        return before
+
+    def keys(self) -> SortedKeys[K]:
+        """All keys in order."""
+        stamp = len(self._came_and_went)
+        if self._sorted is None or self._sorted[0] != stamp:
+            # Rare in a transaction, so a fresh version is good enough.
+            self._sorted = (stamp, self.commit())
+        return self._sorted[1].keys()
+
+    def places(self, order: str) -> SortedKeys[Any]:
+        """All places of one of the table's other orders."""
+        return self.commit().places(order)
+
+    def members(self, index: str, index_key: IndexKey) -> Sequence[K]:
+        """Keys of the rows under one index key, in order."""
+        return sorted(self._set(index, index_key))
+
+    def count(self, index: str, index_key: IndexKey) -> int:
+        """How many rows are under one index key."""
+        return len(self._set(index, index_key))
+
+    def total(self, group: Hashable) -> Amounts:
+        """The sums of one group; not to be changed."""
+        changed = self._totals.get(group)
+        return self._sums.get(group, _NOTHING) if changed is None else changed
+
+    def commit(self) -> Table[K, V]:
+        """Return the next version. The writer stays usable, and later writes do not affect the result."""
+        rows = self._rows.finish()
+        self._rows = rows.mutate()
+        indexes = dict(self._indexes)
+        for name, changed in self._members.items():
+            for index_key in list(self._open[name]):
+                self._close(name, index_key)
+            if not changed:
+                continue
+            mutation = self._indexes[name].mutate()
+            for index_key, members in changed.items():
+                if members:
+                    mutation[index_key] = members
+                elif index_key in mutation:
+                    del mutation[index_key]
+            indexes[name] = mutation.finish()
+        orders = dict(self._orders)
+        for name, changes in ((_BY_KEY, self._came_and_went), *self._moved.items()):
+            if changes:
+                orders[name] = orders[name].changed(changes)
+        sums = self._sums
+        if self._totals:
+            changed_sums = sums.mutate()
+            for group, total in self._totals.items():
+                left = _without_zeros(total)
+                if left:
+                    changed_sums[group] = left
+                elif group in changed_sums:
+                    del changed_sums[group]
+            sums = changed_sums.finish()
+        return Table(self.spec, rows, indexes, orders, sums)
+
+    def _index_new(self, rows: dict[K, V]) -> None:
+        """Add new rows to the indexes.
+
+        The rows of one plan are neighbours and have the same job, evaluation and deployment. Indexes that add the same rows to
+        the same set share the result.
+        """
+        keys = list(rows)
+        # By the identity of a set and a range of `keys`: that set, which keeps its identity, and the set with these keys.
+        made: dict[tuple[int, int, int], tuple[_Members, _Members]] = {}
+        for name, index_of in self.spec.indexes.items():
+            end = 0
+            for index_key, run in itertools.groupby(map(index_of, rows.values())):
+                start, end = end, end + len(list(run))
+                if index_key is None:
+                    continue
+                if end - start == 1:
+                    self._opened(name, index_key)[keys[start]] = None
+                    continue
+                before = self._set(name, index_key)
+                addition = (id(before), start, end)
+                if addition not in made:
+                    made[addition] = (before, before.update(dict.fromkeys(keys[start:end])))
+                self._members[name][index_key] = made[addition][1]
+
+    def _move_sums(self, spec: SumSpec, before: V | None, after: V | None) -> None:
+        """Take a row's amounts off its group, and add those of what comes in its place."""
+        old = None if before is None else spec.kind(before)
+        new = None if after is None else spec.kind(after)
+        if old == new:
+            return
+        for row, kind, by in ((before, old, -1), (after, new, 1)):
+            if kind is not None:
+                if kind not in self._amounts:
+                    self._amounts[kind] = (row, *spec.amounts(row))
+                _, group, amounts = self._amounts[kind]
+                _add(self._total(group), amounts, by)
+
+    def _total(self, group: Hashable) -> dict[str, int]:
+        total = self._totals.get(group)
+        if total is None:
+            total = self._totals[group] = dict(self._sums.get(group, _NOTHING))
+        return total
+
+    def _set(self, index: str, index_key: IndexKey) -> _Members:
+        if index_key in self._open[index]:
+            self._close(index, index_key)
+        changed = self._members[index].get(index_key)
+        if changed is not None:
+            return changed
+        return self._indexes[index].get(index_key, _NO_MEMBERS)
+
+    def _change(self, index: str, index_key: IndexKey, key: K, *, present: bool) -> None:
+        members = self._opened(index, index_key)
+        if present:
+            members[key] = None
+        else:
+            del members[key]
+
+    def _opened(self, index: str, index_key: IndexKey) -> MapMutation[Any, None]:
+        members = self._open[index].get(index_key)
+        if members is None:
+            members = self._open[index][index_key] = self._set(index, index_key).mutate()
+        return members
+
+    def _close(self, index: str, index_key: IndexKey) -> None:
+        self._members[index][index_key] = self._open[index].pop(index_key).finish()
+
+    def _mark(self, key: K, *, present: bool) -> None:
+        if not _toggle(self._came_and_went, key, present=present):
+            self._sorted = None
+
+
+def _by_kind(spec: SumSpec, rows: Iterable[Any]) -> Iterator[tuple[Hashable, Amounts, int]]:
+    """Group, amounts and number of the rows of each kind."""
+    kinds: dict[Hashable, list[Any]] = {}
+    for row in rows:
+        kind = spec.kind(row)
+        if kind is not None:
+            kinds.setdefault(kind, [row, 0])[1] += 1
+    for row, count in kinds.values():
+        yield *spec.amounts(row), count
+
+
+def _add(total: dict[str, int], amounts: Amounts, by: int) -> None:
+    for name, amount in amounts.items():
+        total[name] = total.get(name, 0) + by * amount
+
+
+def _without_zeros(total: Amounts) -> Amounts:
+    return {name: amount for name, amount in total.items() if amount}
+
+
+def _toggle(changes: dict[Any, bool], place: Any, *, present: bool) -> bool:
+    """Note a change and return True. What came and went within the transaction, or the other way round, never was: False."""
+    if place in changes:
+        del changes[place]
+        return False
+    changes[place] = present
+    return True
+
+
+def prefixed(rows: Rows[str, V], prefix: str) -> Span[V]:
+    """Rows whose key, a text, begins with `prefix`; in key order."""
+    if not prefix:
+        return values(rows)
+    return between(rows, prefix, prefix + LAST_CHARACTER)
+
+
+def under(rows: Rows[Any, V], first: str, prefix: str = "") -> Span[V]:
+    """Rows whose key is a tuple of `first` and a text that begins with `prefix`; in key order."""
+    return between(rows, (first, prefix), (first, prefix + LAST_CHARACTER))
+
+
+def table_of(spec: TableSpec[K, V], rows: Iterable[tuple[K, V]] = ()) -> Table[K, V]:
+    """A table with these rows; a key given twice keeps its last row."""
+    return Table.of(spec, dict(rows))

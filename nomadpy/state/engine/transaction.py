@@ -1,0 +1,100 @@
+"""The changes of one log entry: written to copies of the tables, and committed together."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import TracebackType
+from typing import Any, TypeVar, cast
+
+from nomadpy.state.engine.changes import Change
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import Rows, TableSpec, TableWriter
+from nomadpy.state.reads import Reads
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class Transaction(Reads):
+    """Changes at one index, invisible to other reads until they are committed. Reads see its own writes."""
+
+    __slots__ = ("_base", "_changes", "_commit", "_writers", "command", "index", "now_ns")
+
+    def __init__(
+        self, base: Snapshot, index: int, now_ns: int, command: str, commit: Commit
+    ) -> None:
+        """command: the name of the entry's command. commit: called when the `with` block ends without an exception."""
+        self._commit = commit
+        self._base = base
+        self._writers: dict[str, TableWriter[Any, Any]] = {}
+        self._changes: dict[tuple[str, Any], Change] = {}
+        self.index = index
+        self.now_ns = now_ns
+        self.command = command
+
+    def rows(self, spec: TableSpec[K, V]) -> Rows[K, V]:
+        """One table, as this transaction has it."""
+        writer = self._writers.get(spec.name)
+        return self._base.rows(spec) if writer is None else writer
+
+    def table_index(self, *tables: str) -> int:
+        """The highest index at which any of these tables was written, this transaction included."""
+        written = any(name in self._writers for name in tables)
+        return self.index if written else self._base.table_index(*tables)
+
+    def put(self, spec: TableSpec[K, V], key: K, row: V) -> None:
+        """Insert or replace a row."""
+        before = self._writer(spec).put(key, row)
+        self._note(spec.name, key, before, row)
+
+    def insert(self, spec: TableSpec[K, V], rows: dict[K, V]) -> None:
+        """Insert rows under keys that the table does not have."""
+        if not rows:
+            return
+        self._writer(spec).insert(rows)
+        name, changes = spec.name, self._changes
+        for key, row in rows.items():
+            place = (name, key)
+            first = changes.get(place)
+            before = None if first is None else first.before
+            changes[place] = Change(name, key, before, row)
+
+    def delete(self, spec: TableSpec[K, V], key: K) -> V | None:
+        """Remove a row and return it; None when there was none."""
+        if self.rows(spec).get(key) is None:
+            return None
+        before = self._writer(spec).delete(key)
+        self._note(spec.name, key, before, None)
+        return before
+
+    def changes(self) -> list[Change]:
+        """What was changed so far, a row at most once, in the order of first writes."""
+        return [c for c in self._changes.values() if c.before is not c.after]
+
+    def __enter__(self) -> Transaction:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if error is None:
+            self._commit(self, self._writers)
+
+    def _writer(self, spec: TableSpec[K, V]) -> TableWriter[K, V]:
+        writer = self._writers.get(spec.name)
+        if writer is None:
+            writer = self._base.tables[spec.name].writer()
+            self._writers[spec.name] = writer
+        return cast("TableWriter[K, V]", writer)
+
+    def _note(self, table: str, key: Any, before: Any, after: Any) -> None:
+        first = self._changes.get((table, key))
+        self._changes[(table, key)] = Change(
+            table, key, before if first is None else first.before, after
+        )
+
+
+Commit = Callable[[Transaction, dict[str, TableWriter[Any, Any]]], None]

@@ -1,0 +1,1 @@
+"""Serialize the state for Raft snapshots, backups and checksums."""

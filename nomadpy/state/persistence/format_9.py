@@ -1,0 +1,37 @@
+"""Keep newer tables out of the state of a cluster that can still be downgraded to log format 9.
+
+An older server keeps every table index that it finds in a snapshot, and includes them in its state checksum. After a
+downgrade, a server that loaded such a snapshot would appear to differ from one that replayed the log. So newer tables stay
+at their first index until the upgrade is finalized, and snapshots omit them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import FIRST_INDEXES
+
+TABLES_OF_FORMAT_9 = frozenset(
+    """acl_auth_methods acl_binding_rules acl_policies acl_roles acl_tokens allocs autopilot cluster copies deployments
+    evals framework_roles framework_tasks frameworks host_volumes job_policies job_submissions job_summaries job_versions
+    jobs join_tokens namespaces node_authority node_pools nodes one_time_tokens periodic_launches pool_scaling
+    queued_children quotas recommendations region_servers restored root_keys scaling_events scaling_policies
+    scheduler_config services task_group_host_volume_claims task_usage variables""".split()
+)
+
+
+def indexes_to_store(indexes: Mapping[str, int]) -> dict[str, int]:
+    """Return the table indexes without those of unused newer tables, which a reader fills in."""
+    return {
+        name: index
+        for name, index in indexes.items()
+        if name in TABLES_OF_FORMAT_9 or index != FIRST_INDEXES.get(name)
+    }
+
+
+def held_indexes(snapshot: Snapshot) -> dict[str, int]:
+    """Return the table indexes that must not change in the snapshot's log format."""
+    if snapshot.log_format() > 9:
+        return {}
+    return {name: index for name, index in FIRST_INDEXES.items() if name not in TABLES_OF_FORMAT_9}

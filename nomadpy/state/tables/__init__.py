@@ -1,0 +1,1 @@
+"""The writes to each table, one module per subject."""

@@ -1,0 +1,132 @@
+"""Limit how many of a parent's child jobs run concurrently, and queue the rest.
+
+Slots are assigned in the log, so the limit is exact and survives leader changes. A child leaves the queue once it is finished
+and its tasks have exited, and the same entry gives its slot to the next. The scheduler places nothing for a child without a
+slot (scheduler/waiting_groups.py).
+"""
+
+from __future__ import annotations
+
+import itertools
+
+import msgspec
+
+from nomadpy.jobspec.dependencies import DEPENDENCIES_FORMAT
+from nomadpy.models.allocations.terminal_status import client_terminal
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.queued_child import QueuedChild
+from nomadpy.state import schema
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.schema import QUEUED_CHILDREN, JobKey, QueueKey, queue_of
+
+NO_LIMIT = 1 << 62
+"""As many as there are."""
+
+
+def follow(tx: Transaction) -> None:
+    """Take up the children that began or ended in this transaction; the statuses of jobs are settled."""
+    children: dict[JobKey, None] = {}
+    parents: dict[JobKey, None] = {}
+    queued = len(tx.rows(QUEUED_CHILDREN)) > 0
+    for change in tx.changes():
+        if change.table == schema.JOBS.name:
+            row: Job = change.before if change.after is None else change.after
+            if row.parent_id:
+                children[change.key] = None
+            elif queued and (row.periodic is not None or row.parameterized_job is not None):
+                parents[change.key] = None
+        elif queued and change.table == schema.ALLOCS.name:
+            row_of = change.before if change.after is None else change.after
+            children[(row_of.namespace, row_of.job_id)] = None
+    queues: dict[QueueKey, _Changed] = {}
+    for key in children:
+        _note_child(tx, key, queues)
+    for key in parents:
+        for child in tx.queued_children(*key):
+            queues.setdefault(queue_of(child), _Changed())
+    # All is read before anything is written: the order of a table that this entry has changed costs more.
+    written = [put for queue, changed in queues.items() for put in _advance(tx, queue, changed)]
+    for changed in queues.values():
+        for child in changed.left:
+            tx.delete(QUEUED_CHILDREN, (child.namespace, child.job_id))
+    for child in written:
+        tx.put(QUEUED_CHILDREN, (child.namespace, child.job_id), child)
+
+
+class _Changed(msgspec.Struct):
+    """The children that join and leave a queue."""
+
+    joined: list[QueuedChild] = []
+    left: list[QueuedChild] = []
+
+
+def limit_of(child: Job, parent: Job | None) -> tuple[int, str]:
+    """Return the concurrency limit of the child's queue (0 is unlimited), and the queue's key.
+
+    If the parent is gone, its dispatched jobs keep the limit that they inherited.
+    """
+    if child.dispatched:
+        source = parent if parent is not None and parent.parameterized_job is not None else child
+        rules = source.parameterized_job
+        if rules is None or rules.max_running <= 0:
+            return 0, ""
+        name = rules.concurrency_key
+        return rules.max_running, (child.meta or {}).get(name, "") if name else ""
+    launches = parent.periodic if parent is not None else None
+    return (launches.max_running, "") if launches is not None else (0, "")
+
+
+def _note_child(tx: Transaction, key: JobKey, queues: dict[QueueKey, _Changed]) -> None:
+    """Note a child that joins or leaves."""
+    row = tx.queued_child(*key)
+    job = tx.job(*key)
+    if row is None:
+        if job is None or not job.parent_id or job.status == "dead":
+            return
+        most, name = limit_of(job, tx.job(job.namespace, job.parent_id))
+        if not most or tx.log_format() < DEPENDENCIES_FORMAT:
+            return
+        row = QueuedChild(
+            namespace=job.namespace,
+            job_id=job.id,
+            parent_id=job.parent_id,
+            key=name,
+            number=tx.index,
+            most=most,
+        )
+        queues.setdefault(queue_of(row), _Changed()).joined.append(row)
+        return
+    if job is not None and job.status != "dead":
+        return
+    # One that was stopped keeps its place until its tasks have ended.
+    if all(client_terminal(alloc) for alloc in tx.allocs_by_job(*key)):
+        queues.setdefault(queue_of(row), _Changed()).left.append(row)
+
+
+def _advance(tx: Transaction, queue: QueueKey, changed: _Changed) -> list[QueuedChild]:
+    """The rows to write: those who join, and those who wait and get a place, in order."""
+    rows = tx.rows(QUEUED_CHILDREN)
+    waiting = rows.count("waiting", queue)
+    if not waiting and not changed.joined:
+        return []
+    gone = {row.job_id for row in changed.left}
+    first = next(iter(tx.waiting_children(queue))) if waiting else changed.joined[0]
+    most = _most(tx, first)
+    free = most - rows.count("running", queue) + sum(row.running for row in changed.left)
+    placed: list[QueuedChild] = []
+    if waiting and free > 0:
+        line = itertools.islice(tx.waiting_children(queue), free + len(gone))
+        placed = [row for row in line if row.job_id not in gone][:free]
+    joined = [
+        msgspec.structs.replace(row, running=number < free - len(placed))
+        for number, row in enumerate(changed.joined)
+    ]
+    return [msgspec.structs.replace(row, running=True) for row in placed] + joined
+
+
+def _most(tx: Transaction, row: QueuedChild) -> int:
+    """The limit as the parent says it now; without a parent, as it was said last."""
+    child, parent = tx.job(row.namespace, row.job_id), tx.job(row.namespace, row.parent_id)
+    if child is None or (parent is None and not child.dispatched):
+        return row.most
+    return limit_of(child, parent)[0] or NO_LIMIT

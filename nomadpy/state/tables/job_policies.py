@@ -1,0 +1,31 @@
+"""Writes for admission policies."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.models.access.job_policy import SentinelPolicy
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.schema import JOB_POLICIES
+
+MAX_POLICIES = 100
+
+
+def upsert(tx: Transaction, policy: SentinelPolicy) -> None:
+    """Make or replace a policy. Raises InvalidRequestError when there are too many."""
+    rows = tx.rows(JOB_POLICIES)
+    existing = rows.get(policy.name)
+    if existing is None and len(rows) >= MAX_POLICIES:
+        raise InvalidRequestError(
+            f"there are {MAX_POLICIES} policies, which is the limit: delete one, or join two with &&"
+        )
+    created = tx.index if existing is None else existing.create_index
+    stored = msgspec.structs.replace(policy, create_index=created, modify_index=tx.index)
+    tx.put(JOB_POLICIES, policy.name, stored)
+
+
+def delete(tx: Transaction, name: str) -> None:
+    """Remove a policy. Raises NotFoundError."""
+    if tx.delete(JOB_POLICIES, name) is None:
+        raise NotFoundError(f'policy "{name}" not found')

@@ -1,0 +1,205 @@
+"""The conflict check for host ports: static ports, proxy ports, the ingress and the agents' own ports.
+
+Proxy ports and the ingress listen on every node, so they are decided when a job is registered. The state machine runs the check,
+so of two concurrent claims the first in the log wins. Conflicts that concern a single node (two static ports, or a static port and
+the agent's HTTP port) are left to the scheduler, which picks another node: see scheduler/capacity/ports.py.
+
+Only claims that a job does not already hold are checked. A job that was registered with a conflict can still be updated, scaled
+and rescheduled.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.exclusive_resources import holds_alone, ports_of
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.nodes.host_ports import (
+    CLAIMS_FORMAT,
+    DEFAULT_AGENT_PORTS,
+    INGRESS,
+    AgentPort,
+    agent_ports,
+    host_names,
+    proxy_ports,
+    static_ports,
+)
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.statuses import CLIENT_TERMINAL
+from nomadpy.state import schema
+from nomadpy.state.engine.table import values
+from nomadpy.state.reads import Reads
+from nomadpy.state.tables import proxies
+from nomadpy.state.tables.proxies import MayRead, job_named, no_other_namespace
+
+_MOVE_INGRESS = 'or move the ingress with the client option "proxy.web_port"'
+
+
+class _Claims(NamedTuple):
+    """proxied: protocols and ports. ingress: whether any service has host names."""
+
+    static: list[int]
+    proxied: list[tuple[str, int]]
+    ingress: bool
+
+
+def conflicts(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) -> list[str]:
+    """Return why a job cannot have the ports and host names that it claims; empty if it can.
+
+    may_read: the other namespaces whose jobs the messages may name.
+    """
+    new = _new_claims(reads, job)
+    found = proxies.faults(reads, job, may_read)
+    if new.static or new.proxied or new.ingress:
+        check = _Check(reads, job, may_read)
+        found += check.static(new.static)
+        found += check.proxied(new.proxied)
+        found += check.ingress() if new.ingress else ()
+    return list(dict.fromkeys(found))
+
+
+def enforced_conflicts(reads: Reads, job: Job) -> list[str]:
+    """Return the conflicts that the state machine rejects at the current log format."""
+    if reads.log_format() < CLAIMS_FORMAT:
+        return proxies.faults(reads, job)
+    return conflicts(reads, job)
+
+
+def placement_conflict(reads: Reads, placements: Iterable[Allocation]) -> str:
+    """Return why a plan cannot be applied, or "": it assigns a port that a proxy claimed while the plan was computed."""
+    holders = [alloc for alloc in placements if holds_alone(alloc)]
+    if not holders or reads.log_format() < CLAIMS_FORMAT:
+        return ""
+    proxied = reads.proxied_ports()
+    for alloc in holders:
+        for _, port, _, _ in ports_of(alloc):
+            # An in-place update keeps the ports that it has.
+            if port in proxied and reads.alloc(alloc.id) is None:
+                held = _claims(reads.job(alloc.namespace, alloc.job_id))
+                if port not in held.static and all(port != own for _, own in held.proxied):
+                    return f"port {port} is now a proxy port"
+    return ""
+
+
+def _claims(job: Job | None) -> _Claims:
+    if job is None or job.stop:
+        return _Claims([], [], ingress=False)
+    return _Claims(static_ports(job), proxy_ports(job), ingress=bool(host_names(job)))
+
+
+def _new_claims(reads: Reads, job: Job) -> _Claims:
+    wanted = _claims(job)
+    held = _claims(reads.job(job.namespace, job.id))
+    inherited = _claims(reads.job(job.namespace, job.parent_id) if job.parent_id else None).static
+    return _Claims(
+        [port for port in wanted.static if port not in held.static and port not in inherited],
+        [port for port in wanted.proxied if port not in held.proxied],
+        ingress=wanted.ingress and not held.ingress,
+    )
+
+
+class _Check:
+    """Compares the new claims of one job with what is held."""
+
+    def __init__(self, reads: Reads, job: Job, may_read: MayRead) -> None:
+        self._reads = reads
+        self._job = job
+        self._may_read = may_read
+        self._proxied = list(self._others(reads.proxied_jobs()))
+        self._ingress_used = any(host_names(one) for one in (job, *self._proxied))
+
+    def static(self, ports: list[int]) -> Iterator[str]:
+        """Conflicts of new static ports, which are mapped for both TCP and UDP."""
+        for holder in self._proxied:
+            for _, port in proxy_ports(holder):
+                if port in ports:
+                    yield (
+                        f"static port {port} is a proxy port of {self._name(holder)}, which listens on every node: "
+                        "choose another port"
+                    )
+        if ports and self._ingress_used:
+            for port in self._ingress_ports(self._job):
+                if port in ports:
+                    yield f"static port {port} is used by the ingress for host names: choose another port, {_MOVE_INGRESS}"
+
+    def proxied(self, wanted: list[tuple[str, int]]) -> Iterator[str]:
+        """Conflicts of new proxy ports, other than with proxy ports."""
+        if not wanted:
+            return
+        holders: dict[int, str] = {}
+        for own in _reported(self._reads.nodes()):
+            if own.use != INGRESS or (self._ingress_used and ("tcp", own.port) in wanted):
+                holders.setdefault(own.port, f"is used for {own.description}")
+        for holder in self._others(self._reads.jobs()):
+            for port in _claims(holder).static:
+                if port not in holders:
+                    holders[port] = f"is a static port of {self._name(holder)}"
+        ports = dict.fromkeys(port for _, port in wanted)
+        for alloc, port in self._allocated():
+            if port in ports:
+                holders.setdefault(port, f"is used by {self._name_alloc(alloc)}")
+        for port in ports:
+            if port in holders:
+                yield f"proxy port {port} {holders[port]}: choose another port"
+
+    def ingress(self) -> Iterator[str]:
+        """Conflicts of a job's first host name, which makes every node listen on its ingress port."""
+        ports = self._ingress_ports(None)
+        holders: dict[int, str] = {}
+        for holder in (*self._others(self._reads.jobs()), self._job):
+            held = _claims(holder)
+            for port in ports:
+                if ("tcp", port) in held.proxied:
+                    holders.setdefault(port, f"a proxy port of {self._name(holder)}")
+                elif port in held.static and port in self._ingress_ports(holder):
+                    holders.setdefault(port, f"a static port of {self._name(holder)}")
+        for alloc, port in self._allocated():
+            node = self._reads.node(alloc.node_id) if port in ports else None
+            if node is not None and port in _ingress_ports([node]):
+                holders.setdefault(port, f"used by {self._name_alloc(alloc)}")
+        for port, holder_name in holders.items():
+            yield f"host_names need the ingress port {port}, which is {holder_name}: free that port, {_MOVE_INGRESS}"
+
+    def _ingress_ports(self, job: Job | None) -> list[int]:
+        """The ingress ports of the nodes that a job may run on; None: of all nodes."""
+        return _ingress_ports(n for n in self._reads.nodes() if job is None or _may_run(job, n))
+
+    def _others(self, jobs: Iterable[Job]) -> Iterator[Job]:
+        own = (self._job.namespace, self._job.id)
+        return (job for job in jobs if (job.namespace, job.id) != own)
+
+    def _allocated(self) -> Iterator[tuple[Allocation, int]]:
+        """The ports of other jobs' allocations, until the node reports that they have exited."""
+        own = (self._job.namespace, self._job.id)
+        for alloc in values(self._reads.rows(schema.ALLOCS)):
+            if (
+                alloc.client_status not in CLIENT_TERMINAL
+                and (alloc.namespace, alloc.job_id) != own
+            ):
+                yield from ((alloc, port) for _, port, _, _ in ports_of(alloc))
+
+    def _name(self, holder: Job) -> str:
+        return job_named(holder.namespace, holder.id, self._job.namespace, self._may_read)
+
+    def _name_alloc(self, alloc: Allocation) -> str:
+        job = job_named(alloc.namespace, alloc.job_id, self._job.namespace, self._may_read)
+        return f"an allocation of {job}"
+
+
+def _reported(nodes: Iterable[Node]) -> list[AgentPort]:
+    """The agent ports of these nodes. The defaults stand in for older agents, and for nodes yet to join if there are none."""
+    found = {port: None for node in nodes for port in agent_ports(node) or DEFAULT_AGENT_PORTS}
+    return list(found or DEFAULT_AGENT_PORTS)
+
+
+def _ingress_ports(nodes: Iterable[Node]) -> list[int]:
+    return sorted({one.port for one in _reported(nodes) if one.use == INGRESS})
+
+
+def _may_run(job: Job, node: Node) -> bool:
+    return job.node_pool in ("all", node.node_pool) and any(
+        fnmatchcase(node.datacenter, pattern) for pattern in job.datacenters or ["*"]
+    )

@@ -1,0 +1,148 @@
+"""The services that the proxies serve, and the owners of proxy ports and host names.
+
+Every node proxies every service, so a port or host name belongs to one service cluster-wide. Jobs that share a service must
+define the same proxy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from nomadpy.models.jobs.job import Job, proxied_services_of
+from nomadpy.models.jobs.service import Service, ServiceProxy
+from nomadpy.models.nodes.proxy import (
+    DEFAULT_WAIT_S,
+    PEER_ATTRIBUTE,
+    ProxiedInstance,
+    ProxiedService,
+)
+from nomadpy.state.reads import Reads
+
+SINCE_FORMAT = 7
+"""The log format from which on jobs may have `proxy` blocks; older servers would drop them."""
+
+Claim = tuple[str, str]
+"""What only one service can have: ("tcp port", "8080") or ("host name", "www.example.org")."""
+MayRead = Callable[[str], bool]
+"""Whether the caller may read the jobs of a namespace."""
+
+
+def no_other_namespace(_namespace: str) -> bool:
+    """The MayRead for messages whose reader is unknown."""
+    return False
+
+
+def job_named(namespace: str, job_id: str, own: str, may_read: MayRead) -> str:
+    """Name a job in a message for the owner of a job in namespace `own`."""
+    if namespace == own:
+        return f'job "{job_id}"'
+    if may_read(namespace):
+        return f'job "{job_id}" in namespace "{namespace}"'
+    return "a job in another namespace"
+
+
+def claims_of(proxy: ServiceProxy) -> list[Claim]:
+    """What a service takes for itself on every node."""
+    port = [(f"{proxy.protocol or 'tcp'} port", str(proxy.port))] if proxy.port else []
+    return [*port, *(("host name", name.lower()) for name in proxy.host_names or ())]
+
+
+def faults(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) -> list[str]:
+    """Return the conflicts of a job's proxy blocks with other proxy blocks. Part of the check in port_claims.py."""
+    wanted = proxied_services_of(job)
+    if not wanted:
+        return []
+
+    def named(owner: Job, service: Service) -> str:
+        name = job_named(owner.namespace, owner.id, job.namespace, may_read)
+        visible = owner.namespace == job.namespace or may_read(owner.namespace)
+        return f'service "{service.name}" of {name}' if visible else name
+
+    taken: dict[Claim, tuple[Job, Service]] = {}
+    settings: dict[tuple[str, str], tuple[Job, Service]] = {}
+    others = [one for one in reads.proxied_jobs() if (one.namespace, one.id) != _key(job)]
+    found: list[str] = []
+    for owner in (*others, job):
+        for service in proxied_services_of(owner):
+            known = settings.setdefault((owner.namespace, service.name), (owner, service))
+            if owner is job and known[1].proxy != service.proxy:
+                found.append(
+                    f"{named(job, service)} has another proxy block than {named(*known)}: one service has one proxy, so write "
+                    "the same in both, or give it another name"
+                )
+                continue
+            for claim in claims_of(service.proxy) if service.proxy is not None else ():
+                holder = taken.setdefault(claim, (owner, service))
+                same = (holder[0].namespace, holder[1].name) == (owner.namespace, service.name)
+                if owner is job and not same:
+                    found.append(
+                        f"{named(job, service)} asks for the proxy's {' '.join(claim)}, which {named(*holder)} has: choose another one"
+                    )
+    return found
+
+
+def table_of(reads: Reads) -> list[ProxiedService]:
+    """Every proxied service with its healthy instances, by namespace and name."""
+    found: dict[tuple[str, str], ProxiedService] = {}
+    for job in reads.proxied_jobs():
+        for service in proxied_services_of(job):
+            if (job.namespace, service.name) not in found:
+                found[job.namespace, service.name] = _proxied(reads, job.namespace, service)
+    for key in upstreams_of(reads.proxied_jobs()):
+        if key not in found:
+            found[key] = ProxiedService(
+                namespace=key[0], name=key[1], instances=_instances(reads, *key, meshed=False)
+            )
+    return [found[key] for key in sorted(found)]
+
+
+def upstreams_of(jobs: Iterable[Job]) -> list[tuple[str, str]]:
+    """Namespace and name of the services that tasks reach by `connect`."""
+    return [
+        (one.destination_namespace or job.namespace, one.destination_name)
+        for job in jobs
+        for service in proxied_services_of(job)
+        for one in service.upstreams
+    ]
+
+
+def _proxied(reads: Reads, namespace: str, service: Service) -> ProxiedService:
+    proxy = service.proxy or ServiceProxy()
+    return ProxiedService(
+        namespace=namespace,
+        name=service.name,
+        port=proxy.port,
+        protocol=proxy.protocol or "tcp",
+        balance=proxy.balance or "round_robin",
+        publish=proxy.publish,
+        wait_s=DEFAULT_WAIT_S if proxy.wait is None else proxy.wait / 1e9,
+        allow=proxy.allow,
+        host_names=[name.lower() for name in proxy.host_names or ()],
+        instances=_instances(reads, namespace, service.name, meshed=service.meshed),
+        meshed=service.meshed,
+    )
+
+
+def _instances(reads: Reads, namespace: str, name: str, *, meshed: bool) -> list[ProxiedInstance]:
+    found = []
+    for row in reads.services_by_name(namespace, name):
+        # A status is of checks that fail or have not run yet.
+        if row.status or not row.port:
+            continue
+        node = reads.node(row.node_id) if meshed else None
+        found.append(
+            ProxiedInstance(
+                id=row.id,
+                address=row.address,
+                port=row.port,
+                alloc_id=row.alloc_id,
+                node_id=row.node_id,
+                job=row.job_id,
+                via=(node.attributes or {}).get(PEER_ATTRIBUTE, "") if node is not None else "",
+            )
+        )
+    return found
+
+
+def _key(job: Job) -> tuple[str, str]:
+    return job.namespace, job.id

@@ -1,0 +1,69 @@
+"""Containers whose allocation is gone, and those of others: a real daemon."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from nomadpy.agent.drivers.docker.driver import DockerDriver
+from nomadpy.agent.drivers.docker.policy import DanglingPolicy, DockerPolicy, GCPolicy
+from nomadpy.runtime.clock import SystemClock
+from tests.support.agent.container_tasks import make_driver, make_task
+
+pytestmark = pytest.mark.real_time
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+async def test_containers_go_when_the_directory_of_their_allocation_is_gone(
+    docker_host: str, tmp_path: Path, dry_run: bool
+) -> None:
+    first = make_driver(docker_host)
+    folders = {name: tmp_path / name for name in ("mine/lost", "mine/kept", "other/lost")}
+    containers = {}
+    for name, folder in folders.items():
+        handle = (await first.start(make_task(folder, "sleep 300"))).handle
+        containers[name] = handle.state["container_id"]
+    for name in ("mine/lost", "other/lost"):
+        shutil.rmtree(folders[name])
+    await first.close()
+    policy = DanglingPolicy(period="1s", creation_grace="0s", dry_run=dry_run)
+    driver = DockerDriver(
+        SystemClock(),
+        DockerPolicy(endpoint=docker_host, gc=GCPolicy(dangling_containers=policy)),
+        alloc_dir=str(tmp_path / "mine"),
+    )
+
+    async def left() -> set[str]:
+        running = await driver._engine.containers_with("com.hashicorp.nomad.alloc_id")
+        ids = {container["Id"] for container in running}
+        return {name for name, container in containers.items() if container in ids}
+
+    await driver._dangling.collect()
+    assert await left() == set(folders) - ({"mine/lost"} if not dry_run else set())
+    for container in containers.values():
+        await driver._engine.remove(container)
+    await driver.close()
+
+
+async def test_orphans_are_found_when_the_data_directory_is_a_symbolic_link(
+    docker_host: str, tmp_path: Path
+) -> None:
+    # The agent gives tasks resolved paths, and the driver the configured one.
+    lost = tmp_path / "disk/lost"
+    (tmp_path / "link").symlink_to("disk")
+    policy = GCPolicy(dangling_containers=DanglingPolicy(creation_grace="0s"))
+    driver = DockerDriver(
+        SystemClock(),
+        DockerPolicy(endpoint=docker_host, gc=policy, disable_log_collection=True),
+        alloc_dir=str(tmp_path / "link"),
+    )
+    task = make_task(lost, "sleep 300")
+    container = (await driver.start(task)).handle.state["container_id"]
+    shutil.rmtree(lost)
+    await driver._dangling.collect()
+    running = await driver._engine.containers_with("com.hashicorp.nomad.alloc_id")
+    await driver.destroy(task.id)
+    await driver.close()
+    assert container not in {found["Id"] for found in running}

@@ -1,0 +1,189 @@
+"""What users of other orchestrators reported of containers: exit codes, memory, last words, ports. On a real daemon."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from nomadpy.agent.drivers.base import DriverError
+from nomadpy.agent.drivers.docker.container_config.request import container_name
+from nomadpy.agent.drivers.docker.engine import EngineError
+from nomadpy.agent.drivers.docker.join import helper_name
+from nomadpy.models.jobs.resources import PortMapping
+from tests.support.agent.container_tasks import log_text, make_driver, make_task, until
+from tests.support.docker_daemon import IMAGE, PrivateDocker, import_image
+
+pytestmark = pytest.mark.real_time
+
+
+async def test_the_last_words_arrive_without_a_newline(docker_host: str, tmp_path: Path) -> None:
+    driver = make_driver(docker_host)
+    task = make_task(tmp_path, "echo hello; printf world; printf why >&2; exit 3")
+    await driver.start(task)
+    assert (await driver.wait(task.id)).exit_code == 3
+    assert log_text(tmp_path) == "hello\nworld"
+    assert log_text(tmp_path, "stderr") == "why"
+    await driver.destroy(task.id)
+    await driver.close()
+
+
+async def test_a_container_killed_by_a_signal_is_not_out_of_memory(
+    docker_host: str, tmp_path: Path
+) -> None:
+    driver = make_driver(docker_host)
+    task = make_task(tmp_path, "trap '' TERM; echo up; while :; do sleep 1; done")
+    await driver.start(task)
+    await until(lambda: "up" in log_text(tmp_path))
+    await driver.stop(task.id, signal="SIGTERM", timeout_s=0.3)
+    result = await driver.wait(task.id)
+    assert (result.exit_code, result.signal, result.oom_killed) == (137, 9, False)
+    await driver.destroy(task.id)
+    await driver.close()
+
+
+async def test_a_task_that_outlives_a_child_without_memory_ends_well_and_says_so(
+    docker_host: str, tmp_path: Path
+) -> None:
+    driver = make_driver(docker_host)
+    task = make_task(tmp_path, "dd if=/dev/zero of=/dev/null bs=200M count=1; exit 0")
+    await driver.start(task)
+    result = await driver.wait(task.id)
+    assert result.successful
+    assert not result.oom_killed
+    assert "memory" in result.limits_met
+    await driver.destroy(task.id)
+    await driver.close()
+
+
+async def test_each_line_is_there_once_when_docker_rotates_its_files(
+    docker_host: str, tmp_path: Path
+) -> None:
+    driver = make_driver(docker_host)
+    line = "x" * 1000
+    script = f"i=0; while [ $i -lt 30000 ]; do echo $i {line}; i=$((i+1)); done"
+    task = make_task(tmp_path, script, log_max_files=100)
+    await driver.start(task)
+    assert (await driver.wait(task.id)).successful
+    found = [text.split(" ", 1)[0] for text in log_text(tmp_path).splitlines()]
+    assert found == [str(number) for number in range(30000)]
+    await driver.destroy(task.id)
+    await driver.close()
+
+
+async def test_a_port_that_is_taken_for_a_while_is_tried_again(
+    private_docker: PrivateDocker, tmp_path: Path
+) -> None:
+    if not private_docker.has_bridge:
+        pytest.skip("this host lets no container have a network of its own")
+    driver = make_driver(private_docker.endpoint)
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        ports = [PortMapping(label="http", value=port, to=80, host_ip="127.0.0.1")]
+        task = make_task(tmp_path, "sleep 300", ports=ports, more={"ports": ["http"]})
+        with pytest.raises(DriverError, match=str(port)) as caught:
+            await driver.start(task)
+        assert caught.value.recoverable
+    await driver.start(task)
+    await driver.stop(task.id, signal="SIGKILL", timeout_s=5)
+    await driver.destroy(task.id)
+    await driver.close()
+
+
+@pytest.fixture
+def namespace() -> Iterator[str]:
+    """The path of a network namespace."""
+    name = f"npd-reports-{os.getpid()}"
+    subprocess.run(["ip", "netns", "add", name], check=True)
+    yield f"/run/netns/{name}"
+    subprocess.run(["ip", "netns", "delete", name], check=True)
+
+
+async def test_a_task_survives_the_container_that_holds_its_network_and_can_start_again(
+    docker_host: str, tmp_path: Path, namespace: str
+) -> None:
+    driver = make_driver(docker_host)
+    task = make_task(tmp_path, "echo up; sleep 300", network_namespace=namespace)
+    await driver.start(task)
+    await until(lambda: log_text(tmp_path) == "up\n")
+    await driver._engine.remove(helper_name(task))
+    assert (await driver._engine.inspect(container_name(task)))["State"]["Running"]
+    await driver.stop(task.id, signal="SIGKILL", timeout_s=5)
+    await driver.destroy(task.id)
+    await driver.start(task)
+    await until(lambda: log_text(tmp_path) == "up\nup\n")
+    await driver.stop(task.id, signal="SIGKILL", timeout_s=5)
+    await driver.destroy(task.id)
+    with pytest.raises(EngineError, match="No such container"):
+        await driver._engine.inspect(helper_name(task))
+    await driver.close()
+
+
+async def test_a_task_that_docker_ended_with_itself_has_not_done_its_work(tmp_path: Path) -> None:
+    docker = PrivateDocker(live_restore=False)
+    try:
+        await asyncio.to_thread(docker.start)
+        import_image(docker.socket)
+        driver = make_driver(docker.endpoint)
+        task = make_task(tmp_path, "trap 'exit 0' TERM; echo up; while :; do sleep 0.1; done")
+        await driver.start(task)
+        await until(lambda: "up" in log_text(tmp_path))
+        waiting = asyncio.create_task(driver.wait(task.id))
+        await asyncio.sleep(0.2)
+        await asyncio.to_thread(docker.stop)
+        await asyncio.to_thread(docker.start)
+        result = await waiting
+        assert result.exit_code == 0
+        assert "was stopped by Docker" in result.error
+        assert not result.successful
+        await driver.destroy(task.id)
+        await driver.close()
+    finally:
+        await asyncio.to_thread(docker.remove)
+
+
+async def test_the_user_of_an_image_reads_its_secrets(docker_host: str, tmp_path: Path) -> None:
+    driver = make_driver(docker_host)
+    docker = ["docker", "-H", docker_host]
+    image = f"with-user-{os.getpid()}"
+    add_user = "echo app:x:4721:4721::/:/bin/sh > /etc/passwd"
+    for words in (
+        ["run", "--network=none", "--name", image, IMAGE, "sh", "-c", add_user],
+        ["commit", "--change", "USER app", image, f"{image}:1"],
+        ["rm", image],
+    ):
+        await asyncio.to_thread(subprocess.run, [*docker, *words], check=True)
+    task = make_task(tmp_path, "cat /secrets/key", more={"image": f"{image}:1"})
+    Path(task.paths.secrets, "key").write_text("hush")
+    os.chmod(task.paths.secrets, 0o700)
+    await driver.start(task)
+    await driver.wait(task.id)
+    await driver.destroy(task.id)
+    await driver.close()
+    await asyncio.to_thread(subprocess.run, [*docker, "rmi", f"{image}:1"], check=True)
+    assert log_text(tmp_path) == "hush"
+
+
+@pytest.mark.parametrize("ours", [False, True])
+async def test_a_reload_signal_does_not_hide_that_another_stopped_the_container(
+    docker_host: str, tmp_path: Path, ours: bool
+) -> None:
+    driver = make_driver(docker_host)
+    script = "trap 'echo hup' HUP; trap 'exit 0' TERM; echo up; while :; do sleep 0.1; done"
+    task = make_task(tmp_path, script)
+    started = await driver.start(task)
+    await until(lambda: "up" in log_text(tmp_path))
+    await driver.signal(task.id, "SIGHUP")
+    if ours:
+        await driver.signal(task.id, "term")
+    else:
+        await driver._engine.kill(started.handle.state["container_id"], "SIGTERM")
+    result = await driver.wait(task.id)
+    await driver.destroy(task.id)
+    await driver.close()
+    assert (result.exit_code, result.successful) == (0, ours)

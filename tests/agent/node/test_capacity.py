@@ -1,0 +1,114 @@
+"""What a node offers never falls below what its tasks were given."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from nomadpy.agent.node.capacity import held_mhz, with_compute_for
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.lifecycle import TaskLifecycle
+from nomadpy.models.jobs.resources import (
+    AllocatedCpuResources,
+    AllocatedResources,
+    AllocatedTaskResources,
+)
+from nomadpy.models.nodes.node import (
+    Node,
+    NodeCpuResources,
+    NodeProcessors,
+    NodeReservedCpuResources,
+    NodeReservedResources,
+    NodeResources,
+    NodeTopology,
+)
+from nomadpy.scheduler.capacity.fit import capacity, usage
+from tests.support.agent.agent_world import World, allocation, task
+
+
+def node(mhz: int, **topology: Any) -> Node:
+    return Node(
+        attributes={"cpu.totalcompute": str(mhz), "cpu.usablecompute": str(mhz - 100)},
+        node_resources=NodeResources(
+            cpu=NodeCpuResources(cpu_shares=mhz),
+            processors=NodeProcessors(topology=NodeTopology(**topology)),
+        ),
+        reserved_resources=NodeReservedResources(cpu=NodeReservedCpuResources(cpu_shares=100)),
+    )
+
+
+def holding(**tasks: tuple[int, str, bool]) -> Allocation:
+    """Name to MHz, hook and whether it is a sidecar."""
+    return allocation(
+        allocated_resources=AllocatedResources(
+            tasks={
+                name: AllocatedTaskResources(cpu=AllocatedCpuResources(cpu_shares=mhz))
+                for name, (mhz, _, _) in tasks.items()
+            },
+            task_lifecycles={
+                name: TaskLifecycle(hook=hook, sidecar=sidecar) if hook else None
+                for name, (_, hook, sidecar) in tasks.items()
+            },
+        )
+    )
+
+
+def test_an_allocation_holds_as_much_as_the_scheduler_counts() -> None:
+    for alloc in (
+        holding(main=(500, "", False)),
+        holding(
+            init=(900, "prestart", False),
+            log=(50, "prestart", True),
+            main=(500, "", False),
+            beside=(100, "poststart", True),
+            end=(10, "poststop", False),
+        ),
+        holding(main=(5, "", False), end=(10, "poststop", False)),
+        allocation(allocated_resources=None),
+    ):
+        assert held_mhz(alloc) == usage(alloc).cpu
+
+
+def test_a_node_that_is_rated_lower_than_before_still_offers_what_runs_on_it() -> None:
+    running = [holding(main=(3000, "", False)), holding(main=(1500, "", False))]
+    lowered = with_compute_for(node(2400), running)
+    assert capacity(lowered).cpu == 4500
+    assert lowered.attributes == {"cpu.totalcompute": "4600", "cpu.usablecompute": "4500"}
+    assert with_compute_for(node(4600), running) == node(4600)
+    set_by_operator = node(2400, override_total_compute=2400)
+    assert with_compute_for(set_by_operator, running) == set_by_operator
+    assert with_compute_for(Node(), running) == Node()
+
+
+async def test_an_upgraded_agent_registers_with_room_for_what_it_runs() -> None:
+    world = World()
+    alloc = allocation(task())
+    alloc = msgspec.structs.replace(
+        alloc,
+        allocated_resources=AllocatedResources(
+            tasks={"task": AllocatedTaskResources(cpu=AllocatedCpuResources(cpu_shares=9000))}
+        ),
+    )
+
+    async def rated() -> Node:
+        return node(2400)
+
+    async with world.running():
+        world.servers.want(alloc)
+        await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
+    world.servers.registrations.clear()
+    agent = world.agent()
+    agent.registration._fingerprint = rated
+    async with type(world.running())(agent):
+        await world.servers.until(lambda: world.servers.registrations)
+        first = world.servers.registrations[0]
+        assert first.node_resources is not None
+        assert first.node_resources.cpu.cpu_shares == 9000
+        world.servers.change(alloc.id, desired_status="stop")
+
+        def offered() -> int:
+            newest = world.servers.registrations[-1].node_resources
+            return newest.cpu.cpu_shares if newest else 0
+
+        await world.servers.until(lambda: offered() == 2400)

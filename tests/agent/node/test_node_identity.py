@@ -1,0 +1,47 @@
+"""The node's own signed identity: fetched, shown, and renewed in time or when asked."""
+
+from __future__ import annotations
+
+import asyncio
+
+import jwt
+import pytest
+
+from nomadpy.agent.services.node_identity import NodeIdentityToken
+from nomadpy.models.calls import NodeIdentityReply, NodeIdentityRequest
+from nomadpy.runtime.errors import DefiniteError, UnreachableError
+from tests.support.agent.agent_world import SECOND, LoopClock
+
+
+class Server:
+    """Signs identities that end after a hundred seconds, when it can be reached."""
+
+    def __init__(self) -> None:
+        self.asked: list[float] = []
+        self.up = True
+
+    async def call(self, _method: object, request: NodeIdentityRequest, **_: object) -> object:
+        if not self.up:
+            raise UnreachableError("down")
+        assert (request.node_id, request.secret_id) == ("n1", "s1")
+        self.asked.append(asyncio.get_running_loop().time())
+        token = jwt.encode({"nomad_node_id": "n1", "jti": str(len(self.asked))}, "k" * 32)
+        return NodeIdentityReply(jwt=token, expires_ns=LoopClock().now_ns() + 100 * SECOND)
+
+
+async def test_an_identity_is_renewed_after_half_its_time_and_when_asked() -> None:
+    server, registered = Server(), asyncio.Event()
+    identity = NodeIdentityToken(server, LoopClock(), lambda: ("n1", "s1"), registered)  # type: ignore[arg-type]
+    with pytest.raises(DefiniteError, match="no identity yet"):
+        identity.claims()
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(identity.run())
+        registered.set()
+        while not server.asked:
+            await asyncio.sleep(0)
+        assert identity.claims() == {"nomad_node_id": "n1", "jti": "1"}
+        identity.renew()
+        while len(server.asked) < 2:
+            await asyncio.sleep(0)
+        assert identity.claims()["jti"] == "2"
+        running.cancel()

@@ -1,0 +1,51 @@
+"""What a restarted agent reports of services whose checks have yet to run again."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from nomadpy.agent.services.certificates import NodeProof
+from nomadpy.agent.services.registrations import ServiceReports
+from nomadpy.models.calls import ServiceReported
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.runtime.entropy import SeededEntropy
+
+
+class Servers:
+    def __init__(self):
+        self.heard = []
+
+    async def call(self, _method, request, **_options):
+        self.heard.append({key: [r.status for r in rows] for key, rows in request.services.items()})
+        return ServiceReported(mark="1.1")
+
+
+def rows(*statuses):
+    return [ServiceRegistration(id="web", status=status) for status in statuses]
+
+
+@pytest.mark.parametrize("result", [[""], ["failure"], []])
+async def test_a_restored_service_is_not_reported_as_pending(result):
+    servers, registered, settled = Servers(), asyncio.Event(), asyncio.Event()
+    registered.set()
+    reports = ServiceReports(
+        servers,
+        lambda: NodeProof(node_id="n", secret_id="s"),
+        SeededEntropy("reports"),
+        registered=registered,
+        settled=settled.is_set,
+    )
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(reports.run())
+        await asyncio.sleep(1)
+        settled.set()
+        reports.put("restored", rows("pending"))
+        reports.hear("1.1")
+        reports.put("new", rows("pending"))
+        await reports.until_known("new")
+        reports.put("restored", rows(*result))
+        await reports.until_known("restored")
+        running.cancel()
+    assert servers.heard == [{"new": ["pending"]}, {"restored": result}]

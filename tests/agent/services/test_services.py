@@ -1,0 +1,413 @@
+"""Services and their checks through a whole agent: what servers hear of them, and when."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import msgspec
+import pytest
+
+from nomadpy.agent.agent import Agent
+from nomadpy.agent.drivers.base import DriverNetwork
+from nomadpy.agent.services.check_rules import CheckSpec, Outcome
+from nomadpy.agent.services.probes import Probes
+from nomadpy.models.allocations.allocation import Allocation, AllocDeploymentStatus
+from nomadpy.models.jobs.job import UpdateStrategy
+from nomadpy.models.jobs.resources import AllocatedSharedResources, PortMapping
+from nomadpy.models.jobs.service import CheckRestart, Service, ServiceCheck, ServiceRegistration
+from nomadpy.models.jobs.task_blocks import RestartPolicy
+from nomadpy.simulator.real_agents.scripted_tasks import Script
+from tests.support.agent.agent_world import SECOND, World, allocation, kinds, task
+
+
+def check(name: str = "alive", **more: Any) -> ServiceCheck:
+    fields = {"type": "tcp", "interval": 10 * SECOND, "timeout": SECOND, **more}
+    return ServiceCheck(name=name, **fields)
+
+
+def service(name: str = "web", **more: Any) -> Service:
+    return Service(**{"name": name, "port_label": "http", "provider": "nomad", **more})
+
+
+def placed(*tasks: Any, **more: Any) -> Allocation:
+    """An allocation with the port http."""
+    alloc = allocation(*tasks, **more)
+    ports = [PortMapping(label="http", value=21000, to=80, host_ip="10.0.0.9")]
+    assert alloc.allocated_resources is not None
+    return msgspec.structs.replace(
+        alloc,
+        allocated_resources=msgspec.structs.replace(
+            alloc.allocated_resources, shared=AllocatedSharedResources(ports=ports)
+        ),
+    )
+
+
+def with_services(alloc: Allocation, *services: Service) -> dict[str, Any]:
+    """The change of an allocation whose group has these services."""
+    assert alloc.job is not None
+    assert alloc.job.task_groups is not None
+    (group,) = alloc.job.task_groups
+    group = msgspec.structs.replace(group, services=list(services))
+    return {"job": msgspec.structs.replace(alloc.job, task_groups=[group])}
+
+
+def rows(world: World) -> dict[str, ServiceRegistration]:
+    return {row.service_name: row for row in world.servers.services.values()}
+
+
+class Answers:
+    """Stands for the network: what checks find, by their names."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.found: dict[str, str] = {}
+        self.times: list[float] = []
+        monkeypatch.setattr(Probes, "run", self._run)
+
+    async def _run(self, spec: CheckSpec, script: Any) -> Outcome:
+        self.times.append(asyncio.get_running_loop().time())
+        status: Any = self.found.get(spec.definition.name, "success")
+        return Outcome(status=status, output=f"{spec.address}:{spec.port}")
+
+
+@pytest.fixture
+def answers(monkeypatch: pytest.MonkeyPatch) -> Answers:
+    return Answers(monkeypatch)
+
+
+async def test_services_appear_when_their_tasks_run_with_everything_interpolated() -> None:
+    world = World()
+    world.driver.script("app", Script(start_s=30.0))
+    alloc = placed(
+        task("app", services=[service("${NOMAD_JOB_NAME}-app", tags=["${NOMAD_TASK_NAME}"])]),
+        task("side", services=[service("side", port_label="9000")]),
+        group={"services": [service("group", tags=["${node.datacenter}", "plain"])]},
+    )
+    async with world.running():
+        world.servers.want(alloc)
+        await world.servers.until(lambda: "side" in rows(world))
+        # The other main task still starts.
+        assert set(rows(world)) == {"side"}
+        await world.servers.until(lambda: len(rows(world)) == 3)
+    found = rows(world)
+    assert (found["web-app"].tags, found["group"].tags) == (["app"], ["dc1", "plain"])
+    assert (found["group"].address, found["group"].port) == ("10.0.0.9", 21000)
+    assert found["group"].id == f"_nomad-task-{alloc.id}-group-g-group-http"
+    assert found["web-app"].id == f"_nomad-task-{alloc.id}-app-web-app-http"
+    assert found["side"].port == 9000
+
+
+async def test_a_canary_has_its_own_tags_until_it_is_promoted() -> None:
+    world = World()
+    canary = AllocDeploymentStatus(canary=True)
+    alloc = placed(
+        group={"services": [service(tags=["live"], canary_tags=["canary"])]},
+        deployment_status=canary,
+    )
+    async with world.running():
+        world.servers.want(alloc)
+        await world.servers.until(lambda: rows(world))
+        assert rows(world)["web"].tags == ["canary"]
+        world.servers.change(alloc.id, deployment_status=AllocDeploymentStatus(canary=False))
+        await world.servers.until(lambda: rows(world)["web"].tags == ["live"])
+
+
+async def test_an_update_in_place_changes_what_is_registered() -> None:
+    world = World()
+    alloc = placed(group={"services": [service("old")]})
+    async with world.running():
+        world.servers.want(alloc)
+        await world.servers.until(lambda: "old" in rows(world))
+        world.servers.change(alloc.id, **with_services(alloc, service("new", tags=["v2"])))
+        await world.servers.until(lambda: set(rows(world)) == {"new"})
+        world.servers.change(alloc.id, **with_services(alloc))
+        await world.servers.until(lambda: not rows(world))
+        assert world.driver.started == ["task"]
+
+
+async def test_traffic_leaves_before_the_task_does() -> None:
+    world = World()
+    alloc = placed(
+        task(services=[service("own")], shutdown_delay=5 * SECOND),
+        group={"services": [service()], "shutdown_delay": 5 * SECOND},
+    )
+    async with world.running():
+        world.servers.want(alloc)
+        await world.servers.until(lambda: len(rows(world)) == 2)
+        world.servers.change(alloc.id, desired_status="stop")
+        await world.servers.until(lambda: not rows(world))
+        await asyncio.sleep(8.0)
+        assert world.driver.live() == ["task"]
+        await world.servers.until(lambda: world.servers.status(alloc.id) == "complete")
+        assert rows(world) == {}
+
+
+async def test_a_stop_does_not_wait_for_servers_that_are_away() -> None:
+    world = World()
+    alloc = placed(group={"services": [service()]})
+    async with world.running() as agent:
+        world.servers.want(alloc)
+        await world.servers.until(lambda: rows(world))
+        world.servers.stop(False)
+        began = asyncio.get_running_loop().time()
+        agent.sync.runner(alloc.id).stop()
+        await agent.sync.runner(alloc.id).finished.wait()
+        assert 4 < asyncio.get_running_loop().time() - began < 6
+
+
+async def test_a_restarted_task_leaves_and_comes_back_and_its_group_stays() -> None:
+    world = World()
+    world.driver.script("task", Script(stop_s=3.0))
+    alloc = placed(task(services=[service("own")]), group={"services": [service()]})
+    async with world.running() as agent:
+        world.servers.want(alloc)
+        await world.servers.until(lambda: len(rows(world)) == 2)
+        await agent.sync.runner(alloc.id).restart("task")
+        await world.servers.until(lambda: set(rows(world)) == {"web"})
+        await world.servers.until(lambda: set(rows(world)) == {"web", "own"})
+
+
+async def test_what_servers_lost_is_reported_again() -> None:
+    world = World()
+    alloc = placed(group={"services": [service()]})
+    async with world.running():
+        world.servers.want(alloc)
+        await world.servers.until(lambda: rows(world))
+        world.servers.lose_services()
+        await world.servers.until(lambda: rows(world), within_s=15.0)
+
+
+@pytest.mark.parametrize("away_s", [0.0, 100.0])
+async def test_services_of_running_tasks_outlive_their_agent(away_s: float) -> None:
+    world = World()
+    alloc = placed(
+        task("one", services=[service("one")]),
+        task("two", services=[service("two")]),
+        group={"services": [service()]},
+    )
+    gone = ServiceRegistration(id="_old", service_name="old", alloc_id="ended long ago")
+    async with world.running():
+        world.servers.want(alloc)
+        await world.servers.until(lambda: len(rows(world)) == 3)
+    before = rows(world)
+    await asyncio.sleep(away_s)
+    assert rows(world) == before
+    world.servers.services["_old"] = gone
+    async with world.running():
+        seen: set[frozenset[str]] = set()
+
+        def look() -> bool:
+            seen.add(frozenset(rows(world)))
+            return "old" not in rows(world)
+
+        await world.servers.until(look)
+    assert rows(world) == before
+    assert all(names >= set(before) for names in seen)
+
+
+async def test_a_service_that_cannot_be_reached_so_is_left_out_with_the_reason() -> None:
+    world = World()
+    alloc = placed(group={"services": [service("bad", address_mode="driver"), service()]})
+    async with world.running():
+        world.servers.want(alloc)
+        await world.servers.until(lambda: "web" in rows(world))
+        await world.servers.until(
+            lambda: (
+                alloc.id in world.servers.reported
+                and "Task hook message" in kinds(world.servers.reported[alloc.id])
+            )
+        )
+    assert set(rows(world)) == {"web"}
+
+
+async def test_a_driver_that_advertises_its_own_address_is_named() -> None:
+    world = World()
+    world.driver.network = DriverNetwork(ip="172.17.0.2", auto_advertise=True, ports={"http": 80})
+    async with world.running():
+        world.servers.want(placed(task(services=[service()])))
+        await world.servers.until(lambda: rows(world))
+    assert (rows(world)["web"].address, rows(world)["web"].port) == ("172.17.0.2", 80)
+
+
+# -- checks -----------------------------------------------------------------------------------------------
+
+
+async def statuses(agent: Agent, alloc: Allocation) -> dict[str, str]:
+    return {s.check: s.status for s in agent.services.statuses(alloc.id).values()}
+
+
+async def test_a_failing_service_stays_in_the_list_with_its_status(answers: Answers) -> None:
+    world = World()
+    answers.found["alive"] = "failure"
+    alloc = placed(group={"services": [service(checks=[check()])]})
+    async with world.running() as agent:
+        world.servers.want(alloc)
+        await world.servers.until(lambda: rows(world) and rows(world)["web"].status == "failure")
+        (shown,) = agent.services.statuses(alloc.id).values()
+        assert (shown.service, shown.group, shown.output) == ("web", "web.g[0]", "10.0.0.9:21000")
+        answers.found["alive"] = "success"
+        await world.servers.until(lambda: rows(world)["web"].status == "")
+
+
+async def test_a_failing_check_is_told_when_it_lasts_and_not_while_the_service_starts(
+    answers: Answers,
+) -> None:
+    for seconds, told in ((2.0, False), (12.0, True)):
+        world = World()
+        answers.found["alive"] = "failure"
+        alloc = placed(group={"services": [service(checks=[check()])]})
+        async with world.running():
+            world.servers.want(alloc)
+            await world.servers.until(lambda world=world: bool(rows(world)))
+            await asyncio.sleep(seconds)
+            answers.found["alive"] = "success"
+            await asyncio.sleep(20.0)
+            states = world.servers.reported[alloc.id].task_states or {}
+            assert ("alive" in str(states["task"].events)) is told
+
+
+async def test_a_deployment_waits_for_checks(answers: Answers) -> None:
+    world = World()
+    answers.found["alive"] = "failure"
+    rule = UpdateStrategy(
+        health_check="checks", min_healthy_time=5 * SECOND, healthy_deadline=300 * SECOND
+    )
+    services = [service(checks=[check(), check("optional", on_update="ignore")])]
+    alloc = placed(deployment_id="d1", group={"services": services, "update": rule})
+
+    def health() -> bool | None:
+        reported = world.servers.reported.get(alloc.id)
+        status = reported.deployment_status if reported is not None else None
+        return None if status is None else status.healthy
+
+    async with world.running():
+        world.servers.want(alloc)
+        answers.found["optional"] = "failure"
+        await asyncio.sleep(100.0)
+        assert health() is None
+        answers.found["alive"] = "success"
+        await world.servers.until(lambda: health() is True, within_s=30.0)
+
+
+async def test_a_check_that_never_passes_fails_the_deployment_by_name(answers: Answers) -> None:
+    world = World()
+    answers.found["alive"] = "failure"
+    rule = UpdateStrategy(
+        health_check="checks", min_healthy_time=SECOND, healthy_deadline=30 * SECOND
+    )
+    alloc = placed(
+        deployment_id="d1", group={"services": [service(checks=[check()])], "update": rule}
+    )
+    async with world.running():
+        world.servers.want(alloc)
+        await world.servers.until(
+            lambda: (
+                "Alloc Unhealthy" in kinds(world.servers.reported[alloc.id])
+                if alloc.id in world.servers.reported
+                else False
+            )
+        )
+    events = (world.servers.reported[alloc.id].task_states or {})["task"].events or []
+    assert 'Check "alive"' in str(events)
+
+
+async def test_check_restart_restarts_within_the_policy_and_then_fails(answers: Answers) -> None:
+    world = World()
+    answers.found["alive"] = "failure"
+    rule = CheckRestart(limit=3, grace=20 * SECOND)
+    alloc = placed(
+        task(attempts=1, services=[service(checks=[check(check_restart=rule)])]),
+    )
+    async with world.running():
+        world.servers.want(alloc)
+        began = asyncio.get_running_loop().time()
+        await world.servers.until(lambda: len(world.driver.started) == 2)
+        # A grace of 20 s, then three failures 10 s apart.
+        assert 38 < asyncio.get_running_loop().time() - began < 60
+        await world.servers.until(lambda: world.servers.status(alloc.id) == "failed")
+        assert "Restart Signaled" in kinds(world.servers.reported[alloc.id])
+
+
+async def test_a_check_with_a_long_interval_passes_soon_after_a_slow_start(
+    answers: Answers,
+) -> None:
+    world = World()
+    answers.found["alive"] = "failure"
+    rare = check(interval=1200 * SECOND, check_restart=CheckRestart(limit=2))
+    alloc = placed(task(services=[service(checks=[rare])]))
+    async with world.running() as agent:
+        world.servers.want(alloc)
+        await asyncio.sleep(40.0)
+        answers.found.clear()
+        await asyncio.sleep(15.0)
+        assert await statuses(agent, alloc) == {"alive": "success"}
+        # The failures in between did not count, and from now on the interval holds.
+        assert world.driver.started == ["task"]
+        answers.times.clear()
+        await asyncio.sleep(1500.0)
+        assert len(answers.times) == 1
+
+
+async def test_a_check_that_never_passes_returns_to_its_interval(answers: Answers) -> None:
+    world = World()
+    answers.found["alive"] = "failure"
+    async with world.running():
+        world.servers.want(placed(task(services=[service(checks=[check(interval=60 * SECOND)])])))
+        await asyncio.sleep(300.0)
+        assert len(answers.times) < 25
+        answers.times.clear()
+        await asyncio.sleep(600.0)
+        assert len(answers.times) <= 11
+
+
+async def test_thousands_of_checks_do_not_run_at_the_same_moment(answers: Answers) -> None:
+    world = World()
+    checks = [check(f"c{n}") for n in range(1000)]
+    alloc = placed(group={"services": [service(checks=checks)]})
+    async with world.running():
+        world.servers.want(alloc)
+        await asyncio.sleep(5.0)
+    answers.times.clear()
+    async with world.running():
+        await asyncio.sleep(60.0)
+    first = answers.times[0]
+    counts = [
+        sum(t // 1 == second for t in answers.times)
+        for second in range(int(first) + 2, int(first) + 50)
+    ]
+    assert len(answers.times) > 5000
+    assert max(counts) < 200
+
+
+async def test_the_grace_of_a_groups_check_begins_again_with_the_task(answers: Answers) -> None:
+    world = World()
+    rule = CheckRestart(limit=1, grace=60 * SECOND)
+    alloc = placed(
+        task(attempts=5), group={"services": [service(checks=[check(check_restart=rule)])]}
+    )
+    async with world.running():
+        world.servers.want(alloc)
+        await asyncio.sleep(100)
+        answers.found["alive"] = "failure"
+        await world.servers.until(lambda: len(world.driver.started) == 2)
+        await asyncio.sleep(55)
+        assert len(world.driver.started) == 2
+        await world.servers.until(lambda: len(world.driver.started) == 3)
+
+
+async def test_group_checks_count_no_failures_while_the_task_waits_to_restart(
+    answers: Answers,
+) -> None:
+    world = World()
+    rule = CheckRestart(limit=1, grace=30 * SECOND)
+    policy = RestartPolicy(attempts=5, interval=3600 * SECOND, delay=100 * SECOND, mode="fail")
+    slow = msgspec.structs.replace(task(), restart_policy=policy)
+    alloc = placed(slow, group={"services": [service(checks=[check(check_restart=rule)])]})
+    answers.found["alive"] = "failure"
+    async with world.running():
+        world.servers.want(alloc)
+        await asyncio.sleep(60)
+        while len(world.driver.started) < 2:
+            await asyncio.sleep(1)
+        await asyncio.sleep(25)
+        assert kinds(world.servers.reported[alloc.id])[-1] == "Started"

@@ -1,0 +1,133 @@
+"""The API on sockets of tasks: any path, closed and opened again, and closed to tasks where certificates decide."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import ssl
+import stat
+import tempfile
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from nomadpy.api import ApiConfig, create_app
+from nomadpy.api.listener.task_sockets import TaskSockets, admit_task
+from tests.support.api.serving import FakeCaller, FakeLocal, answer
+
+pytestmark = pytest.mark.real_time
+
+
+async def ask(folder: Path, token: str = "t") -> tuple[int, str]:
+    """GET /v1/regions through the socket."""
+    link = Path(tempfile.mkdtemp()) / "s"
+    link.symlink_to(folder)
+    headers = {"X-Nomad-Token": token} if token else {}
+    try:
+        async with (
+            aiohttp.ClientSession(connector=aiohttp.UnixConnector(f"{link}/api.sock")) as session,
+            session.get("http://task/v1/regions", headers=headers) as answer,
+        ):
+            return answer.status, await answer.text()
+    finally:
+        link.unlink()
+        link.parent.rmdir()
+
+
+@contextlib.asynccontextmanager
+async def serving(**config: object) -> AsyncIterator[TaskSockets]:
+    sockets = TaskSockets()
+    settings = ApiConfig(addresses=(), **config)
+    sockets.serve(
+        create_app(
+            FakeCaller(Status__Regions=answer(["global"])), FakeLocal(), settings, admit=admit_task
+        )
+    )
+    try:
+        yield sockets
+    finally:
+        await sockets.stop()
+
+
+async def test_a_directory_with_a_long_name_is_served_until_it_is_closed(tmp_path: Path) -> None:
+    folder = tmp_path / ("x" * 120) / "secrets"
+    folder.mkdir(parents=True)
+    async with serving() as sockets:
+        for _ in range(2):
+            await sockets.open(str(folder), "api.sock")
+            await sockets.open(str(folder), "api.sock")
+            assert (await ask(folder))[0] == 200
+            assert await ask(folder, token="") == (401, "Unauthorized")
+            sockets.close(str(folder))
+            sockets.close(str(folder))
+            assert list(folder.iterdir()) == []
+
+
+async def test_a_socket_that_a_killed_agent_left_is_served_again(tmp_path: Path) -> None:
+    async with serving() as killed, serving() as sockets:
+        await killed.open(str(tmp_path), "api.sock")
+        await sockets.open(str(tmp_path), "api.sock")
+        assert (await ask(tmp_path))[0] == 200
+
+
+async def test_without_access_control_a_task_may_no_more_than_a_client_without_certificate(
+    tmp_path: Path,
+) -> None:
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.verify_mode = ssl.CERT_REQUIRED
+    async with serving(tls=context) as sockets:
+        await sockets.open(str(tmp_path), "api.sock")
+        status, text = await ask(tmp_path)
+        assert status == 403
+        assert "only if ACLs are enabled" in text
+
+
+async def test_a_link_that_replaces_the_new_socket_does_not_open_a_file_of_the_host(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A task still runs when a new agent process makes its socket, and it may write the directory."""
+    private, folder = tmp_path / "private", tmp_path / "secrets"
+    private.touch(0o600)
+    folder.mkdir()
+    bind = socket.socket.bind
+
+    def bind_and_replace(listening: socket.socket, address: str) -> None:
+        bind(listening, address)
+        (folder / "api.sock").unlink()
+        (folder / "api.sock").symlink_to(private)
+
+    monkeypatch.setattr(socket.socket, "bind", bind_and_replace)
+    async with serving() as sockets:
+        with pytest.raises(OSError, match=r"api\.sock was replaced"):
+            await sockets.open(str(folder), "api.sock")
+    assert stat.S_IMODE(private.stat().st_mode) == 0o600
+
+
+async def test_a_directory_that_became_a_link_leaves_the_socket_of_another_task_alone(
+    tmp_path: Path,
+) -> None:
+    own, other = tmp_path / "own", tmp_path / "other"
+    async with serving() as sockets:
+        for folder in (own, other):
+            folder.mkdir()
+            await sockets.open(str(folder), "api.sock")
+        own.rename(tmp_path / "moved")
+        own.symlink_to(other)
+        sockets.close(str(own))
+        with pytest.raises(NotADirectoryError):
+            await sockets.open(str(own), "api.sock")
+        assert (await ask(other))[0] == 200
+        assert stat.S_IMODE((other / "api.sock").stat().st_mode) == 0o666
+
+
+async def test_a_directory_in_the_place_of_the_socket_does_not_fail_the_stop(
+    tmp_path: Path,
+) -> None:
+    async with serving() as sockets:
+        await sockets.open(str(tmp_path), "api.sock")
+        (tmp_path / "api.sock").unlink()
+        (tmp_path / "api.sock").mkdir()
+        sockets.close(str(tmp_path))
+    assert (tmp_path / "api.sock").is_dir()

@@ -1,0 +1,42 @@
+"""/v1/jobs/parse: what a request may say, and how mistakes are answered."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.support.api.serving import FakeCaller, serving
+
+pytestmark = pytest.mark.real_time
+
+TEXT = 'variable "n" {}\njob "x" {\n  priority = var.n\n}\n'
+
+
+async def test_a_job_file_becomes_json_with_its_variables_and_defaults() -> None:
+    body = {"JobHCL": TEXT, "Variables": "n = 7\nunknown = 1"}
+    async with serving(FakeCaller()) as api:
+        status, headers, found = await api.ask("POST", "/v1/jobs/parse", json=body)
+        assert (status, headers["Content-Type"]) == (200, "application/json")
+        job = json.loads(found)
+        assert (job["ID"], job["Priority"], job["Region"]) == ("x", 7, None)
+        body["Canonicalize"] = True
+        status, _, found = await api.ask("PUT", "/v1/jobs/parse", json=body)
+        assert json.loads(found)["Region"] == "global"
+
+
+@pytest.mark.parametrize(
+    ("body", "text"),
+    [
+        ({}, "Job spec is empty"),
+        ({"JobHCL": "\n"}, "Job spec is empty"),
+        ({"JobHCL": TEXT}, 'Failed to parse job: <nil>: Unset variable "n"; '),
+        ({"JobHCL": 'job "x" {\n  typ = 1\n}'}, "input.hcl:2,3-6: Unsupported argument; "),
+        ({"JobHCL": 'job "x" {\n  name = file("/etc/passwd")\n}'}, "filesystem function disabled"),
+    ],
+)
+async def test_mistakes_are_answered_with_their_places(body: dict[str, str], text: str) -> None:
+    async with serving(FakeCaller()) as api:
+        status, _, found = await api.ask("PUT", "/v1/jobs/parse", json=body)
+        assert status == 400
+        assert text in found.decode()

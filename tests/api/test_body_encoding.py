@@ -1,0 +1,52 @@
+"""Large bodies are indented in pieces, and converted once for all who wait."""
+
+import asyncio
+import gzip
+import json
+import random
+
+import msgspec
+import pytest
+
+from nomadpy.api import body_encoding
+from nomadpy.api.body_encoding import in_form
+
+ROWS = [
+    {"ID": "plain"},
+    {"ID": 'a text with },{"ID" in it'},
+    {"ID": "nested", "Rows": [{"ID": 1}, {"ID": 2}, {"ID": []}]},
+    {"Other": None},
+    {},
+    7,
+]
+
+
+@pytest.mark.parametrize("seed", range(12))
+async def test_a_list_that_is_indented_in_pieces_equals_one_indented_whole(seed, monkeypatch):
+    monkeypatch.setattr(body_encoding, "INDENTED_AT_ONCE", 10 * seed + 1)
+    rows = [ROWS[seed % len(ROWS)], *random.Random(seed).choices(ROWS, k=1000)]
+    body = await in_form(msgspec.json.encode(rows), pretty=True, gzip=True)
+    assert gzip.decompress(body).decode() == json.dumps(rows, indent=4) + "\n"
+
+
+async def test_no_single_call_indents_a_whole_long_list(monkeypatch):
+    sizes, indent = [], msgspec.json.format
+
+    def counted(data, **options):
+        sizes.append(len(data))
+        return indent(data, **options)
+
+    monkeypatch.setattr(msgspec.json, "format", counted)
+    await in_form(msgspec.json.encode([ROWS[0]] * 100_000), pretty=True, gzip=False)
+    assert max(sizes) < 2 * body_encoding.INDENTED_AT_ONCE < sum(sizes)
+
+
+async def test_readers_of_one_body_share_its_compression_although_the_first_leaves():
+    body = msgspec.json.encode(ROWS * 1000)
+    first, second, third = (
+        asyncio.create_task(in_form(body, pretty=False, gzip=True)) for _ in range(3)
+    )
+    await asyncio.sleep(0)
+    first.cancel()
+    assert await second is await third
+    assert gzip.decompress(second.result()) == body

@@ -1,0 +1,40 @@
+"""How often one client address may ask."""
+
+from __future__ import annotations
+
+import pytest
+
+from nomadpy.api.rate_limit import MAX_CLIENTS, ClientLimit, TooManyRequestsError
+
+
+def made() -> ClientLimit:
+    return ClientLimit(burst=3, per_s=0.5, what="logins")
+
+
+def test_a_client_may_ask_again_as_time_passes() -> None:
+    limit = made()
+    for _ in range(3):
+        limit.take("10.0.0.1", 0)
+    with pytest.raises(TooManyRequestsError, match="a burst of 3, then") as caught:
+        limit.take("10.0.0.1", 1)
+    assert caught.value.status == 429
+    limit.take("10.0.0.1", 2)
+    with pytest.raises(TooManyRequestsError):
+        limit.take("10.0.0.1", 2)
+    limit.take("10.0.0.2", 2)
+
+
+def test_a_network_of_ipv6_is_one_client() -> None:
+    limit = made()
+    for last in range(3):
+        limit.take(f"2001:db8::{last}", 0)
+    with pytest.raises(TooManyRequestsError):
+        limit.take("2001:db8::ffff", 0)
+    limit.take("2001:db8:0:1::1", 0)
+
+
+def test_memory_for_clients_has_a_limit() -> None:
+    limit = made()
+    for number in range(MAX_CLIENTS + 10):
+        limit.take(f"client {number}", 0)
+    assert len(limit._clients) == MAX_CLIENTS

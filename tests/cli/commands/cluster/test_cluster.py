@@ -1,0 +1,120 @@
+"""What `cluster init` and `cluster join` write, without starting anything; and which `init` is meant."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from nomadpy.cli.commands.cluster.machine import Machine, admin_text, configuration
+from nomadpy.cli.commands.cluster.units import unit
+from nomadpy.cli.registry import find
+from nomadpy.config.addresses import advertise_address
+from nomadpy.config.load import load_text
+from nomadpy.pki.join_token import JoinText, decode, encode
+from nomadpy.runtime.errors import InvalidRequestError
+from tests.support.cli.faking import run
+
+CONFIG = Path(__file__).parents[4] / "config"
+SAID = JoinText("a1b2c3d4", b"s" * 16, "client", "global", b"h" * 32, ["10.0.0.11:4646"])
+
+
+def machine(**more: object) -> Machine:
+    places = {"config_dir": Path("/etc/nomadpy"), "data_dir": Path("/var/lib/nomadpy")}
+    return Machine(**{**places, "server": True, "client": False, **more})  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize(
+    ("line", "name"),
+    [
+        ("init", "job init"),
+        ("init -short mine.hcl", "job init"),
+        ("init server", "job init"),
+        ("init -server", "cluster init"),
+        ("init -bind 10.0.0.11 --server=true -client", "cluster init"),
+        ("join TOKEN", "cluster join"),
+        ("server join 10.0.0.1", "server join"),
+    ],
+)
+def test_init_is_a_job_file_as_in_nomad_unless_it_is_a_server(line: str, name: str) -> None:
+    assert find(line.split())[0] == name
+
+
+def test_the_configuration_is_what_the_agent_reads() -> None:
+    known = ["10.0.0.11:4647", "10.0.0.12:4647"]
+    server = load_text(configuration(machine(node="a", dc="west", bind="10.0.0.13"), known))
+    assert (server.name, server.datacenter, server.bind_addr) == ("a", "west", "10.0.0.13")
+    assert server.server.server_join.retry_join == known
+    assert server.server.bootstrap_expect == 0
+    assert not server.client.enabled
+    agent = load_text(configuration(machine(server=False, client=True, raw_exec=True), known))
+    assert agent.client.servers == known
+    assert agent.plugins == {"raw_exec": {"enabled": True}}
+    assert agent.tls.auto_renew
+    assert agent.acl.enabled
+
+
+def test_the_advertised_address_applies_to_http_and_rpc() -> None:
+    config = load_text(configuration(machine(advertise="2001:db8::7")))
+    assert advertise_address(config, "http") == "[2001:db8::7]:4646"
+    assert advertise_address(config, "rpc") == "[2001:db8::7]:4647"
+
+
+def test_strange_folders_are_quoted() -> None:
+    odd = Path('/srv/a "${b}" %{c} d')
+    config = load_text(configuration(machine(data_dir=odd)))
+    assert config.data_dir == str(odd)
+    assert "export NOMAD_CACERT='/srv/a b'\n" in admin_text("x:1", Path("/srv/a b"), "token")
+
+
+@pytest.mark.parametrize(("kind", "client"), [("server", False), ("agent", True)])
+def test_the_units_in_config_are_those_that_are_installed(kind: str, client: bool) -> None:
+    text = unit(machine(server=not client, client=client))
+    assert (CONFIG / f"nomadpy-{kind}.service").read_text() == text
+
+
+def test_a_server_elsewhere_may_write_there() -> None:
+    text = unit(machine(data_dir=Path("/srv/nomad")))
+    assert "\nReadWritePaths=/srv/nomad\n" in text
+
+
+def test_a_token_comes_back_and_a_damaged_one_does_not() -> None:
+    token = encode(SAID)
+    assert decode(f"  {token}\n") == SAID
+    assert "ssss" not in repr(SAID)
+    for place in range(9, len(token)):
+        other = "A" if token[place] != "A" else "B"
+        with pytest.raises(InvalidRequestError, match="is corrupt"):
+            decode(token[:place] + other + token[place + 1 :])
+    for text in ("", "nomadpy1_", token[:-1], token + "A", "nomadpy1_é", "nomadpy1_" + "A" * 5000):
+        with pytest.raises(InvalidRequestError):
+            decode(text)
+
+
+def test_a_dry_run_writes_nothing(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    place = ("-dry-run", "-data-dir", str(tmp_path / "new"))
+    status, out, _ = run(capsys, "cluster", "init", *place)
+    assert (status, "auto_renew = true" in out) == (0, True)
+    status, out, _ = run(capsys, "join", *place, encode(SAID))
+    assert (status, "client {" in out, "server {" in out) == (0, True, False)
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("words", "reason"),
+    [
+        (("cluster", "init", "-client"), "add -server"),
+        (("join", "nonsense"), "it must start with nomadpy1_"),
+        (("join", encode(SAID), "-server"), "nomadpy cluster token create -server"),
+        (("cluster", "init", "-advertise", "10.0.0.1:4646"), "must not include a port"),
+        (("cluster", "init", "-advertise", "0.0.0.0"), "other hosts can connect to"),
+        (("join",), "one argument"),
+        (("cluster", "token", "create", "-ttl", "soon"), "30m or 24h"),
+    ],
+)
+def test_what_cannot_be_done_is_explained(
+    capsys: pytest.CaptureFixture[str], words: tuple[str, ...], reason: str
+) -> None:
+    status, out, err = run(capsys, *words)
+    assert status == 1
+    assert reason in out + err

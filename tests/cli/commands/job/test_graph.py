@@ -1,0 +1,54 @@
+"""The graph of jobs as text."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.cli.commands.job.graph import drawn, queue_table
+
+
+def edge(job: str, on: str, **more: str) -> dict[str, Any]:
+    given = {"Group": "", "OnGroup": "", "Condition": "complete", "State": "waits", **more}
+    return {
+        "Namespace": "default",
+        "JobID": job,
+        "OnNamespace": "default",
+        "DependsOn": on,
+        **given,
+    }
+
+
+def graph(states: dict[str, str], *edges: dict[str, Any]) -> dict[str, Any]:
+    nodes = [
+        {"Namespace": "default", "JobID": job, "State": state} for job, state in states.items()
+    ]
+    return {"Nodes": nodes, "Edges": list(edges)}
+
+
+def test_dependents_stand_below_what_they_wait_for() -> None:
+    found = graph(
+        {"a": "complete", "b": "running", "c": "waiting", "d": "waiting"},
+        edge("b", "a", State="holds"),
+        edge("c", "a", State="holds", Group="web", OnGroup="x"),
+        edge("c", "b"),
+        edge("d", "c", Condition="running"),
+    )
+    assert drawn(found) == [
+        "a  complete",
+        "└─ b  running  (when it is complete: yes)",
+        "   └─ c  waiting  (when it is complete: not yet)",
+        "      └─ d  waiting  (when it is running: not yet)",
+        '└─ c  waiting  (group "web" when group "x" is complete: yes)  (see above)',
+    ]
+
+
+def test_a_name_stays_one_line_of_text() -> None:
+    (line,) = drawn(graph({"a\n\x1b[31mb": "running"}))
+    assert "\n" not in line
+    assert "\x1b" not in line
+
+
+def test_a_queue_shows_its_key_only_where_there_is_one() -> None:
+    rows = [{"JobID": "j1", "Key": "", "Place": 0}, {"JobID": "j2", "Key": "", "Place": 1}]
+    assert queue_table(rows).splitlines()[1:] == ["j1  may run", "j2  1"]
+    assert "Queue" in queue_table([{"JobID": "j1", "Key": "ann", "Place": 0}])

@@ -1,0 +1,80 @@
+"""`operator gossip keyring`, `setup vault -check`, `alloc pause` and `monitor export`: what is asked, and what users are told."""
+
+from __future__ import annotations
+
+import base64
+import json
+
+import pytest
+
+from tests.support.cli.faking import answering, recorded, run
+
+KEY = "HS5lJ+XuTlYKWaeGYyG+/A=="
+
+
+def test_a_gossip_key_has_32_bytes_and_is_new_each_time(capsys: pytest.CaptureFixture[str]) -> None:
+    made = [run(capsys, "operator", "gossip", "keyring", "generate")[1] for _ in range(2)]
+    assert len(set(made)) == 2
+    assert len(base64.b64decode(made[0], validate=False)) == 32
+
+
+def test_gossip_keys_are_listed_and_changed_or_the_refusal_is_shown(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    refusal = "1/1 nodes reported failure: there is no gossip"
+    answers = {
+        "GET /v1/agent/keyring/list": {"Keys": {KEY: 3}, "NumNodes": 3, "Messages": {}},
+        "PUT /v1/agent/keyring/use": {"Keys": {}, "NumNodes": 3, "Messages": {}},
+        "PUT /v1/agent/keyring/install": (500, refusal),
+    }
+    with answering(answers, monkeypatch) as agent:
+        assert f"{KEY}  3/3" in run(capsys, "operator", "gossip", "keyring", "list")[1]
+        assert "in use" in run(capsys, "operator", "gossip", "keyring", "use", KEY)[1]
+        assert agent.asked[-1][2] == {"Key": KEY}
+        status, _, error = run(capsys, "operator", "gossip", "keyring", "install", KEY)
+        assert (status, refusal in error) == (1, True)
+
+
+def test_setup_vault_only_looks(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    row = {"ID": "web", "Namespace": "default", "Type": "service", "Status": "running"}
+    found = {"JobsWithoutVaultIdentity": [row], "OutdatedNodes": [], "VaultTokens": []}
+    answers = {"GET /v1/operator/upgrade-check/vault-workload-identity": found}
+    with answering(answers, monkeypatch) as agent:
+        assert "web" in run(capsys, "setup", "vault", "-check")[1]
+        status, _, error = run(capsys, "setup", "vault")
+        assert (status, "-check" in error, len(agent.asked)) == (1, True, 1)
+
+
+def test_alloc_pause_sends_the_state_and_shows_the_refusal(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    alloc = recorded("allocations", "read")
+    path = f"/v1/client/allocation/{alloc['ID']}/pause"
+    answers = {
+        "GET /v1/allocations": [alloc],
+        f"GET /v1/allocation/{alloc['ID']}": alloc,
+        f"PUT {path}": (500, "Enterprise only"),
+        f"GET {path}": {"ScheduleState": "run"},
+    }
+    with answering(answers, monkeypatch) as agent:
+        status, _, error = run(capsys, "alloc", "pause", "-state", "run", alloc["ID"], "task")
+        assert (status, "Enterprise only" in error) == (1, True)
+        assert agent.asked[-1][2] == {"Task": "task", "ScheduleState": "run"}
+        assert run(capsys, "alloc", "pause", "-status", alloc["ID"])[1] == "run\n"
+
+
+def test_monitor_export_prints_the_file_of_the_named_server_or_why_there_is_none(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    parts = [{"Data": base64.b64encode(part).decode()} for part in (b"one\n", b"two\n")]
+    body = "".join(json.dumps(part) for part in parts)
+    path = "GET /v1/agent/monitor/export"
+    with answering({path: (200, body)}, monkeypatch) as agent:
+        out = run(capsys, "monitor", "export", "-on-disk=true", "-server-id", "leader")[1]
+        assert out == "one\ntwo\n"
+        assert agent.asked[-1][1] == {"on_disk": "true", "server_id": "leader"}
+        agent.routes[path] = (400, "this agent has no log file")
+        status, _, error = run(capsys, "monitor", "export", "-on-disk")
+        assert (status, "has no log file" in error) == (1, True)

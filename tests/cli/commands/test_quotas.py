@@ -1,0 +1,123 @@
+"""`quota ...`: what files become, what is sent, and what is shown."""
+
+from __future__ import annotations
+
+import json
+import pathlib
+import re
+
+import pytest
+
+from nomadpy.acl.missing import HEADER
+from nomadpy.api_client.client import Client, Settings
+from nomadpy.cli.commands.quota import EXAMPLE_JSON
+from nomadpy.cli.progress.placement import failure_lines
+from tests.support.cli.faking import answering, recorded, run
+
+LIMIT = EXAMPLE_JSON["Limits"][0]
+QUOTA = {**EXAMPLE_JSON, "Limits": [{**LIMIT, "Hash": "abc="}]}
+USED = {
+    "CPU": 500,
+    "MemoryMB": 256,
+    "Allocations": 2,
+    "Devices": [{"Name": "nvidia/gpu", "Count": 1}],
+    "Storage": {"VariablesMB": 3, "HostVolumesMB": 0},
+}
+ROUTES = {
+    "GET /v1/quotas": [QUOTA],
+    "GET /v1/quota/default-quota": QUOTA,
+    "GET /v1/quota/usage/default-quota": {
+        "Name": "default-quota",
+        "Used": {"abc=": {"RegionLimit": USED}},
+    },
+    "GET /v1/namespaces": [
+        {"Name": "a", "Quota": "default-quota", "Description": ""},
+        {"Name": "b", "Quota": "", "Description": ""},
+    ],
+    "PUT /v1/quota": (200, ""),
+}
+
+
+def test_the_example_can_be_applied_in_both_forms(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with answering(ROUTES, monkeypatch) as agent:
+        for flags, file in (((), "spec.hcl"), (("-json",), "spec.json")):
+            assert run(capsys, "quota", "init", *flags)[0] == 0
+            status, out, _ = run(capsys, "quota", "apply", *flags, file)
+            assert (status, "default-quota" in out) == (0, True)
+        assert [sent for _, sent in agent.of("PUT /v1/quota")] == [EXAMPLE_JSON] * 2
+
+
+def test_a_quota_is_shown_with_its_use(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with answering(ROUTES, monkeypatch):
+        _, out, _ = run(capsys, "quota", "status", "default")
+        rows = (re.split("  +", line) for line in out.splitlines())
+        lines = {name: figures for name, *figures in rows}
+        assert "Namespaces  = a" in out
+        assert lines["CPU (MHz)"] == ["500", "2500"]
+        assert lines["Cores"] == ["0", "inf"]
+        assert lines["Device nvidia/gpu"] == ["1", "1"]
+        assert lines["Host Volumes (MiB)"] == ["0", "102400"]
+        found = json.loads(run(capsys, "quota", "inspect", "default-quota")[1])
+        assert found["Spec"] == QUOTA
+        assert list(found["Usages"]) == ["global"]
+
+
+def test_sizes_have_units_and_a_mistake_is_shown_where_it_is(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path = tmp_path / "quota.hcl"
+
+    def apply(storage: str) -> tuple[int, str, str]:
+        path.write_text(
+            f'name = "q"\nlimit {{\n region = "global"\n region_limit {{ storage {{ {storage} }} }}\n}}'
+        )
+        return run(capsys, "quota", "apply", str(path))
+
+    with answering(ROUTES, monkeypatch) as agent:
+        assert apply('variables = "1.5 GiB"')[0] == 0
+        assert apply('variables = "-1"')[0] == 0
+        sizes = [
+            body["Limits"][0]["RegionLimit"]["Storage"]["VariablesMB"]
+            for _, body in agent.of("PUT /v1/quota")
+        ]
+        assert sizes == [1536, -1]
+        status, _, err = apply('variables = "much"')
+        assert status == 1
+        assert "quota.hcl:4," in err
+        assert 'variables must be a number of MiB, or a size such as "10 GiB"' in err
+
+
+DENIED = (403, "Permission denied", {HEADER: 'lacks quota { policy = "read" }'})
+
+
+def test_a_namespace_is_shown_whole_to_somebody_who_may_not_read_its_quota(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("NOMAD_TOKEN", "t")
+    space = {**recorded("namespaces", "read"), "Quota": "default-quota"}
+    routes = {"GET /v1/namespaces": [space], "GET /v1/quota/default-quota": DENIED}
+    with answering(routes, monkeypatch):
+        status, out, err = run(capsys, "namespace", "status", space["Name"])
+        assert (status, err) == (0, "")
+        assert 'Quota Limits\nNot shown. Your token lacks quota { policy = "read" }.' in out
+
+
+def test_only_a_command_that_the_caller_may_use_is_proposed_for_a_quota(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    limit = "default-quota: allocations exhausted (3 needed > 2 limit, 2 used)"
+    metrics = {"NodesEvaluated": 1, "QuotaExhausted": [limit]}
+    with answering(ROUTES, monkeypatch) as agent:
+        client = Client(Settings(address=agent.address))
+        command = "nomadpy quota status default-quota"
+        assert failure_lines(client, metrics)[1].endswith(f"To see quota usage, run: {command}")
+        agent.routes["GET /v1/quota/default-quota"] = DENIED
+        lines = failure_lines(client, metrics)
+        assert limit in lines[0]
+        assert 'your token needs quota { policy = "read" }' in lines[1]
+        assert command not in lines[1]

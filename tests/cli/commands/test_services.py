@@ -1,0 +1,60 @@
+"""`service ...` and `alloc checks`: what is asked for and what is shown."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.cli.faking import answering, recorded, run
+
+ALLOC = recorded("services_and_search", "alloc")
+REGISTERED = recorded("services_and_search", "service")
+ROUTES = {
+    "GET /v1/services": recorded("services_and_search", "services"),
+    "GET /v1/service/web-svc": (200, "[]"),
+    "GET /v1/allocations": [ALLOC],
+    f"GET /v1/allocation/{ALLOC['ID']}": ALLOC,
+    f"GET /v1/client/allocation/{ALLOC['ID']}/checks": recorded("services_and_search", "checks"),
+    f"DELETE /v1/service/web-svc/{REGISTERED[0]['ID']}": (200, ""),
+}
+
+
+def test_services_are_listed_with_their_tags(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with answering(ROUTES, monkeypatch) as agent:
+        status, out, _ = run(capsys, "service", "list", "-name", "web-svc")
+        assert (status, out.split()) == (0, ["Service", "Name", "Tags", "web-svc", "[v1,blue]"])
+        assert agent.of("GET /v1/services")[0][0]["filter"] == 'ServiceName == "web-svc"'
+        assert "Namespace" in run(capsys, "service", "list", "-namespace", "*")[1]
+
+
+def test_a_service_is_shown_with_its_addresses_and_how_to_go_on(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    import json
+
+    page = (200, json.dumps(REGISTERED), {"X-Nomad-NextToken": "default._next"})
+    with answering({**ROUTES, "GET /v1/service/web-svc": page}, monkeypatch):
+        status, out, said = run(capsys, "service", "info", "-per-page=1", "web-svc")
+        assert status == 0
+        assert f"{REGISTERED[0]['Address']}:{REGISTERED[0]['Port']}" in out
+        assert "-page-token default._next web-svc" in said
+        assert (
+            f"= {REGISTERED[0]['ID']}" in run(capsys, "service", "info", "-verbose", "web-svc")[1]
+        )
+    with answering(ROUTES, monkeypatch):
+        assert "No service registrations" in run(capsys, "service", "info", "web-svc")[1]
+        assert run(capsys, "service", "info", "none")[0] == 1
+        status, out, _ = run(capsys, "service", "delete", "web-svc", REGISTERED[0]["ID"])
+        assert (status, out) == (0, "Successfully deleted service registration\n")
+
+
+def test_checks_of_an_allocation_are_shown(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with answering(ROUTES, monkeypatch):
+        status, out, _ = run(capsys, "alloc", "checks", ALLOC["ID"][:8])
+    assert status == 0
+    lines = dict(line.split(" = ", 1) for line in out.splitlines() if " = " in line)
+    shown = {name.strip(): value for name, value in lines.items()}
+    assert (shown["Name"], shown["Status"], shown["StatusCode"]) == ("alive", "success", "200")

@@ -1,0 +1,99 @@
+"""-token and NOMAD_TOKEN work with every command that asks an agent."""
+
+from __future__ import annotations
+
+import importlib
+import pathlib
+
+import pytest
+
+from nomadpy.cli.core.command import Command
+from nomadpy.cli.registry import COMMANDS
+from tests.support.cli.faking import answering, run
+
+METHOD = ("-type=JWT", "-max-token-ttl=1h", "-token-locality=local", "-config={}")
+MORE = {
+    "cluster revoke": ("-serial=ab",),
+    "acl auth-method create": ("-name=a", *METHOD),
+    "acl auth-method update": METHOD,
+    "acl binding-rule create": ("-auth-method=a", "-bind-type=role", "-bind-name=a"),
+    "acl role create": ("-name=a", "-policy=a"),
+    "export": ("compose", "a"),
+    "import": ("-apply", "compose", "compose.yaml"),
+    "job action": ("-job=a",),
+    "job init": ("-list-templates",),
+    "job tag apply": ("-name=a",),
+    "job tag unset": ("-name=a",),
+    "mapreduce": ("-input=abcd", "-output=out", "-mapper=cat", "-reducer=cat"),
+    "node config": ("-servers",),
+    "node drain": ("-enable", "-yes"),
+    "node eligibility": ("-enable",),
+    "node meta apply": ("a=b",),
+    "operator api": ("-X=GET", "/v1/jobs"),
+    "operator fault": ("kill-leader",),
+    "operator snapshot save": ("new.snap",),
+    "operator raft remove-peer": ("-peer-id=a",),
+    "operator raft transfer-leadership": ("-peer-id=a",),
+    "setup vault": ("-check",),
+    "simulate change": ("-node-down=a",),
+    "stack deploy": ("-c=compose.yaml",),
+}
+NO_OPERAND = {
+    "acl token create",
+    "export",
+    "import",
+    "node config",
+    "node meta apply",
+    "operator api",
+    "operator fault",
+    "operator snapshot save",
+    "top",
+}
+OFFLINE = {"operator snapshot inspect", "operator snapshot redact", "operator snapshot state"}
+BY_ANOTHER_COMMAND = {"chaos"}
+"""Its faults are carried out by `operator fault`."""
+TWO_CLUSTERS = {"migrate-from"}
+"""Its own tests give each cluster another token."""
+REFUSE_THE_FILE = {
+    "node pool apply",
+    "operator snapshot restore",
+    "volume create",
+    "volume register",
+}
+
+
+def test_every_command_that_asks_an_agent_shows_it_the_token(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("NOMAD_TOKEN", "another")
+    (tmp_path / "abcd").write_text('{"ID": "a"}')
+    (tmp_path / "compose.yaml").write_text("services: {a: {image: a}}")
+    silent = set()
+    with answering({}, monkeypatch) as agent:
+        for name, entry in COMMANDS.items():
+            module = importlib.import_module(f"nomadpy.cli.commands.{entry.module}")
+            command: Command = getattr(module, entry.attribute)
+            if not command.general:
+                continue
+            count = 0 if name in NO_OPERAND else max(command.operands[0], command.operands[1] != 0)
+            before = len(agent.tokens)
+            run(capsys, *name.split(), "-token=secret", *MORE.get(name, ()), *["abcd"] * count)
+            if len(agent.tokens) == before:
+                silent.add(name)
+        assert set(agent.tokens) == {"secret"}
+        run(capsys, "job", "status")
+        assert agent.tokens[-1] == "another"
+    assert silent == OFFLINE | REFUSE_THE_FILE | BY_ANOTHER_COMMAND | TWO_CLUSTERS
+
+
+def test_a_token_that_no_header_can_carry_is_refused_without_being_shown(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with answering({"GET /v1/jobs": []}, monkeypatch) as agent:
+        assert run(capsys, "job", "status", "-token= secret\r\n")[0] == 0
+        assert agent.tokens == ["secret"]
+        for token in ("sec\nret", "s€cret"):
+            status, out, err = run(capsys, "job", "status", f"-token={token}")
+            assert (status, out) == (1, "")
+            assert err == "The token contains invalid characters. Check NOMAD_TOKEN or -token.\n"

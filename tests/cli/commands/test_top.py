@@ -1,0 +1,128 @@
+"""`top`: one table, or a screen with keys."""
+
+from __future__ import annotations
+
+import json
+import sys
+from typing import Any
+
+import pytest
+
+from nomadpy.api_client.client import Client, Settings
+from nomadpy.cli.commands.top.figures import Gatherer, Use
+from nomadpy.cli.commands.top.table import TopRow, cells, chosen
+from tests.support.cli.faking import answering, run
+from tests.support.cli.screen import OnTerminal
+
+MIB = 1 << 20
+
+
+def node(identity: str, **more: Any) -> dict[str, Any]:
+    has = {"Cpu": {"CpuShares": 1000}, "Memory": {"MemoryMB": 100}}
+    return {"ID": identity, "Name": identity, "Status": "ready", "NodeResources": has, **more}
+
+
+def alloc(identity: str, job: str, node_id: str) -> dict[str, Any]:
+    task = {"Cpu": {"CpuShares": 200}, "Memory": {"MemoryMB": 10}}
+    row = {"ID": identity, "JobID": job, "NodeID": node_id, "NodeName": node_id}
+    given = {"AllocatedResources": {"Tasks": {"t": task}}}
+    return {**row, "Namespace": "default", "TaskGroup": "g", **given}
+
+
+def stats(query: dict[str, str], _body: object) -> Any:
+    if query["node_id"] == "n2":
+        return 500, "No path to node"
+    uses = {"a1": 50, "a2": 100, "b1": 20}
+    found = {k: {"CPUMHz": mhz, "MemoryBytes": MIB * mhz / 20} for k, mhz in uses.items()}
+    return {"CPUTicksConsumed": 250, "Memory": {"Used": 50 * MIB}, "Allocations": found}
+
+
+ROUTES = {
+    "GET /v1/nodes": [node("n1"), node("n2"), node("n3", Status="down")],
+    "GET /v1/allocations": [
+        alloc("a1", "web", "n1"),
+        alloc("a2", "web", "n1"),
+        alloc("b1", "db", "n1"),
+        alloc("c1", "far", "n2"),
+    ],
+    "GET /v1/client/stats": stats,
+}
+
+
+@pytest.fixture(autouse=True)
+def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nomadpy.cli.commands.top.commands._BETWEEN_S", 0)
+
+
+def test_one_table_off_a_terminal(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with answering(ROUTES, monkeypatch) as agent:
+        rows = [line.split() for line in run(capsys, "top")[1].splitlines()[1:]]
+        assert rows == [
+            "web default 2 150 MHz 38% 7.5 MiB 38%".split(),
+            "db default 1 20 MHz 10% 1.0 MiB 10%".split(),
+            "far default 1 - - - -".split(),
+        ]
+        # Down nodes are not asked, and each of the others once a round.
+        asked = [query["node_id"] for query, _ in agent.of("GET /v1/client/stats")]
+        assert sorted(asked) == ["n1", "n1", "n2", "n2"]
+        out = run(capsys, "top", "-sort", "name", "nodes")[1].splitlines()
+        assert out[1].split()[:5] == ["n1", "n1", "3", "ready", "250"]
+        assert "no response" in out[2]
+        (found,) = json.loads(run(capsys, "top", "-json", "-filter=db", "allocs")[1])
+        assert (found["ID"], found["CPUMHz"], found["MemoryBytesGiven"]) == ("b1", 20, 10 * MIB)
+        assert "Use one of: jobs, allocs, nodes" in run(capsys, "top", "x")[2]
+        assert "-sort must be one of" in run(capsys, "top", "-sort=x")[2]
+
+
+def test_a_large_cluster_is_asked_in_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes = [node(f"x{i}") for i in range(5)]
+    monkeypatch.setattr("nomadpy.cli.commands.top.figures.MOST_ASKED", 3)
+    with answering({**ROUTES, "GET /v1/nodes": nodes}, monkeypatch) as agent:
+        gatherer = Gatherer(Client(Settings(agent.address)))
+        gatherer.round()
+        gatherer.round()
+        asked = [query["node_id"] for query, _ in agent.of("GET /v1/client/stats")]
+    # In the second round those come first that were left out of the first.
+    assert (len(asked), len(set(asked))) == (6, 5)
+
+
+def test_rows_are_sorted_and_filtered_by_what_they_show() -> None:
+    rows = [
+        TopRow(n, (n,), Use(cpu, mem)) for n, cpu, mem in (("a", 1, 9), ("b", 5, 2), ("c", 5, 3))
+    ]
+    assert [row.identity for row in chosen(rows, "cpu")] == ["b", "c", "a"]
+    assert [row.identity for row in chosen(rows, "memory")] == ["a", "c", "b"]
+    assert [row.identity for row in chosen(rows, "name", "B")] == ["b"]
+    assert cells(TopRow("a", ("a",), Use())) == ("a", "-", "-", "-", "-")
+
+
+def test_keys_change_what_a_terminal_shows(monkeypatch: pytest.MonkeyPatch) -> None:
+    with answering(ROUTES, monkeypatch):
+        terminal = OnTerminal(sys.executable, "-m", "nomadpy", "top", columns=90)
+        assert "3 nodes; 1 not responding, 4 running allocations" in terminal.until("jobs by cpu")
+        terminal.type("nm")
+        terminal.until("nodes by memory")
+        terminal.type("a/db\r")
+        assert "web" not in terminal.until("filter: db  (Esc")
+        terminal.type("\x1b")
+        terminal.until("q quit")
+        terminal.type("q")
+        terminal.until("")
+        assert terminal.close() == 0
+    assert terminal.raw.endswith("\x1b[?25h\x1b[?1049l")
+
+
+def test_who_may_see_no_nodes_sees_the_use_of_jobs(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    use = {"CpuStats": {"TotalTicks": 100}, "MemoryStats": {"RSS": 5 * MIB, "Usage": 0}}
+    routes = {
+        "GET /v1/nodes": (403, "Permission denied"),
+        "GET /v1/allocations": [alloc("a1", "web", "n1")],
+        "GET /v1/client/allocation/a1/stats": {"ResourceUsage": use},
+    }
+    with answering(routes, monkeypatch):
+        row = run(capsys, "top")[1].splitlines()[1]
+    assert row.split() == "web default 1 100 MHz 50% 5.0 MiB 50%".split()

@@ -1,0 +1,123 @@
+"""When a certificate is renewed, and that one which cannot be used never replaces the old one."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from nomadpy.config.interfaces import HostNetwork
+from nomadpy.config.load import load_text
+from nomadpy.daemon.certificates.renewal import CertificateRenewal, due_in_s
+from nomadpy.models.cluster.joining import Renewal, Renewed
+from nomadpy.pki.certificate_authority import create_ca
+from nomadpy.pki.issuing import certify, issue_certificate
+from nomadpy.pki.requests import (
+    Names,
+    key_of_request,
+    names_granted,
+    names_of_certificate,
+    names_of_request,
+    signing_request,
+)
+from nomadpy.pki.tls import load_material
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.errors import ConfigError, InvalidRequestError
+
+DAY = 86_400
+NS = 1_000_000_000
+
+
+def test_a_certificate_is_renewed_at_two_thirds_of_its_life() -> None:
+    ends = 90 * DAY * NS
+    assert due_in_s(0, ends, 0) == 60 * DAY
+    assert due_in_s(0, ends, 61 * DAY * NS) == -DAY
+
+
+class Signer:
+    """A cluster with this authority."""
+
+    def __init__(self, authority: tuple[bytes, bytes]) -> None:
+        self.authority = authority
+
+    async def call(self, method: Any, request: Renewal, *, timeout_s: float | None = None) -> Any:
+        asked = request.signing_request
+        names = names_of_request(asked)
+        return Renewed(
+            certificate=certify(
+                *self.authority,
+                key_of_request(asked),
+                "client",
+                "global",
+                names=names.dns,
+                ips=names.ips,
+                now_ns=SystemClock().now_ns(),
+            )
+        )
+
+    def open(self, method: Any, request: Any) -> Any:
+        raise NotImplementedError
+
+
+async def test_the_next_certificate_has_the_same_names_and_must_fit(tmp_path: Path) -> None:
+    clock = SystemClock()
+    own, other = (create_ca(now_ns=clock.now_ns()) for _ in range(2))
+    ca, certificate, key = (tmp_path / name for name in ("ca.pem", "node.pem", "key.pem"))
+    ca.write_bytes(own[0])
+    pair = issue_certificate(*own, "client", "global", ips=["10.0.0.9"], now_ns=clock.now_ns())
+    for file, text in zip((certificate, key), pair, strict=True):
+        file.write_bytes(text)
+    reloaded: list[int] = []
+
+    def renewal(authority: tuple[bytes, bytes]) -> CertificateRenewal:
+        def material() -> Any:
+            return load_material(ca, certificate, key)
+
+        return CertificateRenewal(Signer(authority), material, lambda: reloaded.append(1), clock)
+
+    with pytest.raises(ConfigError, match="not issued by the CA"):
+        await renewal(other).renew()
+    assert (certificate.read_bytes(), reloaded) == (pair[0], [])
+    await renewal(own).renew()
+    assert certificate.read_bytes() != pair[0]
+    assert names_of_certificate(certificate.read_bytes()) == Names(ips=("10.0.0.9",))
+    assert reloaded == [1]
+    assert sorted(file.name for file in tmp_path.iterdir()) == ["ca.pem", "key.pem", "node.pem"]
+
+
+async def test_a_renewal_replaces_an_address_that_the_host_no_longer_advertises(tmp_path):
+    clock = SystemClock()
+    authority = create_ca(now_ns=clock.now_ns())
+    files = [tmp_path / name for name in ("ca.pem", "node.pem", "key.pem")]
+    pair = issue_certificate(
+        *authority, "client", "global", ips=["10.0.0.5", "203.0.113.7"], now_ns=clock.now_ns()
+    )
+    for file, text in zip(files, (authority[0], *pair), strict=True):
+        file.write_bytes(text)
+    config = load_text('data_dir = "/data"\nclient { enabled = true }')
+
+    async def renewed_at(address):
+        network = HostNetwork(config, {"eth0": [address]}, "eth0", "eth0")
+        await CertificateRenewal(
+            Signer(authority), lambda: load_material(*files), lambda: None, clock, network
+        ).renew()
+        return names_of_certificate(files[1].read_bytes()).ips
+
+    assert await renewed_at("10.0.0.5") == ("10.0.0.5", "203.0.113.7")
+    assert await renewed_at("10.0.0.9") == ("10.0.0.9",)
+
+
+def test_no_node_gets_the_name_of_a_role_or_of_another() -> None:
+    asked = Names(
+        dns=("web", "SERVER.global.nomad", "nomad", "x.nomad.", "*", "db"), ips=("10.0.0.1", "::1")
+    )
+    assert names_granted(asked, {"db", "10.0.0.1"}) == Names(dns=("web",), ips=("::1",))
+
+
+def test_a_request_for_very_many_names_is_refused() -> None:
+    from nomadpy.pki.requests import new_key
+
+    many = Names(dns=tuple(f"n{number}" for number in range(65)))
+    with pytest.raises(InvalidRequestError, match="more than 64 names"):
+        names_of_request(signing_request(new_key(), many))

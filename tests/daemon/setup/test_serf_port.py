@@ -1,0 +1,31 @@
+"""Servers can be joined by the Serf port of their configuration, as on Nomad."""
+
+from __future__ import annotations
+
+import socket
+
+from tests.support.agent_process import AgentProcess, free_port
+
+
+def server(folder, serf, expect):
+    folder.mkdir()
+    config = folder / "serf.hcl"
+    config.write_text(f"ports {{ serf = {serf} }}")
+    flags = ["-server", f"-bootstrap-expect={expect}", f"-node={folder.name}", "-bind=127.0.0.1"]
+    return AgentProcess(folder, "", *flags, f"-data-dir={folder}/data", f"-config={config}")
+
+
+def test_a_server_is_joined_by_its_serf_port_and_one_in_use_is_only_a_warning(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        serf = free_port()
+        with (
+            server(tmp_path / "a", taken.getsockname()[1], 1) as first,
+            server(tmp_path / "b", serf, 0) as second,
+        ):
+            for one in (first, second):
+                one.until(lambda one=one: one.get("/v1/agent/self"), "the API")
+            assert "cannot listen on ports.serf" in first.output
+            joined = first.put(f"/v1/agent/join?address=127.0.0.1:{serf}", None)
+            assert joined == {"num_joined": 1, "error": ""}
+            members = first.get("/v1/agent/members")["Members"]
+            assert [one["Port"] for one in members] == [first.rpc, second.rpc]

@@ -1,0 +1,174 @@
+"""`nomadpy chaos` against a small web service, with real processes and faults."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from nomadpy.cli.main import main
+
+pytestmark = pytest.mark.real_time
+
+SERVICE = """
+import http.server
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(204 if self.path == "/" else 503)
+        self.end_headers()
+    def log_message(self, *_):
+        pass
+
+class Server(http.server.ThreadingHTTPServer):
+    request_queue_size = 128
+
+server = Server(("127.0.0.1", 0), Handler)
+print(server.server_port, flush=True)
+server.serve_forever()
+"""
+
+
+class Service:
+    """A web service in a process of its own."""
+
+    def __init__(self) -> None:
+        self.process = subprocess.Popen(
+            [sys.executable, "-c", SERVICE], stdout=subprocess.PIPE, text=True
+        )
+        assert self.process.stdout is not None
+        self.url = f"http://127.0.0.1:{int(self.process.stdout.readline())}/"
+
+    def is_paused(self) -> bool:
+        stat = Path(f"/proc/{self.process.pid}/stat").read_text(encoding="ascii")
+        return stat.rpartition(")")[2].split()[0] == "T"
+
+    def faults(self) -> list[str]:
+        """Options of a fault that pauses it."""
+        pid = self.process.pid
+        return [f"-fault-start=pause: kill -STOP {pid}", f"-fault-stop=pause: kill -CONT {pid}"]
+
+
+@pytest.fixture(scope="module")
+def service() -> Iterator[Service]:
+    started = Service()
+    yield started
+    started.process.kill()
+    started.process.wait()
+    assert started.process.stdout is not None
+    started.process.stdout.close()
+
+
+def until(condition: Callable[[], bool], what: str) -> None:
+    end = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < end, what
+        time.sleep(0.02)
+
+
+def test_a_run_tells_what_each_fault_did_and_leaves_the_service_well(
+    service: Service, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    report = tmp_path / "report.html"
+    command = [
+        *("chaos", "-json", "-probe", service.url, "-rate", "40", "-timeout", "400ms"),
+        *service.faults(),
+        "-fault-start=broken: echo no such thing; exit 3",
+        f"-fault-stop=broken: touch '{tmp_path}/undone'",
+        *("-schedule", "pause@500ms+1s, broken@3s+1s", "-time-limit", "4s"),
+        *("-report", str(report)),
+    ]
+    status = main(command)
+    out, err = capfd.readouterr()
+    told = json.loads(out)
+    assert status == told["ExitCode"] == 2, err
+    pause, broken, calm = told["Rows"]
+    assert pause["Fault"] == "pause"
+    assert pause["Reasons"]["timeout"] == pause["Failed"] > 10
+    assert 0.5 < pause["WellAfterS"] < 3
+    assert (calm["Fault"], calm["Failed"]) == ("", 0)
+    assert calm["Requests"] > 40
+    # A start command that fails is undone as well.
+    assert broken["Trouble"] == "the start command failed with exit code 3: no such thing"
+    assert (tmp_path / "undone").exists()
+    assert not service.is_paused()
+    page = report.read_text(encoding="utf-8")
+    assert "no such thing" in page
+    assert "timeout" in page
+
+
+def test_too_many_errors_end_the_run_and_undo_the_fault(
+    service: Service, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("nomadpy.faults.chaos.run.AFTER_S", 1.0)
+    command = ["chaos", "-probe", service.url, "-rate", "40", "-timeout", "300ms"]
+    command += [*service.faults(), "-schedule", "pause@300ms+1h", "-abort-if", "errors > 20 %"]
+    assert main(command) == 1
+    out, err = capfd.readouterr()
+    assert "Aborted: errors > 20 %: " in out
+    assert "pause was undone" in err
+    assert not service.is_paused()
+
+
+@pytest.mark.parametrize("killed", ["tool", "keeper", "tool, softly"])
+def test_the_fault_is_undone_when_a_process_is_killed(
+    killed: str, service: Service, tmp_path: Path
+) -> None:
+    command = [sys.executable, "-m", "nomadpy", "chaos", "-probe", service.url, *service.faults()]
+    with (tmp_path / "said").open("w") as said:
+        tool = subprocess.Popen([*command, "-schedule", "pause@100ms+1h"], stdout=said, stderr=said)
+        until(service.is_paused, "the fault to begin")
+        children = Path(f"/proc/{tool.pid}/task/{tool.pid}/children").read_text(encoding="ascii")
+        (keeper,) = map(int, children.split())
+        # Told before it is killed, so that the tool knows what is open in each case.
+        until(lambda: "begins" in (tmp_path / "said").read_text(), "the fault to be told")
+        if killed == "keeper":
+            os.kill(keeper, signal.SIGKILL)
+        else:
+            tool.send_signal(signal.SIGKILL if killed == "tool" else signal.SIGTERM)
+        until(lambda: not service.is_paused(), "the fault to be undone")
+        assert tool.wait(30) == (-signal.SIGKILL if killed == "tool" else 3)
+        until(lambda: not Path(f"/proc/{keeper}/cmdline").exists(), "the keeper to end")
+    text = (tmp_path / "said").read_text()
+    assert "pause was undone" in text, text
+
+
+@pytest.mark.parametrize(
+    ("options", "why"),
+    [
+        ([], "Specify a URL to probe"),
+        (["-probe", "ftp://x/"], "is not a valid URL; use one such as http://"),
+        (["-probe", "URL", "-rate", "nan"], '-rate must be a number from 0.01 to 1000, not "nan"'),
+        (["-probe", "URL", "-rate", "1000", "-timeout", "1m"], "60000 requests could be in flight"),
+        (["-probe", "URL", "-rate", "1000", "-time-limit", "24h"], "the limit is 500000"),
+        (["-probe", "URL", "-expect", "ok"], "must be a list of status codes"),
+        (["-probe", "URL", "-fault-start", "kill it"], "has no name"),
+        (["-probe", "URL", "-fault-stop", "a: true"], "a has no matching -fault-start"),
+        (["-probe", "URL", "-schedule", "a@1s"], "unknown fault 'a'; choose from: none"),
+        (
+            ["-probe", "URL", "-fault-start", "a: true", "-schedule", "a@1s", "-time-limit", "2s"],
+            "ends at 6s",
+        ),
+        (
+            ["-probe", "URL", "-fault-start", "a: true", "-time-limit", "2s"],
+            "-time-limit is too short",
+        ),
+        (["-probe", "URL", "-report", "no/such/folder/r.html"], "Cannot write -report"),
+        (["-probe", "URL", "-abort-if", "errors"], "is not a valid condition"),
+        (["-probe", "URLmissing?token=secret"], "missing?...: status 503 before any fault"),
+    ],
+)
+def test_wrong_options_are_refused_before_anything_is_broken(
+    options: list[str], why: str, service: Service, capfd: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["chaos", *(word.replace("URL", service.url) for word in options)]) == 3
+    out, err = capfd.readouterr()
+    assert why in err
+    assert "secret" not in out + err

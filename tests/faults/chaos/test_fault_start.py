@@ -1,0 +1,69 @@
+"""The recorded beginning of a fault is never after it struck, and its end is told as it was."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from nomadpy.faults.chaos.guardian import LENGTH, Fault, Told
+from nomadpy.faults.chaos.guardian_client import Keeping
+from nomadpy.runtime.clock import SystemClock
+
+pytestmark = pytest.mark.real_time
+
+# `operator fault`, with a node that strikes before it answers.
+ASKING = """
+import pathlib, sys, time
+from nomadpy.cli.main import main
+from nomadpy.cli.commands.node.faults import FaultApi
+
+def begin(*_):
+    pathlib.Path(sys.argv[1]).write_text(f"{loaded} {time.monotonic()}")
+    return {"Node": "n", "Fault": "kill-task"}
+
+FaultApi.begin, loaded = begin, time.monotonic()
+main(["operator", "fault", "kill-task=web"])
+"""
+
+
+def test_a_fault_of_a_node_begins_with_the_request(tmp_path: Path) -> None:
+    command = shlex.join([sys.executable, "-c", ASKING, str(tmp_path / "times")])
+
+    async def first_told() -> Told:
+        heard: asyncio.Queue[Told] = asyncio.Queue()
+        async with Keeping(SystemClock(), heard.put_nowait, lambda: None) as keeping:
+            keeping.begin(Fault("kill", command, own_timer=True), 1)
+            return await asyncio.wait_for(heard.get(), 60)
+
+    told = asyncio.run(first_told())
+    loaded, struck = map(float, (tmp_path / "times").read_text().split())
+    assert told.event == "began"
+    assert loaded < told.at < struck
+
+
+# The fault has ended by itself, and the keeper's signal comes while Python shuts down.
+SIGNALLED_LATE = """
+import os, signal
+from nomadpy.cli.main import main
+from nomadpy.cli.commands.node.faults import FaultApi
+from nomadpy.cli.commands.operator import fault
+
+class Late:
+    def __del__(self, kill=os.kill, pid=os.getpid(), number=int(signal.SIGTERM)):
+        kill(pid, number)
+
+FaultApi.begin = lambda *_: {"Node": "n", "Fault": "kill-task"}
+fault._await_end, late = lambda *_: None, Late()
+raise SystemExit(main(["operator", "fault", "-wait", "kill-task=web"]))
+"""
+
+
+def test_a_fault_that_ends_with_the_time_limit_counts_as_undone() -> None:
+    line, given = [sys.executable, "-c", SIGNALLED_LATE], {**os.environ, LENGTH: "1"}
+    assert subprocess.run(line, env=given, check=False).returncode == 0

@@ -1,0 +1,115 @@
+"""What is said of each fault."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import msgspec
+
+from nomadpy.cli.commands.chaos import judged
+from nomadpy.faults.chaos.report import cells
+from nomadpy.faults.chaos.verdict import STEADY, Strike, rows
+from tests.support.faults.requests_made import MS, asked
+
+
+def strike(fault: str, begin_ms: int, end_ms: int) -> Strike:
+    return Strike(fault=fault, begin_ns=begin_ms * MS, end_ns=end_ms * MS)
+
+
+def test_a_fault_has_its_failures_until_the_service_is_well_again() -> None:
+    # A request each 100 ms; refused from 1 s, when the fault begins, until 2.5 s, after its end at 2 s.
+    calls = [asked(at, error="refused" if 1000 <= at < 2500 else "") for at in range(0, 6000, 100)]
+    during, calm = rows(calls, [strike("db", 1000, 2000)], ["web"])
+    assert (during.fault, during.begin_s, during.end_s) == ("db", 1.0, 2.0)
+    assert (during.requests, during.failed, during.reasons) == (15, 15, {"refused": 15})
+    assert during.well_after_s == 1.5
+    assert (calm.fault, calm.requests, calm.failed) == ("", 45, 0)
+    assert (calm.p50_ms, calm.slowest_ms) == (10.0, 10.0)
+
+
+def test_a_service_that_recovers_while_the_fault_lasts_is_well_from_then_on() -> None:
+    calls = [asked(at, error="refused" if 1000 <= at < 1300 else "") for at in range(0, 9000, 100)]
+    during, _ = rows(calls, [strike("leader", 1000, 6000)], ["web"])
+    assert during.well_after_s == 0.3
+    assert (during.requests, during.failed) == (50, 3)
+
+
+def test_a_service_that_stays_well_is_well_after_nothing() -> None:
+    calls = [asked(at, took_ms=300 if 1000 <= at < 2000 else 10) for at in range(0, 5000, 100)]
+    during, calm = rows(calls, [strike("slow", 1000, 2000)], ["web"])
+    assert (during.failed, during.well_after_s, during.p50_ms) == (0, 0.0, 300.0)
+    assert calm.slowest_ms == 10.0
+
+
+def test_a_service_that_is_ill_at_the_end_was_not_well_again() -> None:
+    calls = [asked(at, error="timeout" if at >= 1000 else "") for at in range(0, 4000, 100)]
+    during, calm = rows(calls, [strike("db", 1000, 2000)], ["web"])
+    assert during.well_after_s is None
+    assert during.failed == 30
+    assert calm.failed == 0
+
+
+def test_a_late_single_failure_is_not_the_faults() -> None:
+    calls = [asked(at, error="status 500" if at == 4000 else "") for at in range(0, 5000, 100)]
+    assert 2000 + 100 * STEADY < 4000
+    during, calm = rows(calls, [strike("db", 1000, 2000)], ["web"])
+    assert (during.failed, during.well_after_s, calm.failed) == (0, 0.0, 1)
+
+
+def test_a_request_in_flight_belongs_to_the_fault_that_breaks_it_and_to_no_later_one() -> None:
+    in_flight = asked(900, took_ms=200, error="connection lost")
+    late = asked(1900, took_ms=1200, error="timeout")
+    calls = [in_flight, late, *(asked(at) for at in range(2000, 6000, 100))]
+    first, second, calm = rows(
+        calls, [strike("db", 1000, 2000), strike("net", 3000, 4000)], ["web"]
+    )
+    assert first.reasons == {"connection lost": 1, "timeout": 1}
+    assert (second.failed, second.well_after_s) == (0, 0.0)
+    assert calm.failed == 0
+
+
+def test_each_probe_has_rows_of_its_own() -> None:
+    calls = [asked(at, error="refused", probe="a") for at in range(1000, 1500, 100)]
+    calls += [asked(at, probe="b") for at in range(1000, 1500, 100)]
+    found = rows(calls, [strike("db", 1000, 2000)], ["a", "b"])
+    assert [(r.fault, r.probe, r.failed) for r in found] == [
+        ("db", "a", 5),
+        ("db", "b", 0),
+        ("", "a", 0),
+        ("", "b", 0),
+    ]
+
+
+def test_one_good_answer_is_enough_when_the_run_ends_after_it() -> None:
+    calls = [asked(1000, error="refused"), asked(3000)]
+    assert rows(calls, [strike("db", 1000, 2000)], ["web"])[0].well_after_s == 2.0
+
+
+def test_before_a_fault_is_confirmed_failures_count_and_latencies_do_not() -> None:
+    slow = msgspec.structs.replace(strike("slow", 1000, 4000), confirmed_ns=3_000_000_000)
+    calls = [asked(1100), asked(1200), asked(1300), asked(2900, error="refused"), asked(3100, 400)]
+    row = rows(calls, [slow], ["web"])[0]
+    assert (row.requests, row.failed, row.p50_ms) == (5, 1, 400)
+
+
+def test_an_outage_has_no_latency_even_if_one_answer_came_before_the_fault_was_confirmed() -> None:
+    calls = [asked(at, error="refused" if at > 1000 else "") for at in range(0, 3000, 100)]
+    confirmed = msgspec.structs.replace(strike("db", 1000, 2000), confirmed_ns=1050 * MS)
+    during, _ = rows(calls, [confirmed], ["web"])
+    assert during.requests > during.failed
+    assert cells(during)[6:10] == ["-"] * 4
+
+
+def test_the_service_is_not_blamed_for_a_fault_whose_stop_command_failed() -> None:
+    calls = [asked(at, error="refused" if at >= 1000 else "") for at in range(0, 6000, 100)]
+    first = strike("db", 1000, 2000)
+
+    def verdict(*strikes: Strike) -> tuple[int, str]:
+        nothing = {"left_behind": "", "checks": [], "interrupted": False, "given_up": ""}
+        outcome = SimpleNamespace(calls=calls, strikes=strikes, **nothing)
+        return judged(outcome, rows(calls, strikes, ["web"]))
+
+    assert verdict(first)[0] == 1
+    stuck = msgspec.structs.replace(first, trouble="exit 1", stuck=True)
+    status, text = verdict(stuck, strike("cache", 3000, 4000))
+    assert (status, text.startswith("db may still be active")) == (2, True)

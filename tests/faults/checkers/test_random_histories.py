@@ -1,0 +1,56 @@
+"""Random histories: every checker accepts the right ones, and refuses each that was broken in a random place."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from tests.support import rotation
+from tests.support.faults.random_histories import Break, Subject, recorded
+from tests.support.faults.random_locks import LOCKS
+from tests.support.faults.random_objects import OBJECTS
+from tests.support.faults.random_states import STATES
+from tests.support.faults.random_tasks import TASKS
+from tests.support.faults.random_waits import WAITS
+
+SUBJECTS: dict[str, Subject] = {**OBJECTS, **LOCKS, **WAITS, **STATES, **TASKS}
+
+
+def judge(name: str, count: int) -> None:
+    """Judge `count` right and `count` broken histories."""
+    subject = SUBJECTS[name]
+    broken = 0
+    used: set[Break] = set()
+    number = rotation.turn() * 1_000_003
+    while broken < count:
+        number += 1
+        source = random.Random(f"{name}/{number}")
+        entries = subject.make(source)
+        right = subject.check(recorded(entries))
+        assert right.valid is not False, (name, number, right)
+        for break_it in source.sample(subject.breaks, len(subject.breaks)):
+            told = break_it(source, entries)
+            if told:
+                broken += 1
+                used.add(break_it)
+                found = subject.check(recorded(entries))
+                assert found.valid is False, (name, number, told, found)
+                assert found.offending, (name, number, told)
+                # A log has no moments of the run's clock.
+                assert found.moments or name == "logs"
+                break
+    if count >= 10_000:
+        # Few histories may have no place for a rare break.
+        assert used == set(subject.breaks)
+
+
+@pytest.mark.parametrize("name", SUBJECTS)
+def test_right_histories_are_accepted_and_broken_ones_refused(name: str) -> None:
+    judge(name, 200)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", SUBJECTS)
+def test_ten_thousand_broken_histories_are_refused(name: str) -> None:
+    judge(name, 10_000)

@@ -1,0 +1,122 @@
+"""Outages of writes are charged to the faults that caused them."""
+
+from __future__ import annotations
+
+import pytest
+
+from nomadpy.faults.checkers.cluster.recovery import UNHEALED, by_nemesis, check_recovery, outages
+from nomadpy.faults.history import NEMESIS, OBSERVER, Op
+from tests.support.faults.histories import MS, call, event, history
+
+
+def test_an_outage_begins_with_its_fault_and_ends_with_the_next_write() -> None:
+    def wrote(at: int, phase: str = "safety") -> list[Op]:
+        return call(1, at - 1, at, "cas", key="x", cas=0, value=str(at), version=at, phase=phase)
+
+    def said(at: int, who: str) -> list[Op]:
+        return [Op(time=at * MS, type="info", process=OBSERVER, f="leader", node="n1", value=who)]
+
+    happened = history(
+        wrote(900),
+        event(1000, "start", "kill-leader"),
+        said(1100, "?"),
+        # A write that was under way is not the end of it.
+        wrote(1010),
+        wrote(3000),
+        event(4000, "stop", "kill-leader"),
+        said(5000, "n1"),
+        wrote(5200),
+        wrote(7900),
+        event(8000, "start", "pause-leader"),
+        wrote(8001),
+        wrote(9900),
+        event(9950, "stop", "pause-leader"),
+        event(10_000, "heal"),
+        wrote(14_000, phase="liveness"),
+    )
+    kill, pause = outages(happened)
+    assert kill.silence_ns == 2700 * MS
+    assert (kill.up_ns, kill.after_up_ns) == (5000 * MS, 200 * MS)
+    assert pause.silence_ns == 1899 * MS
+    assert pause.up_ns == 0
+    [told] = [r for r in by_nemesis([kill]) if r.nemesis == "kill-leader"]
+    assert told.promised == "at most 3 s: met"
+
+
+@pytest.mark.parametrize(
+    ("every_ms", "outage_ms", "verdict"),
+    [
+        (100, 2000, "met"),
+        (100, 4000, "NOT met"),
+        (8000, 2000, "inconclusive, because workers idle for 8 s"),
+        (8000, 20_000, "NOT met"),
+    ],
+)
+def test_the_rest_of_clients_does_not_break_a_promise(
+    every_ms: int, outage_ms: int, verdict: str
+) -> None:
+    outage = range(17_000, 17_000 + outage_ms)
+    writes = [
+        call(1, at, at + 1, "write", "fail" if at in outage else "ok", key="x", value=str(at))
+        for at in range(0, 50_000, every_ms)
+    ]
+    fault = [event(17_000, "start", "kill-leader"), event(19_000, "stop", "kill-leader")]
+    [told] = by_nemesis(outages(history(*writes, *fault)))
+    assert told.promised == f"at most 3 s: {verdict}"
+
+
+def test_a_fault_that_begins_in_an_outage_is_not_charged_with_it() -> None:
+    def said(at: int, who: str) -> list[Op]:
+        return [Op(time=at * MS, type="info", process=OBSERVER, f="leader", node="n1", value=who)]
+
+    happened = history(
+        call(1, 0, 1, "cas", key="x", cas=0, value="a", version=1),
+        event(1000, "start", "kill-all"),
+        said(1100, "?"),
+        event(2000, "stop", "kill-all"),
+        said(4000, ""),
+        event(4500, "start", "pause-one"),
+        event(5000, "stop", "pause-one"),
+        call(1, 9000, 9100, "cas", key="x", cas=1, value="b", version=2),
+    )
+    [first] = outages(happened)
+    # Until the next fault: what came later may be that one's.
+    assert (first.nemesis, first.silence_ns, first.after_up_ns) == ("kill-all", 3500 * MS, 500 * MS)
+
+
+def test_an_outage_that_begins_with_the_next_fault_is_that_faults() -> None:
+    writes = [
+        call(1, at, at + 1, "cas", key="x", cas=at, value=str(at), version=at + 10)
+        for at in (*range(0, 19_900, 100), 24_000)
+    ]
+    happened = history(
+        *writes,
+        event(10_000, "start", "partition-halves"),
+        event(15_000, "stop", "partition-halves"),
+        event(19_900, "start", "kill-majority"),
+        event(22_000, "stop", "kill-majority"),
+    )
+    partition, kill = outages(happened)
+    assert partition.silence_ns < 200 * MS
+    assert kill.silence_ns == 4101 * MS
+
+
+def test_overlapping_faults_have_no_outage_of_their_own() -> None:
+    happened = history(
+        call(1, 0, 1, "cas", key="x", cas=0, value="a", version=1),
+        event(10, "start", "kill-one"),
+        event(20, "start", "pause-one"),
+        event(30, "stop", "kill-one"),
+        event(40, "stop", "pause-one"),
+        event(50, "start", "kill-all"),
+        event(60, "stop", "kill-all"),
+    )
+    assert [o.nemesis for o in outages(happened)] == ["kill-all"]
+
+
+def test_a_cluster_that_does_not_come_back_is_invalid() -> None:
+    broken = Op(time=5, type="info", process=NEMESIS, f=UNHEALED, error="no leader")
+    result = check_recovery(history([broken]))
+    assert result.valid is False
+    assert "no leader" in result.offending[0]
+    assert check_recovery(history()).valid is True

@@ -1,0 +1,94 @@
+"""The parser of job files accepts what Go's parser of HCL accepts, and refuses what that refuses."""
+
+import json
+import random
+from pathlib import Path
+
+import pygohcl
+import pytest
+
+from nomadpy.hcl.body_parser import parse_body
+from nomadpy.hcl.diagnostics import FaultError
+from nomadpy.hcl.evaluate import Evaluator
+
+LINES = (Path(__file__).parents[1] / "hcl/jobs.jsonl").read_text().splitlines()
+TEXTS = [
+    text for text in (json.loads(line)["hcl"] for line in LINES) if text.startswith(("job", "loc"))
+]
+PIECES = ["", *'{}"[(=,.*$\\#x1 \n', "${", "%{ if", "~}", "<<E\n"]
+
+
+def _accepted(text: str) -> bool:
+    try:
+        parse_body(text)
+    except FaultError:
+        return False
+    return True
+
+
+def _accepted_by_go(text: str) -> bool:
+    try:
+        pygohcl.loads(text)
+    except pygohcl.HCLParseError:
+        return False
+    except (ValueError, pygohcl.HCLInternalError):
+        pass  # the text was parsed, and could not be made into Python's values
+    return True
+
+
+def _compare(seeds: range) -> None:
+    for seed in seeds:
+        chance = random.Random(seed)
+        text = chance.choice(TEXTS)
+        for _ in range(chance.randint(0, 2)):
+            at = chance.randrange(len(text) + 1)
+            text = text[:at] + chance.choice(PIECES) + text[at + chance.randint(0, 2) :]
+        assert _accepted(text) == _accepted_by_go(text), (seed, text)
+
+
+def test_a_damaged_job_file_is_accepted_or_refused_as_by_go() -> None:
+    _compare(range(500))
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'job "a\\tb" {}',
+        'job "a${b}" {}',
+        'a = { b = "c", d =\n5 }',
+        "a = { b\n= 1 }",
+        "a = { b = 1\n, c = 2 }",
+        "a = { b = 1,\n\n c = 2 }",
+        "a = { b = (1 +\n2) }",
+    ],
+)
+def test_what_damaged_files_once_showed_is_read_as_by_go(text: str) -> None:
+    assert _accepted(text) == _accepted_by_go(text)
+
+
+@pytest.mark.long
+def test_many_damaged_job_files_are_accepted_or_refused_as_by_go() -> None:
+    _compare(range(500, 100_000))
+
+
+_HEREDOC = [
+    *"ab\t \n\n",
+    "  ",
+    "\n    ",
+    "\n  ",
+    '${"x"}',
+    '${~ "y"}',
+    '${"z" ~}',
+    '${~ "w" ~}',
+    "$${",
+    "\\n",
+]
+
+
+def test_heredocs_have_the_indent_and_line_breaks_that_go_gives_them() -> None:
+    for seed in range(1000):
+        chance = random.Random(seed)
+        inner = "".join(chance.choices(_HEREDOC, k=chance.randint(1, 9)))
+        text = f"a = <<{chance.choice(('', '-'))}EOT\n{inner}\n  EOT\n"
+        value = Evaluator(text, {}, {}).value(parse_body(text).attributes["a"].value)
+        assert value == pygohcl.loads(text)["a"], (seed, text)

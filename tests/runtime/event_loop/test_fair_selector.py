@@ -1,0 +1,90 @@
+"""Sockets of a lane are served in turn, and others at once."""
+
+import asyncio
+import contextlib
+import socket
+
+import pytest
+
+from nomadpy.runtime.event_loop.fair_selector import Lane, assign
+
+pytestmark = pytest.mark.real_time
+
+AT_ONCE = Lane.CLIENTS.value
+
+
+@pytest.fixture
+def readable():
+    """Makes a socket with a byte that nobody reads."""
+    with contextlib.ExitStack() as stack:
+
+        def make():
+            near, far = map(stack.enter_context, socket.socketpair())
+            far.send(b"x")
+            return near
+
+        yield make
+
+
+async def served(sockets, iterations, *, meanwhile=lambda: None):
+    """The sockets that each iteration of the event loop reports."""
+    loop, found = asyncio.get_running_loop(), [[]]
+    for one in sockets:
+        loop.add_reader(one, lambda one=one: found[-1].append(one))
+    meanwhile()
+    for _ in range(iterations + 1):
+        await asyncio.sleep(0)
+        found.append([])
+    for one in sockets:
+        loop.remove_reader(one)
+    return found[1:-1]
+
+
+async def test_each_socket_of_a_busy_lane_gets_its_turn_and_others_do_not_wait(readable):
+    crowd, other = [readable() for _ in range(3 * AT_ONCE)], readable()
+    for one in crowd:
+        assign(one, Lane.CLIENTS)
+    found = await served([*crowd, other], 3)
+    assert [(some[0], len(some)) for some in found] == [(other, 1 + AT_ONCE)] * 3
+    assert {one for some in found for one in some} == {*crowd, other}
+
+
+@pytest.mark.parametrize(("lane", "at_once"), [(Lane.CLIENTS, AT_ONCE), (None, 50)])
+async def test_a_socket_changes_its_lane_while_it_is_watched(readable, lane, at_once):
+    crowd = [readable() for _ in range(50)]
+    for one in crowd:
+        assign(one, Lane.HANDSHAKES)
+    (found,) = await served(crowd, 1, meanwhile=lambda: [assign(one, lane) for one in crowd])
+    assert len(found) == at_once
+
+
+async def test_the_number_of_a_closed_socket_has_no_lane(readable):
+    closed = [socket.socket() for _ in range(20)]
+    for one in closed:
+        assign(one, Lane.HANDSHAKES)
+    for one in closed:
+        one.close()
+        assign(one, Lane.HANDSHAKES)
+    (found,) = await served([readable() for _ in range(10)], 1)
+    assert len(found) == 10
+
+
+async def test_a_socket_of_a_lane_reads_and_writes_more_than_its_buffers_hold():
+    near, far = socket.socketpair()
+    assign(near, Lane.CLIENTS)
+    reader, writer = await asyncio.open_connection(sock=near)
+    far_reader, far_writer = await asyncio.open_connection(sock=far)
+    data = bytes(range(256)) * 20_000
+    for one in (writer, far_writer):
+        one.write(data)
+        one.write_eof()
+    assert await asyncio.gather(reader.read(), far_reader.read()) == [data, data]
+    for one in (writer, far_writer):
+        one.close()
+        await one.wait_closed()
+
+
+async def test_stop_iteration_in_a_thread_reaches_the_caller_as_an_error():
+    async with asyncio.timeout(30):
+        with pytest.raises(RuntimeError, match="StopIteration"):
+            await asyncio.to_thread(next, iter(()))

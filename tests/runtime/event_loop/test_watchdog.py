@@ -1,0 +1,134 @@
+"""A stall of the event loop is logged with its cause and counted."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import gc
+import sys
+import threading
+import time
+import weakref
+
+import pytest
+
+from nomadpy.demo.client import until
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.event_loop import watchdog
+from nomadpy.runtime.event_loop.fair_selector import new_loop
+from nomadpy.runtime.metrics import Registry
+
+
+def keep_busy(seconds: float) -> None:
+    end = time.thread_time() + seconds
+    while time.thread_time() < end:
+        sum(range(100))
+
+
+async def test_a_short_stall_does_not_hide_a_much_longer_one(monkeypatch):
+    logged = []
+    monkeypatch.setattr(watchdog.log, "warning", lambda _message, **facts: logged.append(facts))
+    watching = watchdog.Watchdog(Registry(SystemClock()), SystemClock())
+    for stalled_s in (0.1, 0.2, 2.4, 3.0):
+        watching._report(asyncio.get_running_loop(), stalled_s, stalled_s, "task", "work")
+    assert [(one["stalled_ms"], one["not_logged"]) for one in logged] == [(100, 0), (2400, 1)]
+
+
+@pytest.mark.real_time
+async def test_a_stall_is_logged_once_with_the_function_that_caused_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    logged: list[dict[str, object]] = []
+    monkeypatch.setattr(watchdog.log, "warning", lambda _message, **facts: logged.append(facts))
+    metrics = Registry(SystemClock())
+
+    task = asyncio.current_task()
+    assert task is not None
+    task.set_name("the-task")
+    watching = watchdog.Watchdog(metrics, SystemClock())
+    watching.start()
+    for stall in (time.sleep, keep_busy, keep_busy):
+        await asyncio.sleep(0.1)
+        stall(0.3)
+    await asyncio.sleep(0.2)
+    watching.stop()
+    # A stall without work does not hide the next one with work.
+    assert [int(str(one["cpu_ms"])) >= 200 for one in logged] == [False, True]
+    assert "keep_busy" in str(logged[1]["work"])
+    assert logged[1]["task"] == "the-task"
+    assert "event_loop_stall" in metrics.prometheus_text()
+
+
+@pytest.mark.real_time
+async def test_what_a_stalled_function_held_is_freed_without_the_garbage_collector() -> None:
+    class State:
+        pass
+
+    def restore() -> weakref.ref[State]:
+        state = State()
+        keep_busy(0.3)
+        return weakref.ref(state)
+
+    watching = watchdog.Watchdog(Registry(SystemClock()), SystemClock())
+    gc.disable()
+    try:
+        watching.start()
+        held = restore()
+        await asyncio.sleep(0.2)
+        assert held() is None
+    finally:
+        gc.enable()
+        watching.stop()
+
+
+@pytest.mark.real_time
+async def test_one_call_that_holds_the_interpreter_is_seen() -> None:
+    metrics = Registry(SystemClock())
+    watching = watchdog.Watchdog(metrics, SystemClock())
+    watching.start()
+    await asyncio.sleep(0.02)
+    ctypes.PyDLL(None).usleep(300_000)
+    await asyncio.sleep(0.3)
+    watching.stop()
+    assert "event_loop_stall" in metrics.prometheus_text()
+
+
+def test_a_stack_is_described_from_the_inside() -> None:
+    assert watchdog.describe(sys._getframe()).startswith("runtime/event_loop/test_watchdog.py:")
+    assert watchdog.describe(None) == watchdog.UNKNOWN
+
+
+def test_a_loop_that_waits_for_its_sockets_is_not_described_as_work() -> None:
+    loop = new_loop()
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+    try:
+        until(
+            lambda: watchdog.describe(watchdog.other_frames()[thread.ident]) == watchdog.WAITED,
+            seconds=5,
+            what="an idle loop",
+        )
+    finally:
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()
+
+
+def test_what_other_threads_do_is_told_without_those_that_wait() -> None:
+    busy, ended = threading.Event(), threading.Event()
+
+    def holds_the_interpreter() -> None:
+        busy.set()
+        while not ended.is_set():
+            keep_busy(0.001)
+
+    threads = [threading.Thread(target=work) for work in (holds_the_interpreter, ended.wait)]
+    for thread in threads:
+        thread.start()
+    busy.wait()
+    told = watchdog.beside(watchdog.other_frames(), 0)
+    ended.set()
+    for thread in threads:
+        thread.join()
+    assert "holds_the_interpreter" in told
+    assert " wait" not in told

@@ -1,0 +1,14 @@
+"""Ids that are drawn many at a time are those that the standard library makes of the same bytes."""
+
+import os
+import uuid
+
+from nomadpy.runtime.entropy import SystemEntropy
+
+
+def test_each_id_is_the_uuid_of_sixteen_random_bytes_of_its_own(monkeypatch):
+    drawn = os.urandom(16 * 1024)
+    monkeypatch.setattr(os, "urandom", lambda _count: drawn)
+    entropy, starts = SystemEntropy(), range(0, len(drawn), 16)
+    expected = {str(uuid.UUID(bytes=drawn[at : at + 16], version=4)) for at in starts}
+    assert {entropy.uuid() for _ in starts} == expected

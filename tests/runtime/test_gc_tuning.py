@@ -1,0 +1,132 @@
+"""The collector looks at what is new, and at everything only now and then."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import itertools
+import sys
+import weakref
+from collections.abc import Iterator
+
+import pytest
+
+from nomadpy.runtime import gc_tuning
+from nomadpy.runtime.gc_tuning import (
+    EVERYTHING_EVERY_S,
+    collect_steadily,
+    collect_what_is_new,
+    without_cycles,
+)
+
+
+class Hands:
+    """A clock that is set by hand."""
+
+    def __init__(self) -> None:
+        self.now_s = 0.0
+
+    def monotonic(self) -> float:
+        return self.now_s
+
+    def now_ns(self) -> int:
+        return int(self.now_s * 1e9)
+
+
+class Knot:
+    def __init__(self) -> None:
+        self.itself = self
+
+
+@pytest.fixture
+def clock(monkeypatch) -> Iterator[Hands]:
+    """Tuning under which every collection counts as slow."""
+    monkeypatch.setattr(gc_tuning, "SLOW_S", 0)
+    hands = Hands()
+    end = collect_what_is_new(hands)
+    yield hands
+    end()
+    gc.collect()
+
+
+def test_a_cycle_that_survived_a_quick_collection_goes_with_the_next(clock, monkeypatch) -> None:
+    monkeypatch.setattr(gc_tuning, "SLOW_S", 60)
+    knot = Knot()
+    gone = weakref.ref(knot)
+    gc.collect()
+    del knot
+    gc.collect()
+    assert gone() is None
+
+
+def test_what_survives_is_set_aside_and_new_cycles_are_collected(clock: Hands) -> None:
+    kept = [Knot() for _ in range(1000)]
+    before = gc.get_freeze_count()
+    gc.collect()
+    assert gc.get_freeze_count() >= before + len(kept)
+    gone = weakref.ref(Knot())
+    gc.collect()
+    assert gone() is None
+
+
+def test_a_cycle_that_lived_long_goes_after_an_hour_in_which_the_heap_grew(clock: Hands) -> None:
+    knot = Knot()
+    gone = weakref.ref(knot)
+    gc.collect()
+    del knot
+    gc.collect()
+    assert gone() is not None
+    clock.now_s += EVERYTHING_EVERY_S
+    gc.collect()
+    assert gone() is not None
+    _more = [object() for _ in range(sys.getallocatedblocks() // 2)]
+    clock.now_s += EVERYTHING_EVERY_S
+    gc.collect()
+    assert gone() is None
+
+
+async def test_a_cycle_is_collected_by_time_although_nothing_else_is_made(clock: Hands) -> None:
+    gone = weakref.ref(Knot())
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(collect_steadily(clock), 1)
+    assert gone() is None
+
+
+def test_what_a_large_change_makes_is_not_scanned_and_older_cycles_are(clock: Hands) -> None:
+    older = weakref.ref(Knot())
+    with without_cycles():
+        made = weakref.ref(Knot())
+    gc.collect()
+    assert gc.isenabled()
+    assert older() is None
+    assert made() is not None
+
+
+def test_a_heap_that_grew_with_the_state_is_not_scanned() -> None:
+    clock, rows = Hands(), []
+    knot = Knot()
+    gone = weakref.ref(knot)
+    end = collect_what_is_new(clock, rows.__len__)
+    try:
+        del knot
+        rows += [object() for _ in range(sys.getallocatedblocks() // 2)]
+        clock.now_s += EVERYTHING_EVERY_S
+        gc.collect()
+        assert gone() is not None
+    finally:
+        end()
+
+
+@pytest.mark.parametrize(("has_state", "frozen"), [(True, True), (False, False)])
+def test_only_a_server_freezes_after_a_collection_of_20_ms(monkeypatch, has_state, frozen) -> None:
+    monkeypatch.setattr(gc_tuning.time, "thread_time", itertools.count(step=0.02).__next__)
+    end = collect_what_is_new(Hands(), has_state=has_state)
+    try:
+        knot = Knot()
+        gone = weakref.ref(knot)
+        gc.collect()
+        del knot
+        gc.collect()
+        assert (gone() is not None) == frozen
+    finally:
+        end()

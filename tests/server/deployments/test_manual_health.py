@@ -1,0 +1,97 @@
+"""The health of allocations that an operator sets by hand, and a deployment that it moves on or ends."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from nomadpy.models.calls import DeploymentHealthWrite
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.rpc.methods import deployments
+from nomadpy.runtime.errors import NomadError
+from tests.support.server.server_world import World, body, job, rolling, running
+
+BY_HAND = rolling(HealthCheck="manual")
+
+
+def latest(world: World) -> Deployment:
+    found = world.state.latest_deployment("default", "web")
+    assert found is not None
+    return found
+
+
+async def set_health(world: World, **health: Any) -> Any:
+    call = DeploymentHealthWrite(deployment_id=latest(world).id, **health)
+    return body(await world.call(deployments.SET_ALLOC_HEALTH, call))
+
+
+async def test_a_rollout_takes_a_step_for_each_allocation_that_is_set_healthy() -> None:
+    async with running() as world:
+        node = await world.node()
+        await world.register(job(count=2, Update=BY_HAND, Meta={"v": "0"}))
+        await world.settled()
+        await node.report(*node.wanted(), status="running")
+        answer = await set_health(world, healthy=[a.id for a in node.wanted()])
+        assert (await world.evaluated(answer["EvalID"])).triggered_by == "deployment-watcher"
+        await world.until(lambda: latest(world).status == "successful")
+        await world.register(job(count=2, Update=BY_HAND, Meta={"v": "1"}))
+        for new in (1, 2):
+
+            def step(new: int = new) -> Any:
+                found = [a for a in node.wanted() if a.job is not None and a.job.version == 1]
+                return found if len(found) == new else None
+
+            found = await world.until(step, f"{new} allocations of the new version")
+            assert latest(world).status == "running"
+            await node.report(*found, status="running")
+            await set_health(world, healthy=[a.id for a in found])
+        await world.until(lambda: latest(world).status == "successful")
+
+
+async def test_an_allocation_that_is_set_unhealthy_fails_the_deployment() -> None:
+    async with running() as world:
+        node = await world.node()
+        await world.register(job(count=2, Update=BY_HAND))
+        await world.settled()
+        one, two = node.wanted()
+        await node.report(one, two, status="running")
+        answer = await set_health(world, healthy=[one.id], unhealthy=[two.id])
+        ended = latest(world)
+        assert (ended.status, ended.status_description) == (
+            "failed",
+            "Failed due to unhealthy allocations",
+        )
+        (group,) = (ended.task_groups or {}).values()
+        assert (group.healthy_allocs, group.unhealthy_allocs) == (1, 1)
+        assert answer["DeploymentModifyIndex"] == ended.modify_index
+        with pytest.raises(NomadError, match="allocations for a terminal deployment"):
+            await set_health(world, healthy=[two.id])
+
+
+async def test_health_is_refused_for_nothing_and_for_what_is_not_of_the_deployment() -> None:
+    async with running() as world:
+        node = await world.node()
+        await world.register(job(count=1, Update=BY_HAND))
+        await world.register(job("other"))
+        await world.settled()
+        (stranger,) = [a for a in node.wanted() if a.job_id == "other"]
+        with pytest.raises(NomadError, match="must specify at least one healthy/unhealthy"):
+            await set_health(world)
+        with pytest.raises(NomadError, match="is not part of deployment"):
+            await set_health(world, unhealthy=[stranger.id])
+        with pytest.raises(NomadError, match="unknown alloc"):
+            await set_health(world, healthy=["0" * 36])
+        assert latest(world).status == "running"
+
+
+async def test_no_deployment_of_a_single_region_can_be_unblocked() -> None:
+    async with running() as world:
+        await world.node()
+        await world.register(job(count=1, Update=BY_HAND))
+        await world.settled()
+        with pytest.raises(NomadError, match="can't unblock running deployment"):
+            await world.write(deployments.UNBLOCK, latest(world).id)
+        await world.write(deployments.FAIL, latest(world).id)
+        with pytest.raises(NomadError, match="can't unblock terminal deployment"):
+            await world.write(deployments.UNBLOCK, latest(world).id)

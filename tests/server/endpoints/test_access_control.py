@@ -1,0 +1,235 @@
+"""Access control on whole servers: whose a token is, on each of them, and what lists show."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import msgspec
+import pytest
+
+from nomadpy.acl.missing import EXPIRED, UNKNOWN
+from nomadpy.daemon.setup.server_process import ServerProcess
+from nomadpy.fsm import commands
+from nomadpy.models.access.acl import Policy, Role, RolePolicy, Token
+from nomadpy.models.access.acl_requests import BootstrapWrite
+from nomadpy.models.access.namespace import Namespace
+from nomadpy.models.calls import JobWrite, Read
+from nomadpy.models.envelope import QueryOptions, WriteOptions
+from nomadpy.models.nodes.node import VERSION_ATTRIBUTE
+from nomadpy.rpc.methods import acl, allocs, jobs, namespaces, nodes, search
+from nomadpy.runtime.errors import ConflictError, NotFoundError, PermissionDeniedError
+from tests.support.server.server_world import World, body, job, running
+
+SECOND = 1_000_000_000
+ROOT = "00000000-0000-4000-8000-00000000aaaa"
+
+
+class Access:
+    """Writes tokens and policies as the endpoints would."""
+
+    def __init__(self, world: World) -> None:
+        self.world = world
+        self.made = 0
+
+    async def propose(self, command: Any) -> None:
+        await self.world.leader.server.core.propose(command)
+
+    async def policy(self, name: str, rules: str) -> None:
+        await self.propose(commands.ACLPolicyUpsert(policies=[Policy(name=name, rules=rules)]))
+
+    async def token(self, *policies: str, **more: Any) -> str:
+        self.made += 1
+        secret = f"00000000-0000-4000-8000-{self.made:012d}"
+        token = Token(
+            accessor_id=f"10000000-0000-4000-8000-{self.made:012d}",
+            secret_id=secret,
+            policies=list(policies),
+            **more,
+        )
+        await self.propose(commands.ACLTokenUpsert(tokens=[token]))
+        return secret
+
+    async def revoke(self, secret: str) -> None:
+        token = self.world.state.acl_token_by_secret(secret)
+        assert token is not None
+        await self.propose(commands.ACLTokenDelete(accessor_ids=[token.accessor_id]))
+
+
+@asynccontextmanager
+async def controlled(servers: int = 1, **changes: Any) -> AsyncIterator[tuple[World, Access]]:
+    """Servers with access control, and a management token ROOT."""
+    async with running(servers, acl_enabled=True, **changes) as world:
+        access = Access(world)
+        root = Token(accessor_id="root", secret_id=ROOT, type="management")
+        await access.propose(commands.ACLTokenUpsert(tokens=[root]))
+        yield world, access
+
+
+async def ids(world: World, token: str, namespace: str = "default", **more: Any) -> list[str]:
+    found = await world.get(jobs.LIST, token=token, namespace=namespace, **more)
+    return [row["ID"] for row in found]
+
+
+async def put(world: World, token: str, name: str, namespace: str = "default") -> None:
+    options = WriteOptions(token=token, namespace=namespace)
+    await world.call(jobs.REGISTER, JobWrite(job=job(name), options=options))
+
+
+async def test_nobody_may_do_anything_without_a_token_unless_a_policy_says_so() -> None:
+    async with controlled() as (world, access):
+        for token in ("", "garbage", "a.b.c"):
+            with pytest.raises(PermissionDeniedError, match=r"^Permission denied$"):
+                await ids(world, token)
+        assert await ids(world, ROOT) == []
+        await access.policy("anonymous", 'namespace "default" { policy = "read" }')
+        assert await ids(world, "") == []
+        with pytest.raises(PermissionDeniedError):
+            await ids(world, "garbage")
+        with pytest.raises(PermissionDeniedError):
+            await put(world, "", "web")
+
+
+async def test_a_token_has_the_policies_of_its_roles_as_they_are_now() -> None:
+    async with controlled() as (world, access):
+        await access.policy("dev", 'namespace "default" { policy = "write" }')
+        role = Role(id="r", name="developers", policies=[RolePolicy(name="dev")])
+        await access.propose(commands.ACLRoleUpsert(roles=[role]))
+        token = await access.token(roles=["r"])
+        await put(world, token, "web")
+        assert await ids(world, token) == ["web"]
+        await access.policy("dev", 'namespace "default" { policy = "deny" }')
+        with pytest.raises(PermissionDeniedError):
+            await ids(world, token)
+
+
+async def test_an_expired_token_opens_nothing_and_its_owner_learns_why() -> None:
+    async with controlled() as (world, access):
+        now_ns = world.leader.server.core.clock.now_ns()
+        token = await access.token(type="management", expires_ns=now_ns + 60 * SECOND)
+        assert await ids(world, token) == []
+        await world.until(
+            lambda: world.leader.server.core.clock.now_ns() > now_ns + 61 * SECOND, seconds=90
+        )
+        for secret, reason in ((token, EXPIRED), ("garbage", UNKNOWN)):
+            with pytest.raises(PermissionDeniedError, match=r"^Permission denied$") as refused:
+                await ids(world, secret)
+            assert refused.value.details == {"reason": reason}
+
+
+async def test_lists_show_the_rows_that_the_caller_may_see_and_share_them_among_equals() -> None:
+    async with controlled() as (world, access):
+        await access.propose(commands.NamespaceUpsert(namespaces=[Namespace(name="dev")]))
+        for name, namespace in (("a", "default"), ("b", "dev"), ("c", "dev")):
+            await put(world, ROOT, name, namespace)
+        await access.policy("dev", 'namespace "dev" { policy = "read" }')
+        await access.policy("ops", 'namespace "default" { policy = "read" }')
+        dev, dev2 = await access.token("dev"), await access.token("dev")
+        ops, none = await access.token("ops"), await access.token("missing")
+        assert await ids(world, ROOT, "*") == ["a", "b", "c"]
+        assert await ids(world, dev, "*") == await ids(world, dev2, "*") == ["b", "c"]
+        assert await ids(world, ops, "*") == ["a"]
+        assert await ids(world, none, "*") == []
+        first = await world.read(jobs.LIST, token=dev, namespace="*")
+        assert (await world.read(jobs.LIST, token=dev2, namespace="*")).body is first.body
+        page = await world.read(jobs.LIST, token=dev, namespace="*", per_page=1)
+        assert page.next_token == "dev.c"
+        assert [n["Name"] for n in await world.get(namespaces.LIST, token=dev)] == ["dev"]
+        found = await world.get(search.PREFIX, "", token=dev, namespace="dev")
+        assert found["Matches"]["jobs"] == ["b", "c"]
+        assert "nodes" not in found["Matches"]
+
+
+async def test_an_allocation_that_is_hidden_looks_like_one_that_does_not_exist() -> None:
+    async with controlled() as (world, access):
+        await world.node()
+        await put(world, ROOT, "web")
+        await world.until(lambda: list(world.state.allocs()))
+        alloc = next(iter(world.state.allocs()))
+        missing = alloc.id[:-4] + ("0000" if alloc.id[-4:] != "0000" else "1111")
+        await access.policy("ops", 'namespace "dev" { policy = "read" }')
+        ops = await access.token("ops")
+        answers = []
+        for identity in (alloc.id, missing):
+            for namespace in ("default", "dev"):
+                try:
+                    await world.read(allocs.GET, identity, token=ops, namespace=namespace)
+                except (NotFoundError, PermissionDeniedError) as error:
+                    answers.append((error.status, error.message, error.details))
+        assert answers[:2] == answers[2:]
+        assert [status for status, *_ in answers[:2]] == [403, 404]
+
+
+async def test_the_secret_of_a_node_reads_jobs_and_nodes() -> None:
+    async with controlled() as (world, _):
+        node = await world.node()
+        secret = node.node.secret_id
+        assert await ids(world, secret, "*") == []
+        assert len(await world.get(nodes.LIST, token=secret)) == 1
+        # An agent looks for the allocation whose disk it takes over.
+        await put(world, ROOT, "web")
+        await world.until(lambda: list(world.state.allocs()))
+        alloc = next(iter(world.state.allocs()))
+        assert (await world.get(allocs.GET, alloc.id, token=secret))["ID"] == alloc.id
+        with pytest.raises(PermissionDeniedError):
+            await put(world, secret, "web")
+
+
+async def test_a_token_works_on_every_server_as_soon_as_it_was_acknowledged() -> None:
+    async with controlled(3) as (world, access):
+        await access.policy("ops", 'namespace "default" { policy = "read" }')
+        for _ in range(5):
+            token = await access.token("ops")
+            for server in world.followers:
+                assert await ids(world, token, at=server) == []
+                assert await ids(world, token, at=server, allow_stale=True) == []
+            await access.revoke(token)
+            for server in world.followers:
+                with pytest.raises(PermissionDeniedError):
+                    await ids(world, token, at=server)
+
+
+async def test_a_blocking_query_ends_with_a_refusal_when_its_token_was_revoked() -> None:
+    async with controlled(3) as (world, access):
+        await access.policy("ops", 'namespace "default" { policy = "read" }')
+        token = await access.token("ops")
+        await put(world, ROOT, "web")
+        index = world.state.table_index("jobs")
+        follower: ServerProcess = world.followers[0]
+        request = Read(options=QueryOptions(token=token, min_index=index, wait_ns=60 * SECOND))
+        waiting = world.cluster.tasks.start(
+            follower.server.call(jobs.LIST, request), name="blocking query"
+        )
+        await world.caught_up()
+        await access.revoke(token)
+        await put(world, ROOT, "secret")
+        with pytest.raises(PermissionDeniedError):
+            body(await waiting)
+
+
+async def test_the_first_token_waits_for_agents_that_check_tokens() -> None:
+    async with running(acl_enabled=True) as world:
+        old = await world.node("n1", attributes={"nomad.version": "2.0.0"})
+        with pytest.raises(ConflictError, match=f"n1 \\({old.id}"):
+            await world.call(acl.BOOTSTRAP, BootstrapWrite())
+        await old.heartbeat("down")
+        await world.call(acl.BOOTSTRAP, BootstrapWrite())
+        with pytest.raises(ConflictError, match="n1"):
+            await old.heartbeat("ready")
+        with pytest.raises(ConflictError, match="n1"):
+            await old.register()
+        await old.register(attributes={VERSION_ATTRIBUTE: "1.0.0"})
+
+
+async def test_the_leader_names_servers_whose_setting_differs(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with running(acl_enabled=True) as world:
+        members = world.leader.server.members
+        hello = msgspec.structs.replace(members.me(), id="other", name="s9", rpc="s9:4647")
+        members.heard(hello)
+        assert "differs" not in caplog.text
+        for _ in range(2):
+            members.heard(msgspec.structs.replace(hello, access_control=False))
+        assert caplog.text.count("acl.enabled on this server differs from the leader's") == 1

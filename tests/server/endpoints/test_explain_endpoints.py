@@ -1,0 +1,78 @@
+"""Job.Explain and Eval.Explain over the servers."""
+
+from __future__ import annotations
+
+import pytest
+
+from nomadpy.models.calls import JobWrite
+from nomadpy.rpc.methods import evals, jobs
+from nomadpy.runtime.errors import NomadError
+from tests.support.server.server_world import body, job, running
+
+
+async def test_a_job_that_waits_is_explained_with_the_evaluation_that_waits() -> None:
+    async with running() as world:
+        await world.node()
+        answer = await world.register(job("huge", cpu=99_999))
+        await world.evaluated(answer["EvalID"])
+        await world.settled()
+        found = await world.get(jobs.EXPLAIN, "huge")
+        (group,) = found["Groups"]
+        assert group["Missing"] == 1
+        assert "99,999 MHz exceeds the capacity of every node" in group["Suggestions"][0]
+        blocked = [e for e in world.state.evals_by_job("default", "huge") if e.status == "blocked"]
+        assert found["WaitingEval"] == blocked[0].id
+        told = await world.get(evals.EXPLAIN, answer["EvalID"])
+        assert (told["EvalStatus"], told["EvalTriggeredBy"]) == ("complete", "job-register")
+        assert told["Groups"] == found["Groups"]
+
+
+@pytest.mark.parametrize("kind", ["service", "system"])
+async def test_an_update_without_a_place_is_missing_though_the_old_version_runs(kind: str) -> None:
+    async with running() as world:
+        node = await world.node()
+        await world.register(job(Type=kind))
+        await world.settled()
+        await node.obey()
+        healthy = (await world.get(jobs.EXPLAIN, "web"))["Groups"][0]
+        assert (healthy["Missing"], healthy["Suggestions"]) == (0, None)
+        nowhere = [{"LTarget": "${attr.kernel.name}", "RTarget": "windows", "Operand": "="}]
+        await world.register(job(Type=kind, Constraints=nowhere))
+        await world.settled()
+        (group,) = (await world.get(jobs.EXPLAIN, "web"))["Groups"]
+        if kind == "system":
+            # No node is meant to run it now, so the old ones end.
+            assert group["Placed"] == 0
+        else:
+            assert (group["Placed"], group["Missing"]) == (0, 1)
+            assert "windows" in group["Suggestions"][0]
+
+
+async def test_a_job_is_explained_before_it_is_registered() -> None:
+    async with running() as world:
+        await world.node()
+        spec = job("new")
+        spec["TaskGroups"][0]["Tasks"][0]["Driver"] = "mock_drivr"
+        found = body(await world.call(jobs.EXPLAIN_CHANGE, JobWrite(job=spec)))
+        assert 'Did you mean "mock_driver"?' in found["Groups"][0]["Suggestions"][0]
+        assert world.state.job("default", "new") is None
+
+
+async def test_how_many_nodes_are_listed_is_asked_for() -> None:
+    async with running() as world:
+        for number in range(3):
+            await world.node(f"n{number}")
+        await world.register(job("huge", cpu=99_999))
+        found = await world.get(jobs.EXPLAIN, "huge", flags={"nodes": "1"})
+        assert len(found["Groups"][0]["Nodes"]) == 1
+        assert found["Groups"][0]["LeftOut"] == 2
+        with pytest.raises(NomadError, match="nodes must be a number"):
+            await world.get(jobs.EXPLAIN, "huge", flags={"nodes": "many"})
+
+
+async def test_what_is_unknown_is_said_so() -> None:
+    async with running() as world:
+        with pytest.raises(NomadError, match="job not found"):
+            await world.get(jobs.EXPLAIN, "nobody")
+        with pytest.raises(NomadError, match="eval not found"):
+            await world.get(evals.EXPLAIN, "00000000-0000-0000-0000-000000000001")

@@ -1,0 +1,190 @@
+"""Dispatches of parameterized jobs, and launches of periodic ones at exact times."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+
+from nomadpy.models.calls import JobDeregister, JobDispatch, Write
+from nomadpy.models.jobs.job import Job
+from nomadpy.rpc.methods import jobs
+from nomadpy.runtime.errors import DefiniteError
+from tests.support.server.server_world import World, body, job, running
+
+SECOND = 1_000_000_000
+
+
+async def dispatch(world: World, job_id: str = "etl", **more: Any) -> dict[str, Any]:
+    return body(await world.call(jobs.DISPATCH, JobDispatch(job_id=job_id, **more)))
+
+
+def parameterized(**rules: Any) -> dict[str, Any]:
+    return job("etl", Type="batch", Update=None, ParameterizedJob=rules)
+
+
+def children(world: World, parent: str) -> list[Job]:
+    return sorted(world.state.jobs_by_parent("default", parent), key=lambda j: j.create_index)
+
+
+async def test_statuses_show_children_on_request_and_only_the_jobs_that_are_named() -> None:
+    async def statuses(**flags):
+        return [(r["ID"], r["ChildStatuses"]) for r in await world.get(jobs.STATUSES, flags=flags)]
+
+    async with running() as world:
+        await world.register(parameterized())
+        assert await statuses() == [("etl", [])]
+        await world.register(job("once", Type="batch", Update=None))
+        child = (await dispatch(world))["DispatchedJobID"]
+        await world.settled()
+        assert await statuses() == [("once", None), ("etl", ["pending"])]
+        assert (await statuses(include_children="true"))[0] == (child, None)
+        named = json.dumps(
+            [{"ID": "etl"}, {"ID": child}, {"ID": "gone"}, {"Namespace": "other", "ID": "once"}]
+        )
+        assert await statuses(jobs=named) == [("etl", ["pending"])]
+        assert dict(await statuses(jobs=named, include_children="true")).keys() == {"etl", child}
+
+
+async def test_a_dispatch_runs_the_job_with_its_payload_and_metadata() -> None:
+    async with running() as world:
+        node = await world.node()
+        rules = {"Payload": "optional", "MetaRequired": ["day"], "MetaOptional": ["force"]}
+        await world.register(parameterized(**rules) | {"Meta": {"own": "1"}})
+        answer = await dispatch(world, payload=b"hello", meta={"day": "monday"}, id_prefix="a")
+        child = world.state.job("default", answer["DispatchedJobID"])
+        assert child is not None
+        assert child.id.startswith("etl/dispatch-a-")
+        assert (child.parent_id, child.dispatched, child.payload) == ("etl", True, b"hello")
+        assert child.meta == {"own": "1", "day": "monday"}
+        assert answer["JobCreateIndex"] == answer["EvalCreateIndex"] == child.create_index
+        await world.evaluated(answer["EvalID"])
+        assert [alloc.job_id for alloc in node.wanted()] == [child.id]
+
+
+@pytest.mark.parametrize(
+    ("rules", "request_", "fault"),
+    [
+        ({"MetaRequired": ["b", "a"]}, {}, "did not provide required meta keys: [a b]"),
+        ({}, {"meta": {"b": "1"}}, "included unpermitted metadata keys: [b]"),
+        ({"Payload": "required"}, {}, "Payload is not provided but required"),
+        ({"Payload": "forbidden"}, {"payload": b"x"}, "Payload provided but forbidden"),
+        ({}, {"payload": b"x" * 16385}, "Payload exceeds maximum size; 16385 > 16384"),
+        ({}, {"job_id": "none"}, "parameterized job not found"),
+        ({}, {"job_id": "web"}, "is not a parameterized job"),
+    ],
+)
+async def test_a_dispatch_that_the_job_does_not_permit_is_refused(
+    rules: dict[str, Any], request_: dict[str, Any], fault: str
+) -> None:
+    async with running() as world:
+        await world.register(parameterized(**rules))
+        await world.register(job("web"))
+        with pytest.raises(DefiniteError) as refused:
+            await dispatch(world, **request_)
+        assert fault in refused.value.message
+        assert not children(world, "etl")
+
+
+async def test_a_repeated_token_answers_with_the_first_dispatch() -> None:
+    async with running(3) as world:
+        await world.register(parameterized())
+        await world.register(parameterized() | {"ID": "other", "Name": "other"})
+        first = await dispatch(world, idempotency_token="t1")
+        again = await dispatch(world, idempotency_token="t1")
+        assert again["DispatchedJobID"] == first["DispatchedJobID"]
+        assert again["EvalID"] == ""
+        await dispatch(world, "other", idempotency_token="t1")
+        await dispatch(world, idempotency_token="t2")
+        assert len(children(world, "etl")) == 2
+        assert len(children(world, "other")) == 1
+
+
+def nightly(**periodic: Any) -> dict[str, Any]:
+    spec = {"Enabled": True, "SpecType": "cron", "Spec": "* * * * *", **periodic}
+    return job("nightly", Type="batch", Update=None, Periodic=spec)
+
+
+def launches(world: World) -> list[datetime]:
+    found = (int(child.id.rpartition("-")[2]) for child in children(world, "nightly"))
+    return [datetime.fromtimestamp(seconds, UTC) for seconds in found]
+
+
+async def pass_time(world: World, seconds: float) -> None:
+    clock = world.leader.server.core.clock
+    end = clock.monotonic() + seconds
+    await world.until(
+        lambda: world.leader.server.core.clock.monotonic() >= end, seconds=2 * seconds
+    )
+
+
+async def test_a_periodic_job_is_launched_at_its_times_whoever_leads() -> None:
+    async with running(3) as world:
+        node = await world.node()
+        answer = await world.register(nightly())
+        assert answer["EvalID"] == ""
+        for _ in range(3):
+            await pass_time(world, 60)
+            await node.register()
+            await node.obey()
+            old = world.leader
+            await world.leading.crash(power=True)
+            await world.has_leader(not_=old)
+            await next(s for s in world.servers if s.process is None).start()
+        await pass_time(world, 60)
+        found = launches(world)
+        assert len(found) in (4, 5)
+        assert all(moment.second == 0 for moment in found)
+        assert len({(b - a).total_seconds() for a, b in itertools.pairwise(found)}) == 1
+        child = children(world, "nightly")[0]
+        assert child.periodic is None
+        assert child.parent_id == "nightly"
+
+
+async def test_no_launch_overlaps_another_where_that_is_prohibited() -> None:
+    async with running(1) as world:
+        await world.register(nightly(ProhibitOverlap=True))
+        await pass_time(world, 180)
+        # Nobody can run the first one, so it stays pending.
+        (first,) = children(world, "nightly")
+        await world.call(jobs.DEREGISTER, JobDeregister(job_id=first.id, purge=True))
+        await pass_time(world, 70)
+        (second,) = children(world, "nightly")
+        assert second.id != first.id
+
+
+async def test_a_stopped_job_is_not_launched_and_a_forced_one_is_at_once() -> None:
+    async with running(1) as world:
+        await world.register(nightly(Enabled=True))
+        forced = [
+            body(await world.call(jobs.PERIODIC_FORCE, Write(id="nightly"))) for _ in range(2)
+        ]
+        assert len(launches(world)) == 2
+        assert all(answer["EvalID"] for answer in forced)
+        await world.register(nightly(Enabled=False))
+        await pass_time(world, 120)
+        assert len(launches(world)) == 2
+        await world.register(job("web"))
+        with pytest.raises(DefiniteError, match="can't force launch non-periodic job"):
+            await world.call(jobs.PERIODIC_FORCE, Write(id="web"))
+
+
+async def test_every_token_of_many_dispatches_at_once_makes_one_job() -> None:
+    async with running(3) as world:
+        await world.register(parameterized(MetaRequired=["n"]))
+        places = [world.leader, *world.followers]
+
+        async def one(number: int) -> str:
+            request = JobDispatch(
+                job_id="etl", meta={"n": str(number)}, idempotency_token=str(number // 2)
+            )
+            answer = await world.call(jobs.DISPATCH, request, at=places[number % 3])
+            return str(body(answer)["DispatchedJobID"])
+
+        answered = await asyncio.gather(*(one(number) for number in range(200)))
+        assert {child.id for child in children(world, "etl")} == set(answered)
+        assert len(set(answered)) == 100

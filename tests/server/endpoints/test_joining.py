@@ -1,0 +1,211 @@
+"""Machines join with a token and renew their certificates, whichever server is left to sign."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import Any
+
+import pytest
+from cryptography import x509
+
+from nomadpy.models.calls import Write
+from nomadpy.models.cluster.joining import (
+    AuthorityRequest,
+    AuthorityWrite,
+    Join,
+    JoinRequest,
+    JoinTokenRequest,
+    JoinTokenWrite,
+    Renewal,
+)
+from nomadpy.pki.certificate_authority import create_ca
+from nomadpy.pki.join_token import JoinText, decode
+from nomadpy.pki.requests import Names, fingerprint, new_key, public_key_of, signing_request
+from nomadpy.rpc.dispatch import Dispatcher
+from nomadpy.rpc.methods import joining
+from nomadpy.rpc.pool import Pool
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import (
+    ConflictError,
+    InvalidRequestError,
+    NotFoundError,
+    PermissionDeniedError,
+)
+from tests.support.server.server_world import World, running
+
+MINUTE = 60 * 1_000_000_000
+KEY = new_key()
+
+
+async def founded(world: World) -> bytes:
+    """Give the cluster an authority; return its certificate."""
+    certificate, key = create_ca(now_ns=world.leader.server.core.clock.now_ns())
+    authority = AuthorityRequest(certificate=certificate.decode(), key=key.decode())
+    await world.call(joining.SET_AUTHORITY, AuthorityWrite(authority=authority))
+    return certificate
+
+
+async def token(world: World, **fields: Any) -> JoinText:
+    answer = await world.call(
+        joining.CREATE_TOKEN, JoinTokenWrite(request=JoinTokenRequest(**fields))
+    )
+    return decode(json.loads(answer.body)["Token"])
+
+
+async def joined(world: World, said: JoinText, names: Names = Names(), **fields: Any) -> Any:  # noqa: B008
+    asked = {
+        "id": said.id,
+        "secret": said.secret.hex(),
+        "role": said.role,
+        "signing_request": signing_request(KEY, names).decode(),
+        **fields,
+    }
+    answer = await world.call(joining.JOIN, Join(request=JoinRequest(**asked)))
+    return json.loads(answer.body)
+
+
+def name_of(pem: bytes) -> str:
+    return str(x509.load_pem_x509_certificate(pem).subject.rfc4514_string())
+
+
+def alternatives(pem: bytes) -> tuple[list[str], list[str]]:
+    found = x509.load_pem_x509_certificate(pem).extensions
+    names = found.get_extension_for_class(x509.SubjectAlternativeName).value
+    ips = [str(one) for one in names.get_values_for_type(x509.IPAddress)]
+    return names.get_values_for_type(x509.DNSName), ips
+
+
+async def test_a_machine_gets_a_certificate_for_its_own_key_and_all_servers_addresses() -> None:
+    async with running(3) as world:
+        authority = await founded(world)
+        said = await token(world)
+        assert said.authority == fingerprint(authority)
+        assert (said.role, said.region) == ("client", "global")
+        got = await joined(world, said)
+        leaf = x509.load_pem_x509_certificate(got["Certificate"].encode())
+        leaf.verify_directly_issued_by(x509.load_pem_x509_certificate(got["Authority"].encode()))
+        assert leaf.public_key() == public_key_of(KEY)
+        assert name_of(got["Certificate"].encode()) == "CN=client.global.nomad"
+        assert len(got["Servers"]) == 3
+
+
+async def test_a_certificate_never_has_the_names_of_a_server_unless_it_is_one() -> None:
+    async with running() as world:
+        await founded(world)
+        server = world.leader.server.settings
+        host = server.rpc_address.rpartition(":")[0]
+        wanted = Names(dns=("web-1", host, "server.global.nomad", "*.example"), ips=("10.0.0.9",))
+        got = await joined(world, await token(world), wanted)
+        names, ips = alternatives(got["Certificate"].encode())
+        assert names == ["client.global.nomad", "localhost", "web-1"]
+        assert ips == ["127.0.0.1", "10.0.0.9"]
+        got = await joined(world, await token(world, role="server"), wanted)
+        assert host in alternatives(got["Certificate"].encode())[0]
+
+
+@pytest.mark.parametrize(
+    ("fields", "reason"),
+    [
+        ({"secret": "00" * 16}, "unknown join token"),
+        ({"secret": ""}, "unknown join token"),
+        ({"id": "00000000"}, "unknown join token"),
+        ({"id": "", "secret": ""}, "unknown join token"),
+        ({"role": "server"}, "for clients, not for servers"),
+    ],
+)
+async def test_who_lacks_the_token_is_refused(fields: dict[str, str], reason: str) -> None:
+    async with running() as world:
+        await founded(world)
+        said = await token(world)
+        with pytest.raises(PermissionDeniedError, match=reason):
+            await joined(world, said, **fields)
+        with pytest.raises(InvalidRequestError, match="signing request"):
+            await joined(world, said, signing_request="nonsense")
+        assert [one.joined for one in world.state.join_tokens()] == [0]
+
+
+async def test_an_expired_or_deleted_token_is_refused_with_the_reason() -> None:
+    async with running() as world:
+        await founded(world)
+        short, gone = await token(world, ttl=MINUTE), await token(world)
+        await world.call(joining.DELETE_TOKEN, Write(id=gone.id))
+        with pytest.raises(PermissionDeniedError, match="was deleted"):
+            await joined(world, gone)
+        assert await joined(world, short)
+        await asyncio.sleep(61)
+        with pytest.raises(PermissionDeniedError, match="has expired"):
+            await joined(world, short)
+
+
+async def test_the_state_holds_neither_a_secret_nor_the_authoritys_key_in_the_clear() -> None:
+    async with running() as world:
+        await founded(world)
+        said = await token(world)
+        (stored,) = world.state.join_tokens()
+        assert said.secret.hex() not in stored.secret_hash
+        authority = world.state.node_authority()
+        assert authority is not None
+        assert authority.ca_key_pem == b""
+        assert authority.wrapped is not None
+        listed = await world.read(joining.LIST_TOKENS)
+        assert "ecret" not in listed.body.decode()
+        assert "KEY" not in (await world.read(joining.AUTHORITY)).body.decode()
+
+
+async def test_any_server_signs_after_the_loss_of_the_first() -> None:
+    async with running(3) as world:
+        await founded(world)
+        said = await token(world)
+        first = world.leader
+        await world.leading.crash(power=True)
+        await world.has_leader(not_=first)
+        assert await joined(world, said)
+        network = world.cluster.network.host("agent", role="client")
+        pool = Pool(network, Dispatcher(), SeededEntropy("agent"))
+        try:
+            for server in world.cluster.live():
+                request = Renewal(signing_request=signing_request(KEY, Names()))
+                reply = await pool.call(server.address, joining.RENEW, request, timeout_s=5)
+                # Whatever it asks for, an agent stays an agent.
+                assert name_of(reply.certificate) == "CN=client.global.nomad"
+        finally:
+            await pool.close()
+
+
+async def test_a_server_without_a_state_signs_its_own_next_certificate() -> None:
+    async with running() as world:
+        await founded(world)
+        kept = world.state.node_authority()
+    # All servers were off until their certificates ended: none reaches another, and there is no leader.
+    async with running(3, form=False) as world:
+        server = world.servers[0]
+        await server.start()
+        assert server.process is not None
+        request = Renewal(signing_request=signing_request(KEY, Names()))
+        with pytest.raises(NotFoundError):
+            await world.call(joining.RENEW, request, at=server.process)
+        server.process.server.core.kept_authority = kept
+        reply = await world.call(joining.RENEW, request, at=server.process)
+        assert name_of(reply.certificate) == "CN=server.global.nomad"
+
+
+async def test_a_cluster_without_an_authority_says_how_certificates_are_made() -> None:
+    async with running() as world:
+        with pytest.raises(NotFoundError, match="nomadpy tls cert create"):
+            await token(world)
+
+
+async def test_the_authority_of_a_cluster_is_not_replaced() -> None:
+    async with running() as world:
+        await founded(world)
+        with pytest.raises(ConflictError):
+            await founded(world)
+
+
+@pytest.mark.parametrize("fields", [{"role": "cli"}, {"ttl": -1}, {"ttl": 10**18}, {"uses": -1}])
+async def test_bad_wishes_for_a_token_are_refused(fields: dict[str, Any]) -> None:
+    async with running() as world:
+        await founded(world)
+        with pytest.raises(InvalidRequestError, match="must be"):
+            await token(world, **fields)

@@ -1,0 +1,164 @@
+"""Reads of single objects and lists: what they show, and what they say when there is nothing."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from nomadpy.models.jobs.job import JobSubmission
+from nomadpy.rpc.method import Method
+from nomadpy.rpc.methods import allocs, deployments, evals, jobs, namespaces, node_pools, nodes
+from nomadpy.runtime.errors import NotFoundError
+from nomadpy.state.engine.watch import Watches
+from tests.support.server.server_world import World, job, rolling, running
+
+
+async def test_one_allocation_comes_with_its_job_and_lists_by_prefix() -> None:
+    async with running() as world:
+        node = await world.node()
+        await world.register(job(count=3))
+        await world.settled()
+        alloc = node.wanted()[0]
+        shown = await world.get(allocs.GET, alloc.id)
+        assert (shown["ID"], shown["Job"]["ID"]) == (alloc.id, "web")
+        rows = await world.get(allocs.LIST, prefix=alloc.id[:8])
+        assert [row["ID"] for row in rows] == [alloc.id]
+        assert await world.get(allocs.SERVICES, alloc.id) == []
+        assert len(await world.get(allocs.LIST, namespace="*")) == 3
+        assert await world.get(allocs.LIST, namespace="zz") == []
+
+
+@pytest.mark.parametrize(
+    ("method", "text"),
+    [
+        (allocs.GET, "alloc not found"),
+        (allocs.SERVICES, "alloc not found"),
+        (evals.GET, "eval not found"),
+        (deployments.GET, "deployment not found"),
+        (nodes.GET, "node not found"),
+        (jobs.GET, "job not found"),
+        (jobs.SUMMARY, "job not found"),
+        (jobs.SCALE_STATUS, "job not found"),
+        (jobs.SUBMISSION, "job source not found"),
+        (node_pools.GET, "node pool not found"),
+        (namespaces.GET, "Namespace not found"),
+    ],
+)
+async def test_what_does_not_exist_is_named_by_its_kind(
+    method: Method[Any, Any], text: str
+) -> None:
+    async with running() as world:
+        with pytest.raises(NotFoundError) as caught:
+            await world.read(method, "0" * 36)
+        assert (caught.value.message, caught.value.status) == (text, 404)
+        assert "index" in caught.value.details
+
+
+async def test_the_text_of_each_version_is_kept_as_it_was_submitted() -> None:
+    async with running() as world:
+        for number in range(2):
+            text = JobSubmission(source=f"job v{number}", format="hcl2")
+            await world.register(job(Meta={"v": str(number)}), submission=text)
+        for number in range(2):
+            shown = await world.get(jobs.SUBMISSION, "web", flags={"version": str(number)})
+            assert (shown["Source"], shown["Format"]) == (f"job v{number}", "hcl2")
+
+
+async def test_deployments_are_listed_oldest_first_and_by_prefix() -> None:
+    async with running() as world:
+        await world.node()
+        for name in ("web", "api"):
+            await world.register(job(name, Update=rolling()))
+            await world.settled()
+        rows = await world.get(deployments.LIST)
+        assert [row["JobID"] for row in rows] == ["web", "api"]
+        shown = await world.get(deployments.GET, rows[0]["ID"])
+        assert shown["Status"] == "running"
+        prefix = await world.get(deployments.LIST, prefix=rows[1]["ID"][:8])
+        assert [row["ID"] for row in prefix] == [rows[1]["ID"]]
+
+
+async def test_pools_and_namespaces_are_there_from_the_beginning() -> None:
+    async with running() as world:
+        assert [row["Name"] for row in await world.get(node_pools.LIST)] == ["all", "default"]
+        assert [row["Name"] for row in await world.get(node_pools.LIST, prefix="d")] == ["default"]
+        assert [row["Name"] for row in await world.get(namespaces.LIST)] == ["default"]
+        assert (await world.get(namespaces.GET, "default"))["Name"] == "default"
+
+
+async def test_actions_of_all_tasks_are_listed_with_their_task() -> None:
+    task = {
+        "Name": "task",
+        "Driver": "mock_driver",
+        "Resources": {"CPU": 10, "MemoryMB": 64},
+        "Actions": [{"Name": "hello", "Command": "echo", "Args": ["hi"]}],
+    }
+    async with running() as world:
+        await world.register(job(group={"Tasks": [task]}))
+        assert await world.get(jobs.ACTIONS, "web") == [
+            {"Name": "hello", "TaskName": "task", "TaskGroupName": "group"}
+        ]
+        assert await world.get(jobs.SERVICES, "web") == []
+
+
+async def test_rows_of_nodes_hold_resources_and_system_only_when_asked() -> None:
+    async with running() as world:
+        await world.node(attributes={"os.name": "debian", "driver.mock_driver": "1"})
+        (plain,) = await world.get(nodes.LIST)
+        assert not plain.get("NodeResources")
+        (full,) = await world.get(nodes.LIST, flags={"resources": "", "os": "true"})
+        assert full["NodeResources"]["Cpu"]["CpuShares"] == 2000
+        assert full["Attributes"] == {"os.name": "debian"}
+
+
+async def ids(world: World, **options: Any) -> list[str]:
+    return [row["ID"] for row in await world.get(jobs.LIST, **options)]
+
+
+async def test_jobs_are_listed_by_namespace_and_prefix() -> None:
+    async with running() as world:
+        for name in ("api", "web-1", "web-2"):
+            await world.register(job(name))
+        assert await ids(world) == ["api", "web-1", "web-2"]
+        assert await ids(world, prefix="web") == ["web-1", "web-2"]
+        assert await ids(world, prefix="web", namespace="*") == ["web-1", "web-2"]
+        assert await ids(world, namespace="zz") == []
+        assert await ids(world, filter='ID matches "1$"') == ["web-1"]
+
+
+@pytest.mark.parametrize(
+    "method",
+    [jobs.GET, jobs.SUMMARY, jobs.ALLOCATIONS, jobs.EVALUATIONS, jobs.VERSIONS],
+    ids=str,
+)
+async def test_a_change_of_one_job_wakes_nobody_who_waits_for_another(
+    method: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running() as world:
+        await world.node()
+        for name in ("quiet", "busy"):
+            await world.register(job(name))
+        await world.settled()
+        woken: list[int] = []
+        call = Watches._call
+
+        def counted(watches: Watches, index: int, due: dict[Any, None]) -> None:
+            woken.append(len(due))
+            call(watches, index, due)
+
+        monkeypatch.setattr(Watches, "_call", counted)
+        index = world.state.index
+        async with asyncio.TaskGroup() as group:
+            waiting = [
+                group.create_task(world.read(method, "quiet", min_index=index, wait_ns=60 * 10**9))
+                for _ in range(50)
+            ]
+            await asyncio.sleep(1)
+            await world.register(job("busy", count=2))
+            await world.settled()
+            assert woken
+            assert max(woken) < 50
+            await world.register(job("quiet", count=2))
+        assert all(one.result().index > index for one in waiting)

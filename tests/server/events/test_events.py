@@ -1,0 +1,332 @@
+"""Which events each command of the log causes, and what they do not tell."""
+
+from __future__ import annotations
+
+import typing
+from base64 import b64encode
+
+import msgspec
+import pytest
+
+from nomadpy.fsm import commands as c
+from nomadpy.models.access.auth_method import (
+    AssertionKey,
+    AuthMethod,
+    AuthMethodConfig,
+    ClientAssertion,
+)
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.access.variable import Sealed
+from nomadpy.models.allocations.allocation import AllocDeploymentStatus, DesiredTransition
+from nomadpy.models.autoscaling.scaling import ScalingEvent
+from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
+from nomadpy.models.frameworks.framework import FrameworkTask, TaskStatus
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.scheduling.deployment import DeploymentState
+from nomadpy.server.events.from_changes import TYPES, PendingEvent, events_of
+from tests.support.fsm.command_samples import COMMANDS
+from tests.support.fsm.fsm_samples import Machine, alloc, deployment, evaluation, job, node, plan
+
+SAMPLES = {type(command): command for command in COMMANDS}
+_SEALED = Sealed("k1", b"n" * 12, b"ciphertext")
+_LOCK = "the-id-of-a-lock"
+
+
+def of(kind: type, **changes: object) -> c.Command:
+    """The sample of a command, changed."""
+    return msgspec.structs.replace(SAMPLES[kind], **changes)
+
+
+_CANARY = alloc(
+    "a1",
+    deployment_id="d1",
+    client_status="running",
+    deployment_status=AllocDeploymentStatus(canary=True),
+)
+_WITH_CANARY = deployment(
+    task_groups={"group": DeploymentState(desired_canaries=1, placed_canaries=["a1"])}
+)
+_METHOD = AuthMethod(
+    name="sso",
+    type="OIDC",
+    config=AuthMethodConfig(
+        oidc_client_secret="secret of the client",
+        oidc_client_assertion=ClientAssertion(private_key=AssertionKey(pem_key="private key")),
+    ),
+)
+_SERVICE = ServiceRegistration(id="svc1", service_name="web", address="10.0.0.1", port=80)
+
+BEFORE: list[c.Command] = [
+    of(c.ClusterMetadataSet),
+    c.RootKeyUpsert(key=RootKey(key_id="k1", state="active", signing_key_pem=b"private")),
+    c.NodeRegister(node=node(status="ready")),
+    of(c.NodePoolUpsert),
+    c.JobRegister(job=job(), evaluation=evaluation("e1")),
+    c.PlanResults(plans=[plan(_CANARY, deployment=_WITH_CANARY)]),
+    c.VariableSet(namespace="default", path="app", sealed=_SEALED),
+    c.VariableLock(
+        namespace="default", path="lock", sealed=_SEALED, lock_id=_LOCK, ttl=15, delay=0
+    ),
+    of(c.HostVolumeUpsert),
+    of(c.ACLPolicyUpsert),
+    of(c.ACLRoleUpsert),
+    c.ACLTokenUpsert(
+        tokens=[msgspec.structs.replace(t, create_index=0) for t in of(c.ACLTokenUpsert).tokens]
+    ),
+    c.ACLAuthMethodUpsert(methods=[_METHOD]),
+    of(c.ACLBindingRuleUpsert),
+    of(c.QuotaUpsert),
+    of(c.JobPolicyUpsert),
+    of(c.FrameworkUpsert),
+    of(c.NamespaceUpsert),
+    c.ServiceReport(node_id="n1", services={"a1": [_SERVICE]}),
+]
+_EVAL = evaluation("e9")
+
+EXPECTED: list[tuple[c.Command, str]] = [
+    (c.JobRegister(job=job("new"), evaluation=_EVAL), "JobRegistered: Job/new Evaluation/e9"),
+    (
+        c.JobDeregister(namespace="default", job_id="web", evaluation=_EVAL),
+        "JobDeregistered: Job/web Evaluation/e9",
+    ),
+    (
+        c.JobStability(namespace="default", job_id="web", version=0, stable=True),
+        "JobStabilityUpdated: Job/web",
+    ),
+    (c.JobTag(namespace="default", job_id="web", name="golden"), "JobVersionTagged: Job/web"),
+    (
+        c.JobScale(
+            namespace="default",
+            job_id="web",
+            group="group",
+            event=ScalingEvent(count=5),
+            job=job(count=5),
+            evaluation=_EVAL,
+        ),
+        "JobRegistered: Job/web Evaluation/e9",
+    ),
+    (c.NodeRegister(node=node("n2")), "NodeRegistration: Node/n2"),
+    (
+        c.NodeStatus(node_id="n1", status="down", evaluations=[_EVAL]),
+        "NodeStreamEvent: ServiceDeregistration: Node/n1 HostVolume/v1 Evaluation/e9 Service/svc1",
+    ),
+    (of(c.NodeDrain, evaluations=[]), "NodeDrain: Node/n1"),
+    (c.NodeEligibility(node_id="n1", eligibility="ineligible"), "NodeDrain: Node/n1"),
+    (
+        c.NodeDeregister(node_ids=["n1"]),
+        "NodeDeregistration: ServiceDeregistration: Node/n1 HostVolume/v1 Service/svc1",
+    ),
+    (c.EvalUpsert(evals=[_EVAL]), "EvaluationUpdated: Evaluation/e9"),
+    (c.EvalDelete(eval_ids=["e1"], alloc_ids=["a1"]), ""),
+    (
+        c.AllocClientUpdate(allocs=[alloc("a1", client_status="running")]),
+        "AllocationUpdated: Allocation/a1",
+    ),
+    (
+        c.AllocTransition(transitions={"a1": DesiredTransition(migrate=True)}),
+        "AllocationUpdateDesiredStatus: Allocation/a1",
+    ),
+    (c.PlanResults(plans=[plan(alloc("a2"))]), "PlanResult: Allocation/a2"),
+    (
+        c.DeploymentUpdate(deployment_id="d1", status="failed"),
+        "DeploymentStatusUpdate: Deployment/d1",
+    ),
+    (
+        c.DeploymentAllocHealth(deployment_id="d1", healthy=["a1"]),
+        "DeploymentAllocHealth: Allocation/a1 Deployment/d1",
+    ),
+    (of(c.NodePoolUpsert), "NodePoolUpserted: NodePool/gpu"),
+    (c.NodePoolDelete(names=["gpu"]), "NodePoolDeleted: NodePool/gpu"),
+    (
+        c.SchedulerConfigSet(config=SchedulerConfiguration(scheduler_algorithm="spread")),
+        "SchedulerConfigurationUpdated: Operator/scheduler",
+    ),
+    (
+        c.AutopilotConfigSet(config=AutopilotConfiguration(min_quorum=3)),
+        "AutopilotConfigurationUpdated: Operator/autopilot",
+    ),
+    (of(c.RootKeyUpsert), ""),
+    (c.RootKeyDelete(key_id="k0"), ""),
+    (of(c.ClusterMetadataSet), ""),
+    (c.DeploymentDelete(ids=["d1"]), ""),
+    (c.JobBatchPurge(jobs=[("default", "web")]), "JobBatchDeregistered: Job/web"),
+    (c.ReconcileSummaries(), ""),
+    (c.Noop(), ""),
+    (
+        c.DeploymentPromote(deployment_id="d1", evaluation=_EVAL),
+        "DeploymentPromotion: Allocation/a1 Deployment/d1 Evaluation/e9",
+    ),
+    (
+        c.VariableSet(namespace="default", path="new", sealed=_SEALED),
+        "VariableUpdated: Variable/new",
+    ),
+    (c.VariableDelete(namespace="default", path="app"), "VariableDeleted: Variable/app"),
+    (
+        c.VariableLock(
+            namespace="default", path="app", sealed=_SEALED, lock_id=_LOCK, ttl=15, delay=0
+        ),
+        "VariableUpdated: Variable/app",
+    ),
+    (
+        c.VariableUnlock(namespace="default", path="lock", lock_id=_LOCK, reason="released"),
+        "VariableUpdated: Variable/lock",
+    ),
+    (
+        c.VariableReseal(
+            variables=[c.Resealed("default", "app", b"n" * 12, Sealed("k1", b"m" * 12, b"data"))]
+        ),
+        "",
+    ),
+    (of(c.RestorePart, number=0), ""),
+    (of(c.Checkpoint), ""),
+    (c.LogFormatSet(version=2), ""),
+    (of(c.HostVolumeUpsert), "HostVolumeRegistered: HostVolume/v1"),
+    (of(c.HostVolumeDelete), "HostVolumeDeleted: HostVolume/v1"),
+    (of(c.VolumeClaimDelete), ""),
+    (
+        of(c.PackedPlans),
+        "EvaluationUpdated: PlanResult: Allocation/a1 Allocation/a2 Evaluation/e1 Evaluation/e2 Deployment/d1",
+    ),
+    (
+        c.ACLBootstrap(
+            token=msgspec.structs.replace(
+                of(c.ACLBootstrap).token,
+                accessor_id="t2",
+                secret_id="other",
+                type="management",
+                policies=[],
+                roles=[],
+                create_index=0,
+            ),
+            reset=0,
+        ),
+        "ACLTokenUpserted: ACLToken/t2",
+    ),
+    (
+        c.ACLPolicyUpsert(
+            policies=[msgspec.structs.replace(of(c.ACLPolicyUpsert).policies[0], name="new")]
+        ),
+        "ACLPolicyUpserted: ACLPolicy/new",
+    ),
+    (of(c.ACLPolicyDelete), "ACLPolicyDeleted: ACLPolicy/readonly"),
+    (
+        c.ACLTokenUpsert(
+            tokens=[msgspec.structs.replace(of(c.ACLTokenUpsert).tokens[0], name="renamed")]
+        ),
+        "ACLTokenUpserted: ACLToken/t1",
+    ),
+    (of(c.ACLTokenDelete, only_expired=False), "ACLTokenDeleted: ACLToken/t1"),
+    (
+        c.ACLRoleUpsert(
+            roles=[msgspec.structs.replace(of(c.ACLRoleUpsert).roles[0], description="changed")]
+        ),
+        "ACLRoleUpserted: ACLRole/r1",
+    ),
+    (of(c.ACLRoleDelete), "ACLRoleDeleted: ACLRole/r1"),
+    (of(c.OneTimeTokenUpsert), ""),
+    (of(c.OneTimeTokenDelete, secret_id=""), ""),
+    (c.ACLAuthMethodUpsert(methods=[_METHOD]), "ACLAuthMethodUpserted: ACLAuthMethod/sso"),
+    (of(c.ACLAuthMethodDelete), "ACLAuthMethodDeleted: ACLAuthMethod/sso"),
+    (of(c.ACLBindingRuleUpsert), "ACLBindingRuleUpserted: ACLBindingRule/b1"),
+    (of(c.ACLBindingRuleDelete), "ACLBindingRuleDeleted: ACLBindingRule/b1"),
+    (of(c.NamespaceUpsert), ""),
+    (of(c.NamespaceDelete), ""),
+    (of(c.QuotaUpsert), ""),
+    (c.QuotaDelete(names=["none"]), ""),
+    (of(c.PeriodicSkip), ""),
+    (of(c.NodeAuthoritySet), ""),
+    (of(c.JoinTokenUpsert), ""),
+    (of(c.JoinTokenUse, role="server"), ""),
+    (of(c.JoinTokenDelete), ""),
+    (of(c.AgentCertificatesUpsert), ""),
+    (of(c.AgentCertificatesDelete), ""),
+    (of(c.CertificatesRevoke), ""),
+    (of(c.CARotationStart), ""),
+    (of(c.CARotationStep), ""),
+    (of(c.JobPolicyUpsert), ""),
+    (of(c.JobPolicyDelete), ""),
+    (of(c.RegionServersSet), ""),
+    (of(c.Replicate), "ACLPolicyUpserted: ACLPolicy/copied"),
+    (of(c.RecommendationUpsert), ""),
+    (of(c.RecommendationDelete), ""),
+    (of(c.UsageRecord), ""),
+    (of(c.PoolScalingSet), ""),
+    (of(c.FrameworkUpsert), ""),
+    (of(c.FrameworkRoleUpsert), ""),
+    (of(c.FrameworkRoleDelete), ""),
+    (of(c.FrameworkAcknowledge), ""),
+    (of(c.ExecutorLaunch), ""),
+    (of(c.ExecutorReport), ""),
+    (of(c.FrameworkKill), "AllocationUpdateDesiredStatus: Allocation/a7"),
+    (of(c.FrameworkDelete), "AllocationUpdateDesiredStatus: Allocation/a7"),
+    (
+        c.ServiceReport(
+            node_id="n1", services={"a1": [msgspec.structs.replace(_SERVICE, id="svc2")]}
+        ),
+        "ServiceDeregistration: ServiceRegistration: Service/svc1 Service/svc2",
+    ),
+    (c.ServiceDelete(namespace="default", id="svc1"), "ServiceDeregistration: Service/svc1"),
+]
+"""A command, and the type and objects of the events that it causes after BEFORE."""
+
+SECRETS = {"secret of n1", "s1", "other", _LOCK, "secret of the client", "private key"}
+"""Values that no event shows."""
+
+
+_TASK = FrameworkTask(
+    namespace="default", framework_id="spark", status=TaskStatus(task_id="t1", alloc_id="a7")
+)
+_LAUNCH = c.PlanResults(plans=[plan(alloc("a7", job=job()), tasks=[_TASK])])
+FIRST = {
+    c.FrameworkKill: _LAUNCH,
+    c.FrameworkDelete: _LAUNCH,
+    c.DeploymentPromote: c.DeploymentAllocHealth(deployment_id="d1", healthy=["a1"]),
+}
+"""What a command needs that would change what others cause."""
+
+
+def begun() -> tuple[Machine, list[PendingEvent]]:
+    machine, found = Machine(), []
+    machine.store.subscribe(
+        lambda changes: found.extend(events_of(changes, machine.store.snapshot()))
+    )
+    for command in BEFORE:
+        machine.run(command)
+    return machine, found
+
+
+def told(events: list[PendingEvent]) -> str:
+    """As in EXPECTED."""
+    types = sorted({event.type for event in events})
+    return " ".join([f"{t}:" for t in types] + [f"{event.topic}/{event.key}" for event in events])
+
+
+@pytest.mark.parametrize(("command", "expected"), EXPECTED, ids=lambda one: type(one).__name__)
+def test_a_command_causes_these_events(command: c.Command, expected: str) -> None:
+    machine, found = begun()
+    if type(command) in FIRST:
+        machine.run(FIRST[type(command)])
+    found.clear()
+    machine.try_run(command)
+    assert told(found) == expected
+    assert {event.index for event in found} <= {machine.index}
+
+
+def test_every_command_has_an_expectation() -> None:
+    tested = {type(command) for command, _ in EXPECTED}
+    # A restore replaces the whole state: test_event_stream.py.
+    assert set(typing.get_args(c.Command)) - tested == {c.Restore}
+    assert set(TYPES) <= {kind.__name__ for kind in typing.get_args(c.Command)}
+
+
+def test_no_event_shows_a_secret() -> None:
+    machine, found = begun()
+    for command, _ in EXPECTED:
+        machine.try_run(command)
+    assert {event.topic for event in found} > {"Node", "Variable", "ACLToken", "ACLAuthMethod"}
+
+    for event in found:
+        shown = event.encoded().decode()
+        assert [secret for secret in SECRETS if f'"{secret}"' in shown] == [], shown
+        assert "ciphertext" not in shown
+        assert b64encode(b"ciphertext").decode() not in shown

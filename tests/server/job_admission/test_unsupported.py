@@ -1,0 +1,57 @@
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.jobspec.canonical.canonicalize import canonicalize
+from nomadpy.server.job_admission.unsupported import refused, without_effect
+
+
+def notes(
+    group: dict[str, Any] | None = None, task: dict[str, Any] | None = None, **job: Any
+) -> list[str]:
+    task = {"Name": "t", "Driver": "raw_exec", "Config": {"command": "/bin/true"}, **(task or {})}
+    raw = {
+        "ID": "j",
+        "Type": "batch",
+        "TaskGroups": [{"Name": "g", "Tasks": [task], **(group or {})}],
+        **job,
+    }
+    return without_effect(canonicalize(raw))
+
+
+def test_a_job_that_is_acted_on_wholly_is_not_warned_of() -> None:
+    assert notes() == []
+    assert notes(Periodic={"Enabled": True, "Spec": "@daily"}) == []
+    assert notes(ParameterizedJob={}) == []
+    assert notes({"Services": [{"Name": "web"}]}) == []
+    assert notes(Type="service", group={"Networks": [{"DynamicPorts": [{"Label": "http"}]}]}) == []
+
+
+def test_what_is_only_stored_is_told_with_its_place() -> None:
+    update = {"Canary": 1, "MaxParallel": 1, "AutoPromote": True, "AutoRevert": True}
+    assert notes({"Update": update}, Type="service") == []
+    (note,) = notes(task={"Vault": {"Policies": ["p"]}})
+    assert note.startswith('group "g": task "t": vault is not supported')
+    (note,) = notes(task={"Resources": {"SecretsMB": 5}})
+    assert "resources.secrets has no effect" in note
+    assert notes(task={"Templates": [{"EmbeddedTmpl": "x", "DestPath": "local/f"}]}) == []
+
+
+def test_services_for_consul_are_refused_with_what_to_do() -> None:
+    def reasons(**service: Any) -> list[str]:
+        task = {"Name": "t", "Driver": "raw_exec", "Services": [{"Name": "web", **service}]}
+        return refused(canonicalize({"ID": "j", "TaskGroups": [{"Name": "g", "Tasks": [task]}]}))
+
+    assert reasons() == reasons(Provider="nomad") == []
+    (reason,) = reasons(Provider="consul")
+    assert reason.startswith('group "g": service "web": provider = "consul" is not supported')
+    assert 'use provider = "nomad"' in reason
+    (reason,) = reasons(Connect={"Native": True})
+    assert "connect uses native, which is not supported" in reason
+    sidecar = {"Proxy": {"Upstreams": [{"DestinationName": "api", "LocalBindPort": 9000}]}}
+    assert reasons(Connect={"SidecarService": sidecar}) == []
+    assert reasons(Connect={"SidecarService": {}}) == []
+    (reason,) = reasons(
+        Connect={"SidecarService": {"Proxy": {"Upstreams": [{"DestinationName": "a"}]}}}
+    )
+    assert "requires destination_name and local_bind_port" in reason

@@ -1,0 +1,30 @@
+"""A periodic job whose schedule is disabled."""
+
+import asyncio
+
+from nomadpy.models.calls import JobDeregister
+from nomadpy.rpc.methods import jobs
+from tests.support.server.server_world import job, running
+
+DISABLED = job(
+    Type="batch", Update=None, Periodic={"Enabled": False, "SpecType": "cron", "Spec": "* * * * *"}
+)
+
+
+async def test_it_runs_neither_at_once_nor_by_the_clock():
+    async with running() as world:
+        await world.node()
+        assert not (await world.register(DISABLED))["EvalID"]
+        await asyncio.sleep(70)
+        assert not list(world.state.evals())
+
+
+async def test_stopping_it_stops_what_an_earlier_version_runs():
+    async with running() as world:
+        node = await world.node()
+        await world.register(job(Type="batch", Update=None))
+        await world.until(node.wanted)
+        await world.register(DISABLED)
+        await world.call(jobs.DEREGISTER, JobDeregister(job_id="web"))
+        await world.settled()
+        assert not node.wanted()

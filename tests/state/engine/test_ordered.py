@@ -1,0 +1,82 @@
+"""Sorted keys and spans, against sorted lists."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from nomadpy.state.engine import ordered
+from nomadpy.state.engine.ordered import SortedKeys, Span
+
+_KEYS = st.sets(st.integers(0, 60))
+
+
+@given(start=_KEYS, later=st.lists(_KEYS, max_size=6), place=st.integers(-1, 61))
+def test_sorted_keys_are_a_sorted_list_whatever_comes_and_goes(
+    start: set[int], later: list[set[int]], place: int
+) -> None:
+    chunk, ordered.CHUNK = ordered.CHUNK, 3
+    try:
+        keys, there = SortedKeys.of(start), set(start)
+        versions = [(keys, sorted(there))]
+        for changes in later:
+            keys = keys.changed([(one, one not in there) for one in changes])
+            there ^= changes
+            versions.append((keys, sorted(there)))
+    finally:
+        ordered.CHUNK = chunk
+    for version, expected in versions:
+        assert list(version) == expected
+        assert len(version) == len(expected)
+        assert list(version.rising(place)) == [one for one in expected if one >= place]
+        assert list(version.falling(place)) == [one for one in reversed(expected) if one <= place]
+        assert list(version.falling()) == expected[::-1]
+
+
+_PLACE = st.none() | st.integers(-1, 31)
+
+
+@given(keys=st.sets(st.integers(0, 30)), low=_PLACE, high=_PLACE, start=_PLACE)
+def test_a_span_has_the_rows_between_its_ends_in_both_directions(
+    keys: set[int], low: int | None, high: int | None, start: int | None
+) -> None:
+    span = Span(SortedKeys.of(keys), lambda place: place * 10, low=low, high=high)
+    inside = [
+        one for one in sorted(keys) if (low is None or one >= low) and (high is None or one < high)
+    ]
+    assert list(span) == [one * 10 for one in inside]
+    rising = [one * 10 for one in inside if start is None or one >= start]
+    falling = [one * 10 for one in reversed(inside) if start is None or one <= start]
+    assert list(span.rows(start)) == rising
+    assert list(span.rows(start, falling=True)) == falling
+    odd = span.where(lambda row: row % 20 == 10).where(lambda row: row != 30)
+    assert list(odd) == [row for row in span if row % 20 == 10 and row != 30]
+
+
+def test_a_page_reads_only_its_own_rows() -> None:
+    read: list[int] = []
+    span = Span(SortedKeys.of(range(10_000)), lambda place: read.append(place) or place)
+    rows = span.rows(5_000)
+    assert [next(rows) for _ in range(3)] == read == [5_000, 5_001, 5_002]
+
+
+@settings(max_examples=30)
+@given(st.lists(st.tuples(st.sets(st.integers(0, 80), max_size=6), st.booleans()), min_size=30))
+def test_small_changes_are_merged_rightly_whenever_the_keys_are_read(steps) -> None:
+    with mock.patch.multiple(ordered, CHUNK=4, MOST_NOTED=5):
+        there = set(range(20, 60, 2))
+        keys = SortedKeys.of(there)
+        for changes, read in steps:
+            keys = keys.changed([(one, one not in there) for one in changes])
+            there ^= changes
+            assert len(keys) == len(there)
+            for place in changes if read else ():
+                assert next(keys.rising(place), None) == min(
+                    (one for one in there if one >= place), default=None
+                )
+                assert next(keys.falling(place), None) == max(
+                    (one for one in there if one <= place), default=None
+                )
+        assert list(keys) == sorted(there)

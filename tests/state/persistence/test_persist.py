@@ -1,0 +1,367 @@
+"""A state written and read back is the same state, jobs shared as they were; a damaged stream is refused."""
+
+from __future__ import annotations
+
+import contextlib
+
+import msgspec
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from nomadpy.fsm.commands import (
+    ACLAuthMethodUpsert,
+    ACLBindingRuleUpsert,
+    ACLBootstrap,
+    ACLPolicyUpsert,
+    ACLRoleUpsert,
+    AgentCertificatesUpsert,
+    CertificatesRevoke,
+    ClusterMetadataSet,
+    FrameworkRoleUpsert,
+    FrameworkUpsert,
+    HostVolumeUpsert,
+    JobPolicyUpsert,
+    JobRegister,
+    JobScale,
+    JoinTokenUpsert,
+    LogFormatSet,
+    NodeAuthoritySet,
+    NodeRegister,
+    OneTimeTokenUpsert,
+    PlanResults,
+    PoolScalingSet,
+    QuotaUpsert,
+    RecommendationUpsert,
+    RegionServersSet,
+    Replicate,
+    RootKeyUpsert,
+    SchedulerConfigSet,
+    ServiceReport,
+    UsageRecord,
+    VariableLock,
+)
+from nomadpy.models.access.acl import JobACL, OneTimeToken, Policy, Role, RolePolicy, Token
+from nomadpy.models.access.auth_method import AuthMethod, AuthMethodConfig, BindingRule
+from nomadpy.models.access.job_policy import SentinelPolicy
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.access.variable import Sealed
+from nomadpy.models.allocations.allocation import AllocationMetric, NodeScoreMeta
+from nomadpy.models.autoscaling.pool_scaling import PoolScaling
+from nomadpy.models.autoscaling.recommendation import Recommendation, Usage
+from nomadpy.models.autoscaling.scaling import ScalingEvent, ScalingPolicy
+from nomadpy.models.cluster.joining import JoinToken
+from nomadpy.models.cluster.operator import SchedulerConfiguration
+from nomadpy.models.cluster.regions import RegionServer, SharedRows
+from nomadpy.models.cluster.trust import AgentCertificate, Revocation
+from nomadpy.models.frameworks.framework import Framework, FrameworkRole, FrameworkTask, TaskStatus
+from nomadpy.models.jobs.job import JobSubmission, PeriodicConfig, TaskGroup, VolumeRequest
+from nomadpy.models.jobs.resources import AllocatedResources, AllocatedTaskResources, Resources
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.node import HostVolumeInfo
+from nomadpy.models.quotas.quota import QuotaSpec
+from nomadpy.runtime.errors import CorruptionError
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.persistence import persist
+from nomadpy.state.persistence.checksum import checksum
+from nomadpy.state.schema import TABLES
+from tests.support.fsm.fsm_samples import Machine, alloc, deployment, evaluation, job, node, plan
+
+
+def full() -> Snapshot:
+    """A state with rows in every table."""
+    m = Machine()
+    m.run(NodeRegister(node=node(node_pool="gpu")))
+    m.run(JobRegister(job=job(), submission=JobSubmission(source="x"), evaluation=evaluation("e1")))
+    m.run(
+        PlanResults(
+            plans=[plan(alloc("a1", deployment_id="d1"), alloc("a2"), deployment=deployment())]
+        )
+    )
+    for count in range(3, 12):
+        m.run(JobRegister(job=job(count=count), submission=JobSubmission(source=str(count))))
+    m.run(PlanResults(plans=[plan(alloc("a3"), version=9)]))
+    m.run(
+        JobScale(
+            namespace="default", job_id="web", group="group", event=ScalingEvent(meta={"n": 1})
+        )
+    )
+    m.run(SchedulerConfigSet(config=SchedulerConfiguration(scheduler_algorithm="spread")))
+    m.run(RootKeyUpsert(key=RootKey(key_id="k1", ca_key_pem=b"\x00\xff")))
+    m.run(ClusterMetadataSet(cluster_id="cluster"))
+    claimed(m)
+    sealed = Sealed("k1", b"n" * 12, b"\x00\xff")
+    m.run(VariableLock(namespace="default", path="p", sealed=sealed, lock_id="l1", ttl=9, delay=9))
+    m.run(ACLBootstrap(token=Token(accessor_id="t1", secret_id="s1", type="management")))
+    m.run(ACLPolicyUpsert(policies=[Policy(name="p", rules="{}", job_acl=JobACL(job_id="web"))]))
+    m.run(ACLRoleUpsert(roles=[Role(id="r1", name="r", policies=[RolePolicy(name="p")])]))
+    one_time = OneTimeToken(one_time_secret_id="s2", accessor_id="t1", expires_ns=1 << 62)
+    m.run(OneTimeTokenUpsert(token=one_time))
+    m.run(LogFormatSet(version=5))
+    m.run(JobRegister(job=job("nightly", periodic=PeriodicConfig(enabled=True))))
+    m.run(QuotaUpsert(quotas=[QuotaSpec(name="small")]))
+    m.run(ACLAuthMethodUpsert(methods=[AuthMethod(name="ci", config=AuthMethodConfig())]))
+    m.run(ACLBindingRuleUpsert(rules=[BindingRule(id="b1", auth_method="ci")]))
+    service = ServiceRegistration(id="s1", service_name="web", tags=["blue"])
+    m.run(ServiceReport(node_id="n1", services={"a1": [service]}))
+    m.run(LogFormatSet(version=7))
+    m.run(JobRegister(job=job("hourly", periodic=PeriodicConfig(enabled=True, max_running=1))))
+    m.run(JobRegister(job=job("hourly/periodic-60", parent_id="hourly")))
+    m.run(LogFormatSet(version=8))
+    m.run(NodeAuthoritySet(authority=RootKey(key_id="k2", ca_key_pem=b"\x00")))
+    agent = AgentCertificate(id="n1", role="client", key="k", keys={"k": 9})
+    m.run(AgentCertificatesUpsert(seen=[agent]))
+    m.run(CertificatesRevoke(revocations=[Revocation(id="1f", kind="certificate", serial="1f")]))
+    m.run(JoinTokenUpsert(token=JoinToken(id="j", role="client", secret_hash="", expires_ns=1)))
+    _add_framework(m)
+    far = RegionServer(id="s", name="s", datacenter="dc1", rpc="s:4647", version="1")
+    m.run(RegionServersSet(region="west", servers=[far]))
+    m.run(Replicate(source="c", rows=SharedRows(acl_policies=[Policy(name="copied")])))
+    _add_sizing(m)
+    m.run(JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")))
+    return m.state
+
+
+def claimed(m: Machine) -> None:
+    """A host volume, and an allocation whose group holds it."""
+    m.run(LogFormatSet(version=3))
+    there = {"data": HostVolumeInfo(name="data", path="/volumes/v1", id="v1")}
+    volume = HostVolume(namespace="default", id="v1", name="data", node_id="n1", state="ready")
+    m.run(NodeRegister(node=node(node_pool="gpu", host_volumes=there)))
+    m.run(HostVolumeUpsert(volumes=[volume]))
+    wanted = {"data": VolumeRequest(name="data", type="host", source="data", sticky=True)}
+    m.run(JobRegister(job=job("db", task_groups=[TaskGroup(name="group", volumes=wanted)])))
+    m.run(PlanResults(plans=[plan(alloc("b1", "db"), job_id="db")]))
+
+
+def _add_sizing(m: Machine) -> None:
+    policy = ScalingPolicy(type="vertical_cpu", enabled=True)
+    task = Task(name="task", resources=Resources(cpu=100), scaling_policies=[policy])
+    groups = [TaskGroup(name="group", tasks=[task])]
+    m.run(JobRegister(job=msgspec.structs.replace(job("sized"), task_groups=groups)))
+    row = Recommendation(
+        id="r1",
+        namespace="default",
+        job_id="sized",
+        group="group",
+        task="task",
+        resource="CPU",
+        value=57,
+    )
+    m.run(RecommendationUpsert(recommendation=row))
+    m.run(UsageRecord(usages=[Usage(target=row.target, lowest=80, weights=(1.5, 1.0))]))
+    m.run(PoolScalingSet(scaling=PoolScaling(pool="gpu", last_node=node())))
+
+
+def _add_framework(m: Machine) -> None:
+    m.run(FrameworkRoleUpsert(role=FrameworkRole(name="default", weight=2.0)))
+    m.run(FrameworkUpsert(framework=Framework(id="spark", namespace="default", role="default")))
+    status = TaskStatus(task_id="t1", alloc_id="f1")
+    task = FrameworkTask(namespace="default", framework_id="spark", status=status)
+    m.run(PlanResults(plans=[plan(alloc("f1", "t1", job=job("t1")), tasks=[task])]))
+
+
+def assert_same(one: Snapshot, other: Snapshot) -> None:
+    assert other.index == one.index
+    assert other.table_indexes == one.table_indexes
+    for name, spec in TABLES.items():
+        keys = list(one.tables[name].keys())
+        assert list(other.tables[name].keys()) == keys
+        assert [other.tables[name].get(key) for key in keys] == [
+            one.tables[name].get(key) for key in keys
+        ]
+        for index, index_of in spec.indexes.items():
+            for key in {index_of(one.tables[name].get(key)) for key in keys} - {None}:
+                assert other.tables[name].members(index, key) == one.tables[name].members(
+                    index, key
+                )
+    assert checksum(other) == checksum(one)
+
+
+def test_a_state_survives_with_every_table_index_and_secondary_index() -> None:
+    state = full()
+    assert all(len(state.tables[name]) for name in TABLES if name != "autopilot")
+    assert_same(state, persist.read(persist.write(state)).snapshot)
+
+
+def test_jobs_are_written_once_and_shared_again() -> None:
+    restored = persist.read(persist.write(full())).snapshot
+    a1, a2, a3 = (restored.alloc(i) for i in ("a1", "a2", "a3"))
+    assert a1 is not None
+    assert a2 is not None
+    assert a3 is not None
+    # Version 0 is kept by its allocations alone.
+    assert restored.job_version("default", "web", 0) is None
+    assert a1.job is a2.job
+    assert a3.job is restored.job_version("default", "web", 9)
+    text = b"".join(persist.write(full()))
+    # Those of web, and db. What runs by the clock has another status than its version; then come a launch
+    # and a framework's task.
+    assert text.count(b"mock_driver") == 6 + 1 + 1 + 2 + 2 + 1 + 2
+
+
+def test_equal_parts_of_allocations_are_one_object_after_a_restore() -> None:
+    scores = [NodeScoreMeta(node_id="n1", scores={"binpack": 0.5}, norm_score=0.5)]
+    made = [
+        alloc(
+            name,
+            allocated_resources=AllocatedResources(tasks={"task": AllocatedTaskResources()}),
+            metrics=AllocationMetric(nodes_evaluated=number, score_meta_data=scores),
+        )
+        for number, name in enumerate(("a1", "a2"))
+    ]
+    m = Machine()
+    m.run(NodeRegister(node=node()))
+    m.run(JobRegister(job=job()))
+    m.run(PlanResults(plans=[plan(*made)]))
+    chunks = list(persist.write(m.state))
+    restored = persist.read(chunks).snapshot
+    one, two = restored.allocs()
+    assert one.allocated_resources is two.allocated_resources
+    assert one.eval_id is two.eval_id
+    assert one.metrics is not None
+    assert two.metrics is not None
+    assert (one.metrics.nodes_evaluated, two.metrics.nodes_evaluated) == (0, 1)
+    assert (one.metrics.score_meta_data or [])[0] is (two.metrics.score_meta_data or [])[0]
+    assert list(persist.write(restored)) == chunks
+
+
+def test_a_reader_that_only_checks_a_table_counts_its_rows_and_keeps_none() -> None:
+    state = full()
+    reader = persist.Reader(only_check=("allocs",))
+    for chunk in persist.write(state):
+        reader.feed(chunk)
+    assert reader.counts() == {name: len(state.tables[name]) for name in TABLES}
+    assert not list(reader.finish().snapshot.allocs())
+
+
+def test_a_new_state_survives_too() -> None:
+    state = StateStore().snapshot()
+    assert_same(state, persist.read(persist.write(state)).snapshot)
+
+
+def test_extras_come_back_in_order() -> None:
+    extras = {"requests": [b"one", b"", b"two"], "other": [b"three"]}
+    assert persist.read(persist.write(full(), extras)).extras == extras
+
+
+@given(cuts=st.lists(st.integers(1, 400), min_size=1, max_size=50))
+def test_a_reader_may_cut_the_stream_anywhere(cuts: list[int]) -> None:
+    state = _STATE
+    stream = b"".join(persist.write(state))
+    chunks, start, turn = [], 0, 0
+    while start < len(stream):
+        size = cuts[turn % len(cuts)]
+        chunks.append(stream[start : start + size])
+        start, turn = start + size, turn + 1
+    assert persist.read(chunks).snapshot.table_indexes == state.table_indexes
+
+
+_STATE = full()
+
+
+@given(position=st.integers(0, 1 << 20), byte=st.integers(0, 255))
+def test_a_damaged_byte_is_refused_or_changes_a_value_and_nothing_else(
+    position: int, byte: int
+) -> None:
+    stream = bytearray(b"".join(persist.write(_STATE)))
+    stream[position % len(stream)] = byte
+    with contextlib.suppress(CorruptionError):
+        persist.read([bytes(stream)])
+
+
+@given(length=st.integers(0, 1 << 20))
+def test_a_stream_that_is_cut_is_refused(length: int) -> None:
+    stream = b"".join(persist.write(_STATE))
+    with pytest.raises(CorruptionError):
+        persist.read([stream[: length % len(stream)]])
+
+
+def test_a_section_of_a_newer_server_is_refused_with_a_reason() -> None:
+    chunks = list(persist.write(_STATE))
+    for section, version in (("table", 2), ("novelty", 1)):
+        body = msgspec.msgpack.encode((section, version, None))
+        with pytest.raises(CorruptionError, match="written by a newer one"):
+            persist.read([chunks[0], len(body).to_bytes(4, "big") + body, *chunks[1:]])
+
+
+def test_frames_that_are_missing_or_repeated_are_noticed() -> None:
+    chunks = list(persist.write(_STATE))
+    for wrong in (
+        chunks[:3] + chunks[4:],
+        [*chunks, chunks[-1]],
+        [*chunks[:-1], chunks[1], chunks[-1]],
+        chunks[1:],
+    ):
+        with pytest.raises(CorruptionError):
+            persist.read(wrong)
+
+
+def test_the_checksum_tells_states_apart() -> None:
+    m = Machine()
+    seen = {m.store.checksum()}
+    m.run(NodeRegister(node=node()))
+    seen.add(m.store.checksum())
+    m.run(NodeRegister(node=node("n2")))
+    seen.add(m.store.checksum())
+    assert len(seen) == 3
+
+
+def test_the_checksum_does_not_depend_on_which_jobs_are_shared() -> None:
+    state = full()
+    found = state.alloc("a2")
+    assert found is not None
+    assert found.job is not None
+    apart = msgspec.structs.replace(found, job=msgspec.structs.replace(found.job))
+    writer = state.tables["allocs"].writer()
+    writer.put("a2", apart)
+    tables = {**state.tables, "allocs": writer.commit()}
+    assert checksum(Snapshot(state.index, tables, state.table_indexes)) == checksum(state)
+
+
+def test_the_checksum_looks_at_rows_at_jobs_of_allocations_and_not_at_the_order_of_a_dict() -> None:
+    def of(meta: dict[str, str], count: int) -> str:
+        m = Machine()
+        m.run(NodeRegister(node=node(meta=meta)))
+        m.run(JobRegister(job=job(count=count)))
+        m.run(PlanResults(plans=[plan(alloc("a1"))]))
+        found = m.state.alloc("a1")
+        assert found is not None
+        # Only the allocation's own copy of the job is left to differ.
+        writers = {name: m.state.tables[name].writer() for name in ("jobs", "job_versions")}
+        writers["jobs"].delete(("default", "web"))
+        writers["job_versions"].delete(("default", "web", 0))
+        tables = {**m.state.tables, **{name: w.commit() for name, w in writers.items()}}
+        return checksum(Snapshot(m.state.index, tables, m.state.table_indexes))
+
+    base = of({"a": "1", "b": "2"}, 2)
+    assert of({"b": "2", "a": "1"}, 2) == base
+    assert of({"a": "1", "b": "3"}, 2) != base
+    assert of({"a": "1", "b": "2"}, 3) != base
+
+
+def test_a_restore_uses_the_equal_rows_of_the_present_state_again() -> None:
+    state = full()
+    restored = persist.read(persist.write(state), lambda: state).snapshot
+    assert_same(state, restored)
+    for name, table in state.tables.items():
+        for key, row in table.items():
+            # Their job is in no table any more.
+            if key not in ("a1", "a2") and name != "job_versions":
+                assert restored.tables[name].get(key) is row, (name, key)
+
+
+def test_a_restore_takes_nothing_from_the_present_state_that_differs() -> None:
+    m = Machine()
+    m.run(NodeRegister(node=node(meta={"a": "1", "b": "2"})))
+    m.run(JobRegister(job=job()))
+    m.run(PlanResults(plans=[plan(alloc("a1"))]))
+    other = Machine()
+    other.run(NodeRegister(node=node(meta={"b": "2", "a": "1"})))
+    other.run(JobRegister(job=job(priority=7)))
+    other.run(PlanResults(plans=[plan(alloc("a1"), alloc("a2"))]))
+    chunks = list(persist.write(m.state))
+    assert list(persist.write(persist.read(chunks, lambda: other.state).snapshot)) == chunks

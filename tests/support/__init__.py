@@ -1,0 +1,1 @@
+"""Helpers that tests share: fake and real clusters, sample data and recordings."""

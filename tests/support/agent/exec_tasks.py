@@ -1,0 +1,38 @@
+"""Tasks of the exec driver for tests."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+
+from nomadpy.agent.drivers.base import TaskConfig
+from nomadpy.agent.drivers.config_schema import decode
+from nomadpy.agent.drivers.exec import ExecDriver, ExecPolicy
+from nomadpy.runtime.clock import SystemClock
+from tests.support.agent import plain_tasks
+
+
+def make_driver(policy: dict[str, Any] | None = None, **more: Any) -> ExecDriver:
+    return ExecDriver(SystemClock(), decode(policy or {}, ExecPolicy), core_mhz=2000, **more)
+
+
+def make_task(root: Path, script: str, **changes: Any) -> TaskConfig:
+    """Control groups are named by the allocation: another one than that of tests beside this process."""
+    return plain_tasks.make_task(root, script, alloc_id=f"exec-{os.getpid()}", **changes)
+
+
+def open_to_all(folder: Path) -> Path:
+    """pytest keeps its folders to their owner, and tasks are nobody."""
+    for one in (folder, *folder.parents):
+        if one.owner() == "root" and one != Path("/"):
+            one.chmod(one.stat().st_mode | 0o011)
+    return folder
+
+
+async def run(driver: ExecDriver, task: TaskConfig) -> int:
+    """Run a task to its end; returns its exit code."""
+    await driver.start(task)
+    result = await driver.wait(task.id)
+    await driver.destroy(task.id)
+    return result.exit_code

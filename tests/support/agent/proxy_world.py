@@ -1,0 +1,81 @@
+"""A real proxy process, and instances behind it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import threading
+from typing import Any
+
+from nomadpy.agent.proxy.controller.client import ProxyClient
+from nomadpy.agent.proxy.messages import Request, Status
+from nomadpy.agent.proxy.stats import ServiceFigures
+from nomadpy.agent.proxy.table import Table
+from nomadpy.demo.cluster import free_ports
+from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
+
+WITHIN_S = 10.0
+
+
+class Backend:
+    """Says its name to each connection and then repeats what it gets, until the client has ended."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.sock = socket.create_server(("127.0.0.1", 0))
+        self.instance = ProxiedInstance(
+            id=name, address="127.0.0.1", port=self.sock.getsockname()[1]
+        )
+        threading.Thread(target=self._serve, daemon=True).start()
+
+    def _serve(self) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                connection, _ = self.sock.accept()
+                threading.Thread(target=self._repeat, args=(connection,), daemon=True).start()
+
+    def _repeat(self, connection: socket.socket) -> None:
+        with connection, contextlib.suppress(OSError):
+            connection.sendall(self.name.encode())
+            while data := connection.recv(65536):
+                connection.sendall(data)
+
+    def close(self) -> None:
+        """Refuse connections from now on; those that are open go on."""
+        with contextlib.suppress(OSError):
+            self.sock.shutdown(socket.SHUT_RDWR)
+        self.sock.close()
+
+
+class World:
+    """A process, and instances behind it."""
+
+    def __init__(self, directory: str) -> None:
+        self.directory = directory
+        self.client = ProxyClient(directory)
+        (self.port,) = free_ports(1)
+
+    async def serve(self, *backends: Backend, **more: Any) -> Status:
+        """Have one service with these instances."""
+        instances = [one.instance for one in backends]
+        fields = {"namespace": "default", "name": "web", "port": self.port, **more}
+        table = Table(
+            services=[ProxiedService(instances=instances, **fields)], addresses=("127.0.0.1",)
+        )
+        return await self.client.ask(Request(op="table", table=table))
+
+    async def figures(self) -> ServiceFigures:
+        return (await self.client.ask(Request(op="status"))).services[0]
+
+    async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        return await asyncio.open_connection("127.0.0.1", self.port)
+
+    async def greeting(self) -> str:
+        """The name of the instance that one connection got."""
+        async with asyncio.timeout(WITHIN_S):
+            reader, writer = await self.connect()
+            try:
+                return (await reader.readexactly(1)).decode()
+            finally:
+                writer.close()

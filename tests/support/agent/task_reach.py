@@ -1,0 +1,38 @@
+"""What the tables in tests/agent/reach/ share: the hardened settings of the manual, and the options of a schema."""
+
+from __future__ import annotations
+
+import re
+import typing
+from pathlib import Path
+
+import msgspec
+
+from nomadpy.config.load import load_text
+from nomadpy.config.model import Config
+
+_MANUAL = Path(__file__).parents[3] / "docs/concepts/security.md"
+
+
+def hardened() -> Config:
+    """The configuration in the hardening checklist, so that the tables test what operators are told to write."""
+    checklist = _MANUAL.read_text().partition("## Hardening checklist")[2]
+    return load_text(re.findall(r"```hcl\n(.*?)```", checklist, re.DOTALL)[0])
+
+
+def options_of(schema: type[msgspec.Struct]) -> set[str]:
+    """The names of a struct's fields; those of nested blocks are dotted."""
+    found = set()
+    for name, kind in typing.get_type_hints(schema).items():
+        kinds = (kind, *typing.get_args(kind))
+        blocks = [one for one in kinds if isinstance(one, type) and issubclass(one, msgspec.Struct)]
+        found |= {f"{name}.{inner}" for block in blocks for inner in options_of(block)} or {name}
+    return found
+
+
+def assert_covered(options: set[str], rows: set[str]) -> None:
+    assert not options - rows, (
+        f"Decide what {sorted(options - rows)} lets an ordinary namespace token reach on the host or"
+        " in another namespace, guard it, and add a row to the table in this file"
+    )
+    assert not rows - options, f"rows for options that do not exist: {sorted(rows - options)}"

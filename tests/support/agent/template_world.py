@@ -1,0 +1,168 @@
+"""A world whose servers hold variables and services, for tests of templates through a whole agent."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import msgspec
+
+from nomadpy.agent.agent import Agent
+from nomadpy.agent.services.certificates import NoCredentials
+from nomadpy.agent.template.settings import TemplateSettings, Wait
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.calls import Read
+from nomadpy.models.envelope import Answer
+from nomadpy.models.jobs.task import Task
+from nomadpy.models.jobs.task_blocks import Template
+from nomadpy.rpc.method import Method
+from nomadpy.rpc.methods import service_registrations, variables
+from nomadpy.runtime.errors import NotFoundError, PermissionDeniedError, UnreachableError
+from tests.support.agent.agent_world import SECOND, FakeServers, World, allocation, task
+
+PATH = "nomad/jobs/web"
+AT_ONCE = TemplateSettings(wait=Wait(least_s=0.0, most_s=0.0))
+
+
+class Signed(NoCredentials):
+    """Every task has an identity."""
+
+    async def identity(self, alloc: Allocation, task: Task) -> str:
+        return f"{alloc.job_id}/{task.name}"
+
+
+class Shelf(FakeServers):
+    """FakeServers with variables of the namespace default, and services. denied: paths that nobody may read."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.held: dict[str, dict[str, Any]] = {}
+        self.listed: list[dict[str, Any]] = []
+        self.denied: set[str] = set()
+        self.reads: list[Read] = []
+        self.waiting = 0
+        self._changed = asyncio.Event()
+
+    def put(self, path: str = PATH, **items: str) -> None:
+        self.index += 1
+        self.held[path] = {
+            **{"Namespace": "default", "Path": path, "CreateIndex": 1, "ModifyIndex": self.index},
+            **{"CreateTime": 0, "ModifyTime": self.index * SECOND, "Items": items},
+        }
+        self._tell()
+
+    def drop(self, path: str = PATH) -> None:
+        self.index += 1
+        del self.held[path]
+        self._tell()
+
+    def list_service(self, name: str, *addresses: str) -> None:
+        self.index += 1
+        fields = {"ServiceName": name, "NodeID": "n", "Port": 80, "Datacenter": "dc1", "Tags": []}
+        self.listed = [
+            {"ID": address, "Address": address, "JobID": name, "AllocID": address, **fields}
+            for address in addresses
+        ]
+        self._tell()
+
+    def stop(self, up: bool) -> None:
+        super().stop(up)
+        self._tell()
+
+    def _tell(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    async def call(
+        self, method: Method[Any, Any], request: Any, *, timeout_s: float | None = None
+    ) -> Any:
+        looks = {
+            variables.GET.name: self._variable,
+            variables.LIST.name: self._variables,
+            service_registrations.GET_SERVICE.name: self._service,
+        }
+        look = looks.get(method.name)
+        if look is None:
+            return await super().call(method, request, timeout_s=timeout_s)
+        self.reads.append(request)
+        end = asyncio.get_running_loop().time() + request.options.wait_ns / SECOND
+        while True:
+            changed = self._changed
+            await asyncio.sleep(0.001)
+            if not self.up:
+                raise UnreachableError("connection refused")
+            answer = look(request)
+            index = answer.index if isinstance(answer, Answer) else answer.details.get("index", 0)
+            left = end - asyncio.get_running_loop().time()
+            if index > request.options.min_index or left <= 0:
+                break
+            self.waiting += 1
+            try:
+                async with asyncio.timeout(left):
+                    await changed.wait()
+            except TimeoutError:
+                pass
+            finally:
+                self.waiting -= 1
+        if isinstance(answer, Answer):
+            return answer
+        raise answer
+
+    def _variable(self, request: Read) -> Answer | NotFoundError:
+        if request.id in self.denied:
+            raise PermissionDeniedError
+        found = self.held.get(request.id)
+        if found is None:
+            return NotFoundError("variable not found", index=self.index)
+        return Answer(body=msgspec.json.encode(found), index=found["ModifyIndex"])
+
+    def _variables(self, request: Read) -> Answer:
+        rows = [
+            {k: v for k, v in row.items() if k != "Items"}
+            for path, row in sorted(self.held.items())
+            if path.startswith(request.options.prefix)
+        ]
+        return Answer(body=msgspec.json.encode(rows), index=self.index)
+
+    def _service(self, request: Read) -> Answer:
+        rows = [row for row in self.listed if row["ServiceName"] == request.id]
+        return Answer(body=msgspec.json.encode(rows), index=self.index)
+
+
+class TemplateWorld(World):
+    """A World with a Shelf. settings: the operator's, for agents that start from now on."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.shelf = self.servers = Shelf()
+        self.settings = AT_ONCE
+
+    def agent(self, **more: Any) -> Agent:
+        return super().agent(**{"credentials": Signed(), "templates": self.settings, **more})
+
+    async def file(self, alloc: Allocation, name: str, folder: str = "task") -> str | None:
+        data = await self.directories.read(alloc.id, folder, name)
+        return None if data is None else data.decode()
+
+    async def until_file(self, alloc: Allocation, name: str, text: str) -> None:
+        async with asyncio.timeout(120):
+            while await self.file(alloc, name) != text:
+                await asyncio.sleep(0.05)
+
+    def starts(self, name: str = "task") -> int:
+        return self.driver.started.count(name)
+
+
+def template(text: str, to: str = "local/out", **more: Any) -> Template:
+    return Template(embedded_tmpl=text, dest_path=to, splay=more.pop("splay", 0), **more)
+
+
+def templated(*templates: Template, number: int = 1, **more: Any) -> Allocation:
+    """An allocation with one task that has these templates."""
+    return allocation(task(templates=list(templates), **more), number=number)
+
+
+def said(world: World, alloc: Allocation, name: str = "task") -> list[str]:
+    """The texts of a task's events."""
+    states = world.servers.reported[alloc.id].task_states or {}
+    return [event.display_message for event in states[name].events or []]

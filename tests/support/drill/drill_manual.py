@@ -1,0 +1,73 @@
+"""Read runbooks from the manual, and type their commands into a root shell on a host."""
+
+import dataclasses
+import re
+import time
+
+from nomadpy.demo.client import until
+from tests.support.docs.doc_blocks import ROOT, blocks_of
+from tests.support.docs.doc_output import match
+from tests.support.docs.doc_steps import Step, steps_of_block
+
+PATIENCE_S = 240
+_READ_ONLY = re.compile(r"nomadpy [a-z ]*\b(status|health|list-peers|members|verify)\b")
+
+
+def wait(condition, what):
+    return until(condition, seconds=PATIENCE_S, what=what, every_s=0.5)
+
+
+class Section:
+    """The part of a how-to page under one heading. steps: its console commands, even those that doc tests skip."""
+
+    def __init__(self, page, heading):
+        document = ROOT / f"docs/how-to/{page}.md"
+        self.place = f"{page}.md, {heading}"
+        self.text = document.read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+        self.blocks = [block for block in blocks_of(document) if block.heading == heading]
+        self.steps = [
+            step
+            for block in self.blocks
+            if block.language == "console"
+            for step in steps_of_block(dataclasses.replace(block, mark=""))
+        ]
+
+    def inline(self, command):
+        """Return a command that the section gives in its prose."""
+        assert f"`{command}`" in " ".join(self.text.split()), f"{self.place} lacks `{command}`"
+        return Step(self.place, command)
+
+
+def type_in(host, *steps, examples=None):
+    """Run steps, check the output that the page shows, and return the last output.
+
+    examples: the real value for each example name or address. Variables persist between calls, as in one shell.
+    """
+
+    def real(text):
+        names = "|".join(map(re.escape, examples or ()))
+        return re.sub(names, lambda found: examples[found[0]], text) if names else text
+
+    for step in steps:
+        command, shown = real(step.command), [real(line) for line in step.shown]
+        deadline = time.monotonic() + (PATIENCE_S if _READ_ONLY.match(command) else 0)
+        while True:
+            done = host.attempt(
+                "touch .variables; . ./.variables\n"
+                "trap 'declare -p old ${!NOMAD_@} ${!AWS_@} >.variables 2>/dev/null' EXIT\n"
+                f"{command}"
+            )
+            missing, _ = match(shown, done.stdout)
+            if (done.returncode == 0 and not missing) or time.monotonic() > deadline:
+                break
+            time.sleep(2)
+        print(f"{time.strftime('%X')} {host.name}$ {command}\n{done.stdout}", end="", flush=True)
+        assert done.returncode == 0, f"{step.place}: {command}\n{done.stdout}"
+        assert not missing, f"{step.place}: {command} did not print {missing}\n{done.stdout}"
+    return done.stdout
+
+
+def printed_join_command(output, flags=""):
+    """Return the command that `cluster token create` printed."""
+    token = re.search(r"nomadpy cluster join (\S+)", output)[1]
+    return Step("cluster token create", " ".join(f"nomadpy cluster join {flags} {token}".split()))

@@ -1,0 +1,188 @@
+"""Random histories that are right by construction, and the means to break them.
+
+A history is made from its end: operations take effect one after another at known moments, and what they answer follows from
+the state at their moment. Then each gets a beginning before and an end after it, so that many overlap. What breaks a
+history uses these known effects, never the checkers.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import random
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import NEMESIS, History, Op
+
+MS = 1_000_000
+
+
+@dataclasses.dataclass
+class Entry:
+    """One operation; times in milliseconds. rank: how many changes of the state it has seen, its own included.
+
+    shows: whether its answer tells the state. unsure: the outcome that the client cannot know.
+    """
+
+    f: str
+    start: int
+    end: int
+    rank: int = 0
+    outcome: str = "ok"
+    key: str = "k"
+    value: Any = None
+    got: Any = None
+    version: int | None = None
+    cas: int | None = None
+    node: str = "n1"
+    error: str = ""
+    process: int = -1
+    shows: bool = True
+
+    @property
+    def ended(self) -> float:
+        """When it was over for sure."""
+        return float("inf") if self.outcome == "info" else self.end
+
+
+Break = Callable[[random.Random, list[Entry]], str]
+"""Makes a right history wrong; returns what it did, "" when this history gives no occasion."""
+
+
+@dataclasses.dataclass(frozen=True)
+class Subject:
+    """A checker with its histories. make: a right one. breaks: ways to make it wrong."""
+
+    check: Callable[[History], Result]
+    make: Callable[[random.Random], list[Entry]]
+    breaks: Sequence[Break]
+
+
+def recorded(entries: Sequence[Entry]) -> History:
+    """The history as the kit would have written it; clients are given out so that each has one operation at a time."""
+    ops: list[Op] = []
+    busy: dict[int, int] = {}
+    for entry in sorted(entries, key=lambda e: (e.start, e.end)):
+        if entry.f == "restarted":
+            ops.append(
+                Op(time=entry.start * MS, type="info", process=NEMESIS, f=entry.f, node=entry.node)
+            )
+            continue
+        process = entry.process
+        if process < 0:
+            process = next((p for p, until in busy.items() if until < entry.start), len(busy))
+            busy[process] = entry.end
+            if entry.outcome == "info":
+                busy[process] = 1 << 60
+        common = {"process": process, "f": entry.f, "key": entry.key, "node": entry.node}
+        ops += [
+            Op(time=entry.start * MS, type="invoke", value=entry.value, cas=entry.cas, **common),
+            Op(
+                time=entry.end * MS,
+                type=entry.outcome,  # type: ignore[arg-type]
+                value=entry.got,
+                version=entry.version,
+                error=entry.error,
+                **common,
+            ),
+        ]
+    return History(ops)
+
+
+class Moments:
+    """Moments of effects that follow one another, and intervals about them."""
+
+    def __init__(self, source: random.Random, *, step: int = 12, reach: int = 25) -> None:
+        self.source = source
+        self.now = 100
+        self._step, self._reach = step, reach
+
+    def next(self) -> tuple[int, int]:
+        """The next effect's (beginning, end)."""
+        self.now += self.source.randint(1, self._step)
+        reach = self.source.choice((2, self._reach))
+        return self.now - self.source.randint(0, reach), self.now + self.source.randint(0, reach)
+
+
+def unsure(source: random.Random, entry: Entry) -> Entry:
+    """The same with an unknown outcome; it may take effect long after the client gave up."""
+    if source.random() < 0.5:
+        entry.end = source.randint(entry.start, entry.end)
+    return dataclasses.replace(entry, outcome="info", got=None, version=None, shows=False)
+
+
+def contradicted(entries: Sequence[Entry], entry: Entry, rank: int) -> bool:
+    """Whether others prove that `entry` cannot have seen the state of `rank`: the state never goes back."""
+    return any(
+        other is not entry
+        and other.shows
+        and (
+            (other.ended < entry.start and other.rank > rank)
+            or (other.start > entry.end and other.rank < rank)
+        )
+        for other in entries
+    )
+
+
+def pick(
+    source: random.Random, entries: Sequence[Entry], allowed: Callable[[Entry], bool]
+) -> Entry | None:
+    """Any entry that is allowed; None when there is none."""
+    found = [e for e in entries if allowed(e)]
+    return source.choice(found) if found else None
+
+
+def seen_at_another_time(states: Callable[[Sequence[Entry]], dict[int, Entry]]) -> Break:
+    """Let a read answer the state of another time, where others prove that it is too old or too new.
+
+    states: of a history, an answer for each rank that some read showed.
+    """
+
+    def break_it(source: random.Random, entries: list[Entry]) -> str:
+        known = states(entries)
+        choices = [
+            (entry, rank)
+            for entry in entries
+            if entry.f == "read" and entry.outcome == "ok"
+            for rank in known
+            if rank != entry.rank and contradicted(entries, entry, rank)
+        ]
+        if not choices:
+            return ""
+        entry, rank = source.choice(choices)
+        told = f"the read at {entry.start} shows state {rank} and not {entry.rank}"
+        entry.got, entry.version, entry.rank = known[rank].got, known[rank].version, rank
+        return told
+
+    return break_it
+
+
+def shown(entries: Sequence[Entry]) -> dict[int, Entry]:
+    """An answered read for each rank that was read."""
+    return {e.rank: dataclasses.replace(e) for e in entries if e.f == "read" and e.outcome == "ok"}
+
+
+def denied(f: str) -> Break:
+    """Say of a write that somebody saw that it surely did not happen."""
+
+    def break_it(source: random.Random, entries: list[Entry]) -> str:
+        def visible(entry: Entry) -> bool:
+            return entry.f == f and entry.outcome != "fail" and _is_seen(entry, entries)
+
+        entry = pick(source, entries, visible)
+        if entry is None:
+            return ""
+        entry.outcome, entry.version, entry.got = "fail", None, None
+        return f"{f} of {entry.value} did not happen"
+
+    return break_it
+
+
+def _is_seen(entry: Entry, entries: Sequence[Entry]) -> bool:
+    for other in entries:
+        if other.f == "read" and other.outcome == "ok":
+            got = other.got
+            if got == entry.value or (isinstance(got, list) and entry.value in got):
+                return True
+    return False

@@ -1,0 +1,300 @@
+"""Random histories of tasks on agents: what servers want and what runs, at every look."""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import itertools
+import random
+from typing import Any
+
+from nomadpy.faults.checkers.cluster.placement import STOP_S, check_placement
+from nomadpy.faults.checkers.cluster.task_survival import LAST, check_survive
+from tests.support.faults.random_histories import Entry, Subject, pick
+
+NODES = ("node-a", "node-b", "node-c")
+LOOK_MS = 500
+
+
+@dataclasses.dataclass
+class Alloc:
+    """An allocation with its process. pid: 0 without one. ends: after how many looks the process is gone."""
+
+    id: str
+    name: str
+    job: str
+    node: str
+    desired: str = "run"
+    client: str = "pending"
+    pid: int = 0
+    ends: int = 0
+
+    def row(self) -> dict[str, Any]:
+        """As servers have it."""
+        return {k: getattr(self, k) for k in ("id", "name", "job", "node", "desired", "client")}
+
+    def live(self) -> dict[str, Any]:
+        """As the machine shows it."""
+        return {
+            "alloc": self.id,
+            "name": self.name,
+            "job": self.job,
+            "task": "task",
+            "pid": self.pid,
+            "started": self.pid * 7,
+        }
+
+
+class _Cluster:
+    """Places, starts and stops; a node that is down goes on with its tasks until it is back."""
+
+    def __init__(self, source: random.Random) -> None:
+        self.source = source
+        self.down = ""
+        self.allocs: list[Alloc] = []
+        self.counts: dict[str, int] = {}
+        self._made = 0
+
+    def want(self, job: str, count: int) -> None:
+        self.counts[job] = count
+        self.reconcile()
+
+    def reconcile(self) -> None:
+        """Let every job have one allocation of each name on a ready node."""
+        for job, count in self.counts.items():
+            names = [f"{job}.group[{n}]" for n in range(count)]
+            wanted = [a for a in self.allocs if a.job == job and a.desired == "run"]
+            for alloc in wanted:
+                if alloc.name not in names or alloc.node == self.down:
+                    alloc.desired = "stop"
+                    alloc.client = "lost" if alloc.node == self.down else alloc.client
+                    alloc.ends = self.source.randint(1, 4)
+            there = {a.name for a in wanted if a.desired == "run"}
+            ready = [n for n in NODES if n != self.down]
+            for name in names:
+                if name not in there:
+                    self._made += 1
+                    self.allocs.append(Alloc(f"alloc-{self._made:04}", name, job, self.source.choice(ready)))  # fmt: skip
+
+    def step(self) -> None:
+        for alloc in self.allocs:
+            if alloc.node == self.down:
+                continue
+            if alloc.desired == "run" and not alloc.pid and self.source.random() < 0.7:
+                self._made += 1
+                alloc.pid, alloc.client = 1000 + self._made, "running"
+            elif alloc.desired != "run" and alloc.pid:
+                alloc.ends -= 1
+                if alloc.ends <= 0:
+                    alloc.pid, alloc.client = 0, "complete"
+
+    def settled(self) -> bool:
+        return not self.down and all(bool(a.pid) is (a.desired == "run") for a in self.allocs)
+
+    def look(self) -> dict[str, Any]:
+        shown = [a for a in self.allocs if a.desired == "run" or a.pid]
+        return {
+            "nodes": {n: "down" if n == self.down else "ready" for n in NODES},
+            "allocs": [a.row() for a in shown],
+            "live": [a.live() for a in shown if a.pid],
+        }
+
+
+def placements(source: random.Random) -> list[Entry]:
+    """Jobs that come, change and go, on nodes of which one may be down for a while."""
+    cluster = _Cluster(source)
+    now = 100
+    entries: list[Entry] = []
+
+    def look(f: str = "look", **more: Any) -> None:
+        nonlocal now
+        now += LOOK_MS
+        cluster.step()
+        entries.append(Entry(f, now, now + 20, key="", got={**cluster.look(), **more}))
+
+    fails = source.random() < 0.4
+    for number in range(source.choice((8, 20, 60))):
+        if number == 0 or source.random() < 0.3:
+            key = f"j{source.randint(1, 3)}"
+            count = source.randint(0, 3) if number else 2
+            f = "run" if count else "purge"
+            entry = Entry(f, now + 30, now + 60, key=key, value={"count": count} if count else None)
+            if source.random() < 0.1 and number:
+                entry.outcome = "info"
+            if entry.outcome == "ok" or source.random() < 0.5:
+                cluster.want(f"job-{key}", count)
+            entries.append(entry)
+        if fails and source.random() < 0.15:
+            cluster.down = "" if cluster.down else source.choice(NODES)
+            cluster.reconcile()
+        look()
+    cluster.down = ""
+    while not cluster.settled():
+        look()
+    counts = {job: count for job, count in cluster.counts.items() if count}
+    look("settle", counts=counts, seconds=1.0)
+    return entries
+
+
+def _looks(entries: list[Entry]) -> list[Entry]:
+    return [e for e in entries if e.f in ("look", "settle")]
+
+
+def _wanted(entry: Entry) -> list[dict[str, Any]]:
+    """Rows that run on ready nodes."""
+    return [
+        row for row in entry.got["allocs"] if row["desired"] == "run" and entry.got["nodes"][row["node"]] == "ready"
+    ]  # fmt: skip
+
+
+def _placed_twice(source: random.Random, entries: list[Entry]) -> str:
+    entry = pick(source, _looks(entries), lambda e: bool(_wanted(e)))
+    if entry is None:
+        return ""
+    row = source.choice(_wanted(entry))
+    entry.got["allocs"].append({**row, "id": "twin"})
+    return f"{row['name']} is placed twice at {entry.start}"
+
+
+def _two_processes(source: random.Random, entries: list[Entry]) -> str:
+    """One task in two processes at two looks in a row."""
+    looks = _looks(entries)
+    choices = [(a, b, live) for a, b in itertools.pairwise(looks) for live in a.got["live"] if live in b.got["live"]]  # fmt: skip
+    if not choices:
+        return ""
+    one, other, live = source.choice(choices)
+    twin = {**live, "pid": 9, "started": 9}
+    one.got["live"].append(twin)
+    other.got["live"].append(twin)
+    return f"{live['name']} has two processes at {one.start}"
+
+
+def _goes_on(source: random.Random, entries: list[Entry]) -> str:
+    """A process that nobody wants stays."""
+    looks = _looks(entries)
+    calm = [e for e in looks if "down" not in e.got["nodes"].values()]
+    if len(calm) < len(looks):
+        return ""
+    first = source.randrange(len(looks))
+    if looks[-1].start - looks[first].end <= (STOP_S + 0.5) * 1e3:
+        return ""
+    ghost = Alloc("ghost", "job-gone.group[0]", "job-gone", "node-a", pid=77)
+    for entry in looks[first:]:
+        entry.got["live"].append(ghost.live())
+    return f"a process of a job that is gone runs from {looks[first].start} on"
+
+
+def _not_running(source: random.Random, entries: list[Entry]) -> str:
+    live = entries[-1].got["live"]
+    if not live:
+        return ""
+    gone = live.pop(source.randrange(len(live)))
+    return f"{gone['name']} does not run in the end"
+
+
+def _other_count(source: random.Random, entries: list[Entry]) -> str:
+    counts = entries[-1].got["counts"]
+    if not counts:
+        return ""
+    job = source.choice(sorted(counts))
+    counts[job] += 7
+    return f"{job} has a count of {counts[job]}"
+
+
+def _wanted_again(source: random.Random, entries: list[Entry]) -> str:
+    looks = _looks(entries)
+    choices = [
+        (one, row, other)
+        for place, one in enumerate(looks)
+        for row in one.got["allocs"]
+        if row["desired"] == "run"
+        for other in looks[:place]
+        if any(r["id"] == row["id"] for r in other.got["allocs"])
+    ]
+    if not choices:
+        return ""
+    _, row, other = source.choice(choices)
+    for one in other.got["allocs"]:
+        if one["id"] == row["id"]:
+            one["desired"] = "stop"
+    return f"{row['id']} was stopped at {other.start} and is wanted again"
+
+
+# -- tasks that outlive their agents ------------------------------------------------------------------------------------
+
+
+def lives(source: random.Random) -> list[Entry]:
+    """Tasks that tick for ever or end with a code, seen now and then, and asked about at the end."""
+    entries: list[Entry] = []
+    tasks: list[tuple[Alloc, int, int, int]] = []
+    for number in range(source.randint(2, 6)):
+        ticks = (
+            0 if number == 0 else source.randint(3, 12) if number == 1 else source.choice((0, 5))
+        )
+        code = source.choice((0, 1, 42)) if ticks else 0
+        alloc = Alloc(f"alloc-{number}", f"j{number}.group[0]", f"j{number}", source.choice(NODES), "run", "running", 100 + number)  # fmt: skip
+        began = 100 * number + 10
+        tasks.append((alloc, ticks, code, began))
+        value = {"ticks": ticks, "code": code}
+        entries.append(Entry("run", began, began + 20, key=alloc.job, value=value, got=value))
+    for now in range(200, 5_000, LOOK_MS):
+        there = [a for a, ticks, _, began in tasks if began + 30 < now and (not ticks or now < began + 200 * ticks)]  # fmt: skip
+        got = {"nodes": dict.fromkeys(NODES, "ready"), "allocs": [a.row() for a in there], "live": [a.live() for a in there]}  # fmt: skip
+        entries.append(Entry("look", now, now + 20, key="", got=got))
+    for alloc, ticks, code, _ in tasks:
+        said = [str(n) for n in range(1, (ticks or source.randint(5, 20)) + 1)]
+        end = {
+            "alloc": alloc.id,
+            "allocs": 1,
+            "client": ("failed" if code else "complete") if ticks else "running",
+            "exit_code": code if ticks else None,
+            "restarts": 0,
+            "lines": [*said, LAST] if ticks else said,
+        }
+        entries.append(Entry("end", 6_000, 6_050, key=alloc.job, got=end))
+    return entries
+
+
+def _new_process(source: random.Random, entries: list[Entry]) -> str:
+    looks = [e for e in entries if e.f == "look" and e.got["live"]]
+    one, other = sorted(source.sample(looks, 2), key=lambda e: e.start)
+    same = [x for x in other.got["live"] if x in one.got["live"]]
+    if not same:
+        return ""
+    live = source.choice(same)
+    live["pid"], live["started"] = 9, 9
+    return f"{live['name']} has another process at {other.start}"
+
+
+def _wrong_end(source: random.Random, entries: list[Entry]) -> str:
+    entry = source.choice([e for e in entries if e.f == "end"])
+    end = entry.got
+    change = source.choice(("exit_code", "restarts", "allocs", "client", "hole", "twice"))
+    if change in ("hole", "twice"):
+        place = source.randrange(len(end["lines"]) - 1)
+        line = end["lines"].pop(place)
+        if change == "twice":
+            end["lines"][place:place] = [line, line]
+    elif change == "client":
+        end["client"] = "lost"
+    else:
+        end[change] = (end[change] or 0) + 5
+    return f"{change} of {entry.key} is wrong"
+
+
+def _apart(subject: Subject) -> Subject:
+    """Entries that share no value, so that a change of one does not change another."""
+    make = subject.make
+    return dataclasses.replace(subject, make=lambda source: copy.deepcopy(make(source)))
+
+
+TASKS = {
+    "placement": _apart(
+        Subject(
+            check_placement,
+            placements,
+            (_placed_twice, _two_processes, _goes_on, _not_running, _other_count, _wanted_again),
+        )
+    ),
+    "survive": _apart(Subject(check_survive, lives, (_new_process, _wrong_end))),
+}

@@ -1,0 +1,16 @@
+"""Requests as a probe records them, for tests."""
+
+from __future__ import annotations
+
+from nomadpy.faults.history import Call, Op
+
+MS = 1_000_000
+
+
+def asked(at_ms: int, took_ms: int = 10, error: str = "", probe: str = "web") -> Call:
+    """One request; error: "" for a good answer."""
+    kind = "fail" if error else "ok"
+    return Call(
+        invoke=Op(time=at_ms * MS, type="invoke", process=1, f="get", key=probe),
+        done=Op(time=(at_ms + took_ms) * MS, type=kind, process=1, f="get", key=probe, error=error),
+    )

@@ -1,0 +1,498 @@
+"""One entry with each command, every field filled. `python -m tests.support.fsm.command_samples` writes those without a case.
+
+A case is written once and then must decode for ever, so it is never written again. When a command gets a new field, its
+sample keeps the old value: the field's default.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from nomadpy.fsm import commands as c
+from nomadpy.fsm.codec import encode_entry
+from nomadpy.fsm.packing import pack
+from nomadpy.models.access.acl import JobACL, OneTimeToken, Policy, Role, RolePolicy, Token
+from nomadpy.models.access.auth_method import (
+    AssertionKey,
+    AuthMethod,
+    AuthMethodConfig,
+    BindingRule,
+    ClientAssertion,
+)
+from nomadpy.models.access.job_policy import SentinelPolicy
+from nomadpy.models.access.namespace import Namespace, NamespaceCapabilities, Places
+from nomadpy.models.access.root_key import RootKey, WrappedSecrets
+from nomadpy.models.access.variable import Sealed
+from nomadpy.models.allocations.allocation import AllocationMetric, DesiredTransition, NodeScoreMeta
+from nomadpy.models.autoscaling.pool_scaling import NodeAddition, PoolScaling
+from nomadpy.models.autoscaling.recommendation import Recommendation, Usage
+from nomadpy.models.autoscaling.scaling import ScalingEvent
+from nomadpy.models.cluster.joining import JoinToken
+from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
+from nomadpy.models.cluster.regions import RegionServer, SharedRows
+from nomadpy.models.cluster.trust import AgentCertificate, Revocation, TlsReport
+from nomadpy.models.frameworks.framework import (
+    Framework,
+    FrameworkRole,
+    Reservation,
+    Size,
+    TaskStatus,
+)
+from nomadpy.models.jobs.constraint import Constraint
+from nomadpy.models.jobs.job import JobSubmission
+from nomadpy.models.jobs.resources import RequestedDevice
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeCapability
+from nomadpy.models.nodes.node import DrainStrategy, NodeEvent, NodePool
+from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
+from nomadpy.models.scheduling.plan import AllocStop, DeploymentStatusUpdate
+from tests.support.fsm.fsm_samples import alloc, deployment, evaluation, job, node, plan
+
+CASES = Path(__file__).parents[2] / "fsm/cases"
+
+_EVENT = NodeEvent(message="m", subsystem="s", details={"a": "b"}, timestamp="2026-11-23T00:16:52Z")
+_SEALED = Sealed("k1", b"n" * 12, b"ciphertext")
+_EVALS = [evaluation("e1"), evaluation("e2", status="blocked")]
+_METRIC = AllocationMetric(
+    nodes_evaluated=2,
+    score_meta_data=[NodeScoreMeta(node_id="n1", scores={"binpack": 0.25}, norm_score=0.25)],
+)
+_TOKEN = Token(
+    accessor_id="t1",
+    secret_id="s1",
+    type="client",
+    name="reader",
+    policies=["readonly"],
+    roles=["r1"],
+    is_global=True,
+    create_time=5,
+    expires_ns=9,
+    ttl=4,
+    hash="digest",
+    create_index=3,
+)
+
+COMMANDS: list[c.Command] = [
+    c.JobRegister(
+        job=job(),
+        submission=JobSubmission(
+            source="job {}", format="hcl2", variable_flags={"a": "b"}, variables="c=d"
+        ),
+        evaluation=evaluation("e1"),
+        enforce_index=7,
+    ),
+    c.JobDeregister(namespace="default", job_id="web", purge=True, evaluation=evaluation("e1")),
+    c.JobStability(namespace="default", job_id="web", version=3, stable=True),
+    c.JobTag(
+        namespace="default", job_id="web", version=3, name="golden", description="good", unset=True
+    ),
+    c.JobScale(
+        namespace="default",
+        job_id="web",
+        group="group",
+        job=job(count=5),
+        event=ScalingEvent(count=5, previous_count=2, message="more", meta={"by": "hand"}),
+        evaluation=evaluation("e1"),
+        enforce_index=7,
+    ),
+    c.NodeRegister(node=node()),
+    c.NodeStatus(node_id="n1", status="down", event=_EVENT, evaluations=_EVALS),
+    c.NodeDrain(
+        node_id="n1",
+        drain=DrainStrategy(deadline=60_000_000_000, ignore_system_jobs=True),
+        mark_eligible=True,
+        meta={"reason": "kernel"},
+        event=_EVENT,
+        evaluations=_EVALS,
+        last_drain_status="draining",
+        accessor_id="someone",
+    ),
+    c.NodeEligibility(node_id="n1", eligibility="eligible", event=_EVENT, evaluations=_EVALS),
+    c.NodeDeregister(node_ids=["n1", "n2"], evaluations=_EVALS),
+    c.EvalUpsert(evals=_EVALS),
+    c.EvalDelete(eval_ids=["e1"], alloc_ids=["a1"]),
+    c.AllocClientUpdate(allocs=[alloc("a1", client_status="running")], evaluations=_EVALS),
+    c.AllocTransition(transitions={"a1": DesiredTransition(migrate=True)}, evaluations=_EVALS),
+    c.PlanResults(
+        plans=[
+            plan(
+                alloc("a1", deployment_id="d1"),
+                stops=[
+                    AllocStop(alloc_id="a2", node_id="n1", description="why", client_status="lost")
+                ],
+                deployment=deployment(),
+                deployment_updates=[
+                    DeploymentStatusUpdate(deployment_id="d0", status="cancelled", description="x")
+                ],
+                evaluations=_EVALS,
+            )
+        ]
+    ),
+    c.DeploymentUpdate(
+        deployment_id="d1", status="failed", description="x", evaluation=evaluation("e1"), job=job()
+    ),
+    c.DeploymentAllocHealth(
+        deployment_id="d1",
+        healthy=["a1"],
+        unhealthy=["a2"],
+        status="failed",
+        description="x",
+        evaluation=evaluation("e1"),
+        job=job(),
+    ),
+    c.NodePoolUpsert(pools=[NodePool(name="gpu", description="gpu machines", meta={"team": "ml"})]),
+    c.NodePoolDelete(names=["gpu"], region="eu"),
+    c.SchedulerConfigSet(config=SchedulerConfiguration(scheduler_algorithm="spread"), cas=7),
+    c.AutopilotConfigSet(config=AutopilotConfiguration(min_quorum=3), cas=7),
+    c.RootKeyUpsert(
+        key=RootKey(key_id="k1", signing_key_pem=b"a", ca_certificate_pem=b"b", ca_key_pem=b"c")
+    ),
+    c.RootKeyDelete(key_id="k1"),
+    c.ClusterMetadataSet(cluster_id="cluster"),
+    c.DeploymentDelete(ids=["d1"]),
+    c.JobBatchPurge(jobs=[("default", "web")]),
+    c.ReconcileSummaries(),
+    c.Noop(),
+    c.DeploymentPromote(deployment_id="d1", groups=["group"], evaluation=evaluation("e1")),
+    c.VariableSet(namespace="default", path="app/config", sealed=_SEALED, cas=7, lock_id="l1"),
+    c.VariableDelete(namespace="default", path="app/config", cas=7),
+    c.VariableLock(
+        namespace="default",
+        path="app/config",
+        sealed=_SEALED,
+        lock_id="l1",
+        ttl=15_000_000_000,
+        delay=1_000_000_000,
+        keep=True,
+        held_id="l0",
+    ),
+    c.VariableUnlock(namespace="default", path="app/config", lock_id="l1", reason="expired"),
+    c.VariableReseal(
+        variables=[c.Resealed("default", "app/config", b"n" * 12, Sealed("k2", b"m" * 12, b"data"))]
+    ),
+    c.RestorePart(restore_id="r1", number=2, data=b"piece"),
+    c.Restore(restore_id="r1", parts=3, sha256="ab" * 32),
+    c.Checkpoint(),
+    c.LogFormatSet(version=2),
+    c.HostVolumeUpsert(
+        volumes=[
+            HostVolume(
+                namespace="default",
+                id="v1",
+                name="data",
+                plugin_id="mkdir",
+                node_pool="default",
+                node_id="n1",
+                constraints=[Constraint(l_target="${meta.rack}", r_target="r1", operand="=")],
+                requested_capacity_min_bytes=1,
+                requested_capacity_max_bytes=2,
+                capacity_bytes=2,
+                requested_capabilities=[
+                    HostVolumeCapability(
+                        attachment_mode="file-system", access_mode="single-node-writer"
+                    )
+                ],
+                parameters={"mode": "0750"},
+                host_path="/volumes/v1",
+                state="ready",
+            )
+        ]
+    ),
+    c.HostVolumeDelete(namespace="default", ids=["v1"]),
+    c.VolumeClaimDelete(claim_id="c1"),
+    c.PackedPlans(
+        plans=[
+            pack(
+                plan(
+                    alloc("a1", deployment_id="d1", metrics=_METRIC),
+                    alloc("a2", deployment_id="d1"),
+                    stops=[AllocStop(alloc_id="a3", node_id="n1", description="why")],
+                    evaluations=_EVALS,
+                )
+            )
+        ]
+    ),
+    c.ACLBootstrap(token=_TOKEN, reset=7),
+    c.ACLPolicyUpsert(
+        policies=[
+            Policy(
+                name="readonly",
+                description="read jobs",
+                rules='namespace "default" { policy = "read" }',
+                job_acl=JobACL(namespace="default", job_id="web", group="group", task="task"),
+                hash="digest",
+            )
+        ]
+    ),
+    c.ACLPolicyDelete(names=["readonly"]),
+    c.ACLTokenUpsert(tokens=[_TOKEN]),
+    c.ACLTokenDelete(accessor_ids=["t1"], only_expired=True),
+    c.ACLRoleUpsert(
+        roles=[
+            Role(
+                id="r1",
+                name="readers",
+                description="all readers",
+                policies=[RolePolicy(name="readonly")],
+                hash="digest",
+            )
+        ]
+    ),
+    c.ACLRoleDelete(ids=["r1"]),
+    c.OneTimeTokenUpsert(
+        token=OneTimeToken(one_time_secret_id="s2", accessor_id="t1", expires_ns=9)
+    ),
+    c.OneTimeTokenDelete(secret_id="s2"),
+    c.ACLAuthMethodUpsert(
+        methods=[
+            AuthMethod(
+                name="sso",
+                type="OIDC",
+                token_locality="local",
+                token_name_format="${value.user}",
+                max_token_ttl=3_600_000_000_000,
+                default=True,
+                config=AuthMethodConfig(
+                    jwt_validation_pub_keys=["pem"],
+                    jwks_url="https://idp.example/keys",
+                    oidc_discovery_url="https://idp.example",
+                    oidc_client_id="client",
+                    oidc_client_secret="secret",
+                    oidc_client_assertion=ClientAssertion(
+                        audience=["https://idp.example"],
+                        key_source="private_key",
+                        key_algorithm="RS256",
+                        private_key=AssertionKey(
+                            pem_key="pem",
+                            pem_key_file="/key",
+                            key_id_header="x5t",
+                            key_id="k1",
+                            pem_cert="pem",
+                            pem_cert_file="/cert",
+                        ),
+                        extra_headers={"typ": "JWT"},
+                    ),
+                    oidc_enable_pkce=True,
+                    oidc_disable_user_info=True,
+                    oidc_scopes=["groups"],
+                    bound_audiences=["client"],
+                    bound_issuer=["https://idp.example"],
+                    allowed_redirect_uris=["http://localhost:4649/oidc/callback"],
+                    discovery_ca_pem=["pem"],
+                    jwks_ca_cert="pem",
+                    signing_algs=["RS256"],
+                    expiration_leeway=1,
+                    not_before_leeway=2,
+                    clock_skew_leeway=3,
+                    claim_mappings={"sub": "user"},
+                    list_claim_mappings={"/groups": "groups"},
+                    verbose_logging=True,
+                ),
+                hash="digest",
+            )
+        ]
+    ),
+    c.ACLAuthMethodDelete(names=["sso"]),
+    c.ACLBindingRuleUpsert(
+        rules=[
+            BindingRule(
+                id="b1",
+                description="all engineers",
+                auth_method="sso",
+                selector='"engineering" in list.groups',
+                bind_type="role",
+                bind_name="${value.team}",
+                hash="digest",
+            )
+        ]
+    ),
+    c.ACLBindingRuleDelete(ids=["b1"]),
+    c.NamespaceUpsert(
+        namespaces=[
+            Namespace(
+                name="team-a",
+                description="a team",
+                quota="small",
+                capabilities=NamespaceCapabilities(
+                    enabled_task_drivers=["docker"], disabled_network_modes=["host"]
+                ),
+                node_pool_configuration=Places(default="gpu", allowed=["gpu*"]),
+                meta={"owner": "a"},
+                hash="digest",
+            )
+        ]
+    ),
+    c.NamespaceDelete(names=["team-a"], region="eu"),
+    c.QuotaUpsert(
+        quotas=[
+            QuotaSpec(
+                name="small",
+                description="for tests",
+                limits=[
+                    QuotaLimit(
+                        region="eu",
+                        region_limit=QuotaResources(
+                            cpu=1,
+                            cores=2,
+                            memory_mb=3,
+                            memory_max_mb=4,
+                            devices=[RequestedDevice(name="nvidia/gpu", count=5)],
+                            storage=QuotaStorage(variables_mb=6, host_volumes_mb=7),
+                            allocations=-1,
+                        ),
+                        variables_limit=6,
+                        hash="digest",
+                    )
+                ],
+                hash="digest",
+            )
+        ]
+    ),
+    c.QuotaDelete(names=["small"]),
+    c.PeriodicSkip(namespace="default", job_id="nightly", launch_ns=1_795_393_200_000_000_000),
+    c.ServiceReport(
+        node_id="n1",
+        services={
+            "a1": [
+                ServiceRegistration(
+                    id="_nomad-task-a1-group-web-web-http",
+                    service_name="web",
+                    namespace="default",
+                    node_id="n1",
+                    datacenter="dc1",
+                    job_id="web",
+                    alloc_id="a1",
+                    tags=["blue"],
+                    address="10.0.0.1",
+                    port=8080,
+                    status="failure",
+                )
+            ]
+        },
+        whole=True,
+    ),
+    c.ServiceDelete(namespace="default", id="_nomad-task-a1-group-web-web-http"),
+    c.NodeAuthoritySet(
+        authority=RootKey(
+            key_id="a1",
+            create_time=4,
+            ca_certificate_pem=b"certificate",
+            wrapped=WrappedSecrets(
+                provider="aead", kek_id="", nonce=b"n" * 12, data=b"ciphertext", kek=b"k" * 32
+            ),
+        )
+    ),
+    c.JoinTokenUpsert(
+        token=JoinToken(
+            id="j1",
+            role="server",
+            secret_hash="digest",
+            expires_ns=9,
+            uses=2,
+            machines=("m1",),
+            joined=1,
+        )
+    ),
+    c.JoinTokenDelete(id="j1"),
+    c.JoinTokenUse(id="j1", role="client", machine="m2"),
+    c.FrameworkUpsert(
+        framework=Framework(
+            id="spark", namespace="default", role="default", task_size=Size(1, 2, 3)
+        )
+    ),
+    c.FrameworkDelete(key=("default", "spark"), reason="torn down"),
+    c.FrameworkRoleUpsert(
+        role=FrameworkRole(
+            name="data",
+            weight=2.0,
+            namespaces=["*"],
+            reservations=[Reservation(node_id="n1", resources=Size(1, 2, 3))],
+        )
+    ),
+    c.FrameworkRoleDelete(name="data"),
+    c.FrameworkKill(key=("default", "spark"), task_id="t1"),
+    c.FrameworkAcknowledge(key=("default", "spark"), sequences={"t1": 7}),
+    c.ExecutorLaunch(key=("default", "spark"), executor_id="e1", tasks={"t1": "data"}),
+    c.ExecutorReport(
+        key=("default", "spark"), status=TaskStatus(task_id="t1", state="finished", alloc_id="a1")
+    ),
+    c.JobPolicyUpsert(policy=SentinelPolicy(name="low", policy="job.Priority < 70")),
+    c.JobPolicyDelete(name="low"),
+    c.RegionServersSet(
+        region="west",
+        servers=[
+            RegionServer(id="s1", name="one", datacenter="dc1", rpc="10.0.0.1:4647", version="1")
+        ],
+    ),
+    c.Replicate(
+        source="cluster",
+        rows=SharedRows(acl_policies=[Policy(name="copied")]),
+        dropped=[("namespaces", "old")],
+    ),
+    c.RecommendationUpsert(
+        recommendation=Recommendation(
+            id="r1",
+            namespace="default",
+            job_id="web",
+            group="group",
+            task="task",
+            resource="CPU",
+            value=57,
+        )
+    ),
+    c.RecommendationDelete(ids=["r1"]),
+    c.UsageRecord(
+        usages=[
+            Usage(
+                target=("default", "web", "group", "task", "CPU"),
+                lowest=80,
+                weights=(1.5, 1.0),
+                peaks=(49.0,),
+            )
+        ]
+    ),
+    c.PoolScalingSet(scaling=PoolScaling(pool="gpu", addition=NodeAddition(id="q1", count=2))),
+    c.AgentCertificatesUpsert(
+        seen=[
+            AgentCertificate(
+                id="n1",
+                role="client",
+                name="one",
+                key="k1",
+                keys={"k1": 9},
+                report=TlsReport(serial="1f", issuer="ca1", trusted=("ca1",), auto_renew=True),
+            )
+        ]
+    ),
+    c.AgentCertificatesDelete(ids=["n1"]),
+    c.CertificatesRevoke(
+        revocations=[Revocation(id="1f", kind="certificate", name="cli", keys=("k9",), serial="1f")]
+    ),
+    c.CARotationStart(
+        ca=RootKey(key_id="a2", create_time=5, ca_certificate_pem=b"next"),
+        link=b"link",
+        replaces=b"certificate",
+        skip_offline=True,
+    ),
+    c.CARotationStep(phase="trust", start_time=5),
+]
+
+
+def entry_of(command: c.Command) -> c.Entry:
+    """The entry that a command's case holds."""
+    return c.Entry(request_id="request", now_ns=1_795_393_293_000_000_000, command=command)
+
+
+def case_of(command: c.Command) -> Path:
+    """Where the case of a command is: its tag and name, the bytes as hexadecimal lines."""
+    kind = type(command)
+    return CASES / f"{kind.__struct_config__.tag:02d}-{kind.__name__}.hex"
+
+
+if __name__ == "__main__":
+    for sample in COMMANDS:
+        if not case_of(sample).exists():
+            text = encode_entry(entry_of(sample)).hex()
+            lines = [text[start : start + 100] for start in range(0, len(text), 100)]
+            case_of(sample).write_text("\n".join(lines) + "\n")
+            print(f"wrote {case_of(sample).name}")

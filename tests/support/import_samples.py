@@ -1,0 +1,114 @@
+"""The sample files with what each must do, and imports of texts without a disk."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from nomadpy.importers.inputs import Inputs
+from nomadpy.importers.jobs.stack import Stack
+from nomadpy.importers.registry import convert
+from nomadpy.importers.report import NOT_TAKEN, Finding
+from nomadpy.jobspec.canonical.canonicalize import canonicalize
+from nomadpy.jobspec.interpolate import interpolate_value
+from nomadpy.jobspec.parsing.decode import decode
+from nomadpy.models.jobs.job import Job
+
+FOLDER = Path(__file__).parents[1] / "importers/samples"
+NOW_NS = 1_767_225_600 * 10**9
+"""2026-01-01T00:00:00Z."""
+
+
+class Sample(NamedTuple):
+    """prints: lines of its tasks. missing: the last keys of what is not taken. port: answers with the first of these lines."""
+
+    prints: list[str]
+    missing: str = ""
+    port: int = 0
+
+
+SAMPLES = {
+    "aurora/cron.aurora": Sample(["swept for ops"], "cluster"),
+    "aurora/docker.aurora": Sample(["painted blue"], "cluster max_total_failures"),
+    "aurora/profiles.aurora": Sample(["grüezi grüezi devel {{raw}}", "hi hi staging {{raw}}"], "cluster cluster"),
+    "aurora/sequence.aurora": Sample(["fetch unpack build"], "cluster"),
+    "aurora/service.aurora": Sample(["instance 0", "instance 1"], "cluster"),
+    "aurora/unordered.aurora": Sample(["42 rows"]),
+    "chronos/docker.json": Sample(["resized to 64×64"]),
+    "chronos/graph.json": Sample(["extracted", "cleaned", "counted", "published"], "softError"),
+    "chronos/listed.json": Sample(["welcome"], "[1]"),
+    "chronos/monthly.json": Sample(["billed ${NOMAD_DC}"]),
+    "chronos/repeat.json": Sample(["Hourly report is written"], "epsilon"),
+    "compose/database.yaml": Sample(["schema 7"]),
+    "compose/global.yaml": Sample(["watching client-1", "watching client-2"], "constraints[2] rollback_config"),
+    "compose/secrets.yaml": Sample(["s3cret{{x}}${NOMAD_DC} {{ .Title }} ${NOMAD_DC} t0ken ${NOMAD_JOB_NAME} %{x} café"]),
+    "compose/shop.yaml": Sample(["12 chairs", "12 chairs"], "build", port=18080),
+    "compose/workers.yaml": Sample(["bulk 1.10 NO 500 welcome", "urgent 1.10 NO 500 welcome"], "debug"),
+    "ecs/connect.json": Sample(["4 percent"]),
+    "ecs/daemon.yaml": Sample(["probing with 700 files"] * 2, "LaunchType"),
+    "ecs/described.json": Sample(["größe-${NOMAD_DC} with t0ken"], "taskRoleArn"),
+    "ecs/fargate.json": Sample(["portal is open"] * 2, "requiresCompatibilities logConfiguration", port=18081),
+    "ecs/ordered.json": Sample(["rendered"]),
+    "kubernetes/daemon.yaml": Sample(["collecting on client-1", "collecting on client-2"], "tolerations"),
+    "kubernetes/job.yaml": Sample(["first second part 0"]),
+    "kubernetes/secrets.yaml": Sample(["db://ann:s3cret${NOMAD_DC}@db/$(DB_USER) AP8KgA=="], "storageClassName"),
+    "kubernetes/stateful.yaml": Sample(["store-0 sees store-1", "store-1 sees store-1"], "resources"),
+    "kubernetes/web.yaml": Sample(["Grüße, {{ user }} ${NOMAD_DC}"], "revisionHistoryLimit NetworkPolicy/closed"),
+    "marathon/command.json": Sample(["/tools/clock ticks"] * 2, "backoffFactor"),
+    "marathon/docker.json": Sample(["Café {{title}} ${NOMAD_DC}"], "parameters[1]", port=10080),
+    "marathon/fetch.json": Sample(["welcome at 19090"]),
+    "marathon/group.json": Sample(["3 euros"]),
+    "marathon/persistent.json": Sample(["kept with t0ken"], "size unreachableStrategy"),
+}  # fmt: skip
+
+
+class Imported(NamedTuple):
+    """What an import gave."""
+
+    stack: Stack
+    report: list[Finding]
+
+    @property
+    def missing(self) -> list[str]:
+        """The paths of what is not taken."""
+        return [one.path for one in self.report if one.kind == NOT_TAKEN]
+
+    def job(self, at: int = 0) -> Any:
+        """A job as the servers would keep it."""
+        return canonicalize(decode(self.stack.jobs[at].job, Job))
+
+    def group(self, at: int = 0) -> Any:
+        """The first group of a job."""
+        return self.job(at).task_groups[0]
+
+    def env(self, at: int = 0) -> Any:
+        """The environment of a job's first task, as a node gives it."""
+        return interpolate_value(self.group(at).tasks[0].env, {"NOMAD_DC": "dc1"})
+
+
+def imported(
+    format_: str, *texts: str | bytes, files: dict[str, str] | None = None, **environment: str
+) -> Imported:
+    """Import texts as the stack `s`. They may refer to `files`, and to those beside the format's samples."""
+    named = {f"file{at}": text for at, text in enumerate(texts)}
+    beside = {one.name: one.read_bytes() for one in (FOLDER / format_).iterdir()}
+
+    def load(path: str) -> bytes:
+        found = {**beside, **named, **(files or {})}.get(os.path.normpath(path))
+        if found is None:
+            raise FileNotFoundError(errno.ENOENT, "No such file or directory")
+        return found if isinstance(found, bytes) else found.encode()
+
+    return Imported(*convert(format_, Inputs(list(named), load, NOW_NS, "s", "", environment)))
+
+
+def text_of(name: str) -> str:
+    """A sample's file."""
+    return (FOLDER / name).read_text("utf-8")
+
+
+def sample(name: str, instead: str | bytes = "") -> Imported:
+    """Import a sample, or another text in its place."""
+    return imported(name.partition("/")[0], instead or text_of(name))

@@ -1,0 +1,53 @@
+"""An identity provider for tests of servers: keys that sign, and the documents that it publishes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import jwt
+import msgspec
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from nomadpy.runtime.errors import ProviderError
+from nomadpy.server.login.providers import WebReply
+
+ISSUER = "https://idp.example"
+KEYS_URL = f"{ISSUER}/keys"
+
+
+class Signer:
+    """One key of a provider."""
+
+    def __init__(self, key_id: str = "k1") -> None:
+        self.key_id = key_id
+        self.private = ec.generate_private_key(ec.SECP256R1())
+
+    @property
+    def pem(self) -> str:
+        public = self.private.public_key()
+        return public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
+
+    @property
+    def jwk(self) -> dict[str, Any]:
+        made = jwt.algorithms.ECAlgorithm.to_jwk(self.private.public_key(), as_dict=True)
+        return {**made, "kid": self.key_id, "use": "sig"}
+
+    def sign(self, claims: dict[str, Any]) -> str:
+        return jwt.encode(claims, self.private, algorithm="ES256", headers={"kid": self.key_id})
+
+
+class FakeWeb:
+    """Answers from a table of URLs; counts what it is asked. down: nothing answers."""
+
+    def __init__(self, documents: dict[str, Any]) -> None:
+        self.documents = documents
+        self.asked: list[str] = []
+        self.down = False
+
+    async def __call__(self, url: str, **_: Any) -> WebReply:
+        self.asked.append(url)
+        if self.down:
+            raise ProviderError("the identity provider idp.example cannot be reached: refused")
+        found = self.documents.get(url)
+        return WebReply(404 if found is None else 200, msgspec.json.encode(found))

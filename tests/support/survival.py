@@ -1,0 +1,349 @@
+"""A real agent that is killed at random moments, and what must hold of its tasks and of the host after each.
+
+One seed is one order of jobs, changes and waits. When within a start or stop a kill strikes is the machine's chance as well.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import random
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+from jepsen_style.host_objects import HostObjects, objects_of
+
+from nomadpy.demo.client import until
+from nomadpy.demo.dockerd import Docker, make_image, start_private
+from nomadpy.demo.leftovers import allocations_below, processes_of, remove_folder
+from nomadpy.faults.task_processes import live_tasks
+from tests.support.network_namespaces import Neighbour, own_network
+from tests.support.real_cluster import (
+    SECOND,
+    Json,
+    RealCluster,
+    contained,
+    group,
+    isolated,
+    job,
+    shell,
+)
+
+BRIDGE = f"nps{os.getpid()}"
+LEASES = Path("/var/lib/cni/networks") / BRIDGE
+MOST_JOBS = 3
+SETTLED_S = 180.0
+RESTARTS = {"Attempts": 50, "Interval": 3600 * SECOND, "Delay": SECOND // 10, "Mode": "fail"}
+# The shell hears the signal at once; a first process of a container would not.
+WAITS = "trap 'exit 0' TERM INT; sleep 100000 & wait"
+
+PREFIX = f"survive-{os.getpid()}-"
+NUMBERS = itertools.count(1)
+TASKS = ("apart", "boxed", "plain")
+ALIVE = ("pending", "running")
+
+Pids = dict[tuple[str, str], tuple[int, int]]
+
+
+class Host:
+    """A network, a Docker daemon and one agent with its server, apart from the machine's own."""
+
+    def __init__(self, docker: Docker, cluster: RealCluster) -> None:
+        self.docker = docker
+        self.cluster = cluster
+        self.image = make_image(docker)
+        self.seen: set[str] = set()
+
+    @property
+    def agent(self) -> int:
+        """The agent's process."""
+        return self.cluster.clients[0].pid
+
+    def containers(self) -> list[str]:
+        """Every container of the daemon."""
+        with contextlib.closing(self.docker.client()) as client:
+            found = client.containers.list(all=True, ignore_removed=True)
+            return sorted(one.name for one in found)
+
+
+@contextlib.contextmanager
+def host(*, disk_mb: int = 0) -> Iterator[Host]:
+    """See Host. Leaving it removes everything. disk_mb: of a disk of the agent's own, which can be full; 0 for none."""
+    with own_network(), contextlib.ExitStack() as undo:
+        folder = Path(tempfile.mkdtemp(prefix="nomadpy-survive-"))
+        undo.callback(remove_folder, folder)
+        neighbour = Neighbour(folder / "neighbour", "outside", "10.98.0.1/24", "10.98.0.2/24")
+        undo.callback(neighbour.close)
+        docker = start_private(folder / "docker")
+        undo.callback(docker.close)
+        undo.callback(shutil.rmtree, LEASES, ignore_errors=True)
+        extra = (
+            f'client {{\n  network_interface = "outside"\n  bridge_network_name = "{BRIDGE}"\n}}\n'
+        )
+        # A busy machine must not look like a lost node.
+        patient = 'server {\n  heartbeat_grace = "120s"\n}\n'
+        options = {"servers": 1, "clients": 1, "client_extra": extra, "server_extra": patient}
+        cluster = RealCluster(folder / "cluster", docker, **options)
+        undo.callback(cluster.remove)
+        cluster.prepare()
+        if disk_mb:
+            disk = cluster.clients[0].folder / "data"
+            disk.mkdir()
+            command = ["mount", "-t", "tmpfs", "-o", f"size={disk_mb}m", "tmpfs", str(disk)]
+            subprocess.run(command, check=True)
+        cluster.start()
+        cluster.wait_leader(seconds=60)
+        cluster.wait_nodes(1, seconds=60)
+        yield Host(docker, cluster)
+
+
+class Census(msgspec.Struct, frozen=True, kw_only=True):
+    """What is on the host. leases: addresses that are taken on the bridge."""
+
+    containers: list[str] = []
+    processes: list[str] = []
+    directories: list[str] = []
+    leases: list[str] = []
+    services: list[str] = []
+    objects: HostObjects = HostObjects()
+
+
+EMPTY = Census()
+
+
+def census(here: Host) -> Census:
+    """Count everything that tasks bring with them."""
+    agent = here.cluster.clients[0]
+    names = [
+        one["ServiceName"]
+        for row in here.cluster.any_api.get("/v1/services")
+        for one in row["Services"]
+    ]
+    return Census(
+        containers=here.containers(),
+        processes=[
+            f"{p}: {_command(p)}" for p in processes_of(agent.folder) if _is_task(p, agent.pid)
+        ],
+        directories=sorted(allocations_below(agent.folder)),
+        leases=sorted(p.name for p in LEASES.glob("[0-9]*")),
+        services=sorted(names),
+        objects=objects_of(here.seen, [agent.folder / "data"], [agent.pid]),
+    )
+
+
+class Survival:
+    """Jobs of all drivers that come, change and go, while the agent is killed."""
+
+    def __init__(self, here: Host, seed: int, artifact: str) -> None:
+        """artifact: where a task's file is."""
+        self.host = here
+        self._source = random.Random(seed)
+        self._artifact = artifact
+        self._jobs: dict[str, tuple[int, int]] = {}
+        self.pids: Pids = {}
+        """The first process of each task when all was as wanted last."""
+
+    def start(self) -> None:
+        """Start one job and wait for it."""
+        self.add()
+        self.check("the first start")
+
+    def moment(self) -> str:
+        """Change something, kill the agent, start it again, and check all. Returns what it did."""
+        told = self._change()
+        wait_s = self._source.choice((0.0, 0.3, 1.0, 2.0, 4.0)) * self._source.random()
+        time.sleep(wait_s)
+        agent = self.host.cluster.clients[0]
+        agent.kill()
+        time.sleep(self._source.random() * 0.5)
+        agent.start()
+        told = f"{told}, killed after {wait_s:.2f} s"
+        self.check(told)
+        return told
+
+    def check(self, told: str) -> None:
+        """Wait until the host runs what is wanted; tasks that ran before must be the same processes."""
+        now = self._settled(told)
+        anew = {key: (pid, now[key]) for key, pid in self.pids.items() if now.get(key, pid) != pid}
+        assert not anew, f"{told}: tasks that should have survived started anew: {anew}"
+        self.pids = now
+
+    def expect_new_processes(self, *tasks: str) -> None:
+        """These tasks' processes were ended with a part of the host, so they are no longer the same ones."""
+        self.pids = {key: pid for key, pid in self.pids.items() if key[1] not in tasks}
+
+    def end(self) -> None:
+        """Stop and collect everything."""
+        for name in list(self._jobs):
+            self._stop(name)
+        self.check("the end")
+        collect(self.host)
+
+    # -- changes ----------------------------------------------------------------------------------
+
+    def _change(self) -> str:
+        names = sorted(self._jobs)
+        kind = "start"
+        if len(names) > 1:
+            kind = self._source.choice(("start", "in-place", "destructive", "stop", "nothing"))
+        if kind == "start" and len(names) == MOST_JOBS:
+            kind = "destructive"
+        if kind == "start":
+            return f"start of {self.add()}"
+        name = self._source.choice(names)
+        tag, env = self._jobs[name]
+        if kind == "stop":
+            self._stop(name)
+        elif kind != "nothing":
+            self._jobs[name] = (tag + 1, env) if kind == "in-place" else (tag, env + 1)
+            self._register(name)
+        return f"{kind} of {name}"
+
+    def add(self) -> str:
+        """Register one more job; returns its name."""
+        name = f"{PREFIX}{next(NUMBERS)}"
+        self._jobs[name] = (0, 0)
+        self._register(name)
+        return name
+
+    def _register(self, name: str) -> None:
+        tag, env = self._jobs[name]
+        wanted = everything(name, self.host.image, self._artifact, tag=tag, env=env)
+        self.host.cluster.any_api.put("/v1/jobs", {"Job": wanted})
+
+    def _stop(self, name: str) -> None:
+        del self._jobs[name]
+        self.host.cluster.any_api.delete(f"/v1/job/{name}")
+
+    # -- what holds -------------------------------------------------------------------------------
+
+    def _settled(self, told: str) -> Pids:
+        """The first process of every task, as soon as exactly those run that are wanted."""
+        seen = ""
+
+        def look() -> list[Pids]:
+            nonlocal seen
+            rows = self.host.cluster.any_api.get("/v1/allocations")
+            self.host.seen.update(row["ID"] for row in rows)
+            rows = [r for r in rows if r["DesiredStatus"] == "run" or r["ClientStatus"] in ALIVE]
+            live = live_tasks(PREFIX)
+            found = {(one.alloc, one.task): one.identity for one in live}
+            seen = "\n".join(
+                [
+                    f"wanted: {self._jobs}",
+                    *(
+                        f"{r['ID']} {r['JobID']} {r['DesiredStatus']}/{r['ClientStatus']}"
+                        for r in rows
+                    ),
+                    *(f"{one.alloc} {one.task} runs as {one.pid}" for one in live),
+                ]
+            )
+            running = {r["JobID"]: r["JobVersion"] for r in rows if r["ClientStatus"] == "running"}
+            wanted = {name: sum(changes) for name, changes in self._jobs.items()}
+            tasks = {(r["ID"], task) for r in rows for task in TASKS}
+            whole = running == wanted and len(rows) == len(running)
+            return [found] if whole and set(found) == tasks and len(live) == len(found) else []
+
+        try:
+            return dict(until(look, seconds=SETTLED_S, what="every wanted task once")[0])
+        except TimeoutError as error:
+            explained = [self.host.cluster.explain(name) for name in self._jobs]
+            raise AssertionError("\n".join([f"{told}: {error}", seen, *explained])) from error
+
+
+def running() -> Pids:
+    """The first process of every task that runs on this machine."""
+    return {(one.alloc, one.task): one.identity for one in live_tasks(PREFIX)}
+
+
+def everything(name: str, image: str, artifact: str, *, tag: int = 0, env: int = 0) -> Json:
+    """A job with a task of each driver in one network, with a service, a check and an artifact.
+
+    tag: changes it in place. env: replaces its allocation.
+    """
+    tasks = (
+        contained(image, f"cd /local; httpd -p 80; {WAITS}", name="boxed"),
+        isolated(WAITS, name="apart", Env={"CHANGE": str(env)}),
+        shell(WAITS, name="plain"),
+    )
+    for task in tasks:
+        task["Artifacts"] = [{"GetterSource": artifact}]
+    check = {"Type": "tcp", "Interval": SECOND, "Timeout": SECOND}
+    service = {"Name": name, "PortLabel": "http", "Tags": [f"v{tag}"], "Checks": [check]}
+    network = {"Mode": "bridge", "DynamicPorts": [{"Label": "http", "To": 80}]}
+    more = {"Networks": [network], "Services": [service], "RestartPolicy": RESTARTS}
+    return job(name, group(*tasks, **more))
+
+
+def collect(here: Host) -> None:
+    """Have servers and agent remove what has ended, and wait until the agent has nothing."""
+    api = here.cluster.any_api
+
+    def look() -> bool:
+        api.put("/v1/system/gc", {})
+        return not allocations_below(here.cluster.clients[0].folder)
+
+    # Directories of which the agent knows nothing are looked for once a minute.
+    until(look, seconds=100, what="the agent to remove all allocations", every_s=0.5)
+
+
+def quiet(here: Host) -> Census:
+    """What is on the host when no task is; supervisors leave some seconds after their last task."""
+
+    def look() -> Census | None:
+        found = census(here)
+        return None if found.processes else found
+
+    result: Census = until(look, seconds=40, what="supervisors to leave", every_s=0.5)
+    return result
+
+
+def assert_back_to(before: Census, here: Host, *, seconds: float = 60) -> None:
+    """Wait until the host is as before. The service proxy ends half a minute after the last service."""
+    after = before
+
+    def look() -> bool:
+        nonlocal after
+        after = census(here)
+        return after == before
+
+    with contextlib.suppress(TimeoutError):
+        until(look, seconds=seconds, what="the host to be as before", every_s=0.5)
+    assert after == before, f"left on the host: {differences(before, after)}"
+
+
+def differences(before: Census, after: Census) -> list[str]:
+    """What is there that was not, and what is missing, by kind."""
+    found = []
+    old, new = (_flat(msgspec.to_builtins(one)) for one in (before, after))
+    for kind, things in new.items():
+        found += [f"{kind}: +{one}" for one in things if one not in old[kind]]
+        found += [f"{kind}: -{one}" for one in old[kind] if one not in things]
+    return found
+
+
+def _flat(told: Json) -> Json:
+    return {**told, **told.pop("objects")}
+
+
+def _is_task(pid: int, agent: int) -> bool:
+    """Whether a process is a task's or its supervisor; the agent and the server of its forks are not."""
+    try:
+        return pid != agent and (
+            "/alloc/" in str(Path(f"/proc/{pid}/cwd").readlink())
+            or "fork_server.py" not in _command(pid)
+        )
+    except OSError:
+        return False
+
+
+def _command(pid: int) -> str:
+    with contextlib.suppress(OSError):
+        return Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode()[:200]
+    return "ended"

@@ -1,0 +1,345 @@
+"""The API as an OpenAPI 3.1 document, made of the table of routes, the access matrix and the structs of the wire."""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import pkgutil
+import re
+from typing import Any
+
+import msgspec
+
+import nomadpy.models
+from nomadpy.api import bodies
+from tests.support.api.access_table import ANY, NOT_ASKED, OPEN, ROWS
+from tests.support.wire.route_table import MISSING, RouteFacts, read_routes, same_shape, served_by
+
+JSON = "application/json"
+TEXT = "text/plain"
+Schema = dict[str, Any]
+
+_TYPES: dict[str, Schema] = {
+    "string": {"type": "string"},
+    "int": {"type": "integer", "format": "int64"},
+    "bool": {"type": "boolean"},
+    "json": {},
+}
+_CONTENT = {
+    "bytes": "application/octet-stream",
+    "gzip": "application/x-gzip",
+    "text": TEXT,
+    "html": "text/html",
+    "stream": "*/*",
+    "ndjson": "*/*",
+}
+"""Replies that are no JSON document."""
+
+READ = {
+    "region": ("string", "The region to send the request to."),
+    "namespace": ("string", "`default` unless given; `*` is all that the caller may see."),
+    "stale": ("bool", "Let any server answer, possibly with stale data."),
+    "index": ("int", "Block until the result is newer than this X-Nomad-Index."),
+    "wait": ("string", "The maximum time to block, such as `30s`. Defaults to 5 minutes."),
+    "prefix": ("string", "Return only objects whose ID or name starts with this."),
+    "filter": ("string", "Return only objects that match this expression."),
+    "per_page": ("int", "The maximum number of results."),
+    "next_token": ("string", "The previous page's X-Nomad-Nexttoken."),
+    "reverse": ("bool", "Reverse the order."),
+}
+WRITE = {
+    "region": READ["region"],
+    "namespace": ("string", "`default` unless given."),
+    "idempotency_token": ("string", "Makes retries of the same write safe."),
+}
+_GROUPS = {
+    "Q": [f"read_{name}" for name in ("region", "namespace", "stale", "index", "wait")],
+    "P": [f"read_{name}" for name in ("filter", "per_page", "next_token", "reverse")],
+    "W": [f"write_{name}" for name in WRITE],
+    **{name: [f"read_{name}"] for name in READ},
+}
+"""The shared parameters that a word in the table stands for."""
+_HEADERS = {
+    "X-Nomad-Index": "The `index` for the next blocking query.",
+    "X-Nomad-Lastcontact": "Milliseconds since the server heard from the leader.",
+    "X-Nomad-Knownleader": "Whether there is a leader.",
+    "X-Nomad-Nexttoken": "The `next_token` for the next page. Absent on the last page.",
+}
+_MORE: dict[tuple[str, str], dict[str, tuple[str, str]]] = {
+    ("GET", "/v1/volumes"): {"404": ("-", "Unknown type.")},
+    ("GET", "/v1/plugins"): {"404": ("-", "Unknown type.")},
+    ("PUT", "/v1/var/{path}"): {"409": ("-", "The current variable, as JSON.")},
+    ("DELETE", "/v1/var/{path}"): {"409": ("-", "The current variable, as JSON.")},
+    ("GET", "/v1/operator/autopilot/health"): {"429": ("OperatorHealthReply", "Not healthy.")},
+}
+"""Answers with a status of their own."""
+
+
+def structs() -> dict[str, type[msgspec.Struct]]:
+    """The structs of the wire by name."""
+    modules = [importlib.import_module(one.name) for one in _models() if ".calls." not in one.name]
+    return {
+        name: kind
+        for module in (*modules, bodies)
+        for name, kind in vars(module).items()
+        if inspect.isclass(kind)
+        and issubclass(kind, msgspec.Struct)
+        and kind.__module__ == module.__name__
+    }
+
+
+def _models() -> list[pkgutil.ModuleInfo]:
+    return list(pkgutil.walk_packages(nomadpy.models.__path__, "nomadpy.models."))
+
+
+def schema_of(text: str, known: dict[str, type[msgspec.Struct]]) -> Schema:
+    """The schema of a type as the table writes it."""
+    if text.endswith("|null"):
+        return {"anyOf": [schema_of(text.removesuffix("|null"), known), {"type": "null"}]}
+    if text.startswith("{"):
+        fields = [field.split(":", 1) for field in text.rstrip("+")[1:-1].split(",")]
+        found = {"type": "object", "properties": {n: schema_of(kind, known) for n, kind in fields}}
+        return {**found, "additionalProperties": True} if text.endswith("+") else found
+    if text.startswith("[]"):
+        return {"type": "array", "items": schema_of(text[2:], known)}
+    if text.startswith("map[]"):
+        return {"type": "object", "additionalProperties": schema_of(text[5:], known)}
+    if text in _TYPES:
+        return dict(_TYPES[text])
+    return {"$ref": f"#/components/schemas/{known[text].__name__}"}
+
+
+def components(facts: list[RouteFacts]) -> dict[str, Schema]:
+    """The schemas of all structs that the routes name, and of those within them."""
+    known = structs()
+    more = [reply for by_status in _MORE.values() for reply, _ in by_status.values()]
+    texts = [*(one.body for one in facts), *(one.reply for one in facts), *more]
+    names = sorted({name for text in texts for name in re.findall(r"\w+", text)} & known.keys())
+    _, found = msgspec.json.schema_components(
+        [known[name] for name in names], ref_template="#/components/schemas/{name}"
+    )
+    for schema in found.values():
+        if "description" in schema:  # Python 3.13 dedents docstrings, and older versions do not.
+            schema["description"] = inspect.cleandoc(schema["description"])
+    return {name: _short(found[name]) for name in sorted(found)}
+
+
+def _short(schema: Any) -> Any:
+    """Without what says nothing: titles that repeat the name, and defaults."""
+    if isinstance(schema, list):
+        return [_short(one) for one in schema]
+    if not isinstance(schema, dict):
+        return schema
+    if schema.get("contentEncoding") == "base64":
+        schema = {"type": "string", "contentEncoding": "base64"}
+    dropped = (
+        ("default", "required")
+        if "required" not in schema or not schema["required"]
+        else ("default",)
+    )
+    if schema.get("type") == "integer":
+        schema = {"format": "int64", **schema}
+    return {
+        key: {name: _field(name, one) for name, one in value.items()}
+        if key == "properties"
+        else _short(value)
+        for key, value in schema.items()
+        if key not in dropped and not (key == "title" and schema.get("type") == "object")
+    }
+
+
+_NEEDS = {
+    "/v1/event/stream": "read access to the requested topics",
+    "/v1/executor/stream": "the workload identity of an executor",
+    "/v1/executor/update": "the workload identity of an executor",
+    "/v1/executor/message": "the workload identity of an executor",
+    "/v1/search": "read access to the results",
+    "/v1/search/fuzzy": "read access to the results",
+    "/v1/client/allocation/{alloc}/exec": "`alloc-exec`",
+    "/v1/job/{job}/action": "`alloc-exec`",
+    "/v1/scaling/policies": "`list-scaling-policies`, or `list-jobs` and `read-job`",
+    "/v1/scaling/policy/{id}": "`read-scaling-policy`, or `list-jobs` and `read-job`",
+    "/v1/acl/token/onetime": "a token",
+}
+"""Where the matrix asks with one example."""
+
+
+def _field(name: str, schema: Schema) -> Schema:
+    """A field of a struct; indexes are never negative."""
+    found: Schema = _short(schema)
+    return {**found, "minimum": 0} if name.endswith("Index") and "type" in found else found
+
+
+def needs_of(method: str, path: str) -> str:
+    """What access control asks for, in words."""
+    if path in _NEEDS:
+        return _NEEDS[path]
+    found = [
+        row.needs
+        for row in ROWS
+        if same_shape(path, row.path) and served_by(method, row.path) is served_by(method, path)
+        if method in row.methods.split()
+    ] or [
+        row.needs
+        for row in ROWS
+        if same_shape(path, row.path) and served_by(method, row.path) is served_by(method, path)
+    ]
+    if not found:
+        assert (
+            any(same_shape(path, one) or path in one for one in NOT_ASKED) or path == "/ui/{path}"
+        )
+        return "none"
+    if found[0] in (OPEN, ANY):
+        return "none"
+    parts = [
+        " or ".join(f"`{one.removeprefix('namespace:')}`" for one in part.split("|"))
+        for part in found[0].split("&")
+    ]
+    return (
+        " and ".join(parts)
+        .replace("`management`", "management")
+        .replace("`*`", "any capability in it")
+    )
+
+
+def documented() -> list[tuple[str, RouteFacts]]:
+    """The operations of the document. POST does what PUT does, and is left out where both are served."""
+    return [
+        (method, facts)
+        for facts in read_routes()
+        for method in facts.methods
+        if facts.path not in MISSING and not (method == "POST" and "PUT" in facts.methods)
+    ]
+
+
+def openapi() -> dict[str, Any]:
+    """The whole document."""
+    known, paths = structs(), {}
+    for method, facts in documented():
+        paths.setdefault(facts.path, {})[method.lower()] = _operation(method, facts, known)
+    shared = {f"read_{name}": _parameter(name, *one) for name, one in READ.items()} | {
+        f"write_{name}": _parameter(name, *one) for name, one in WRITE.items()
+    }
+    return {
+        "openapi": "3.1.0",
+        "info": {
+            "title": "nomadpy",
+            "version": "1",
+            "description": "nomadpy's Nomad-compatible HTTP API. See docs/reference/api.md for the conventions that all routes share.",
+        },
+        "servers": [{"url": "http://127.0.0.1:4646"}],
+        "security": [{}, {"token": []}, {"bearer": []}],
+        "paths": paths,
+        "components": {
+            "securitySchemes": {
+                "token": {"type": "apiKey", "in": "header", "name": "X-Nomad-Token"},
+                "bearer": {"type": "http", "scheme": "bearer"},
+            },
+            "parameters": shared,
+            "headers": {
+                name: {"description": text, "schema": {"type": "string"}}
+                for name, text in _HEADERS.items()
+            },
+            "responses": {
+                "Error": {
+                    "description": "A plain-text error message",
+                    "content": {TEXT: {"schema": {"type": "string"}}},
+                }
+            },
+            "schemas": components([facts for _, facts in documented()]),
+        },
+    }
+
+
+def _operation(method: str, facts: RouteFacts, known: dict[str, type[msgspec.Struct]]) -> Schema:
+    own = [one for one in facts.query if one not in _GROUPS]
+    parameters = [
+        {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
+        for name in re.findall(r"\{(\w+)\}", facts.path)
+    ]
+    shared = [name for word in facts.query for name in _GROUPS.get(word, ())]
+    parameters += [{"$ref": f"#/components/parameters/{name}"} for name in shared]
+    for one in own:
+        name, _, kind = one.rstrip("!").partition(":")
+        parameters.append(_parameter(name, kind or "string", "", required=one.endswith("!")))
+    found: Schema = {
+        "operationId": _identifier(method, facts.path),
+        "summary": facts.what,
+        "description": f"Needs {needs_of(method, facts.path)}.",
+        "parameters": parameters,
+        "responses": _responses(method, facts, known),
+    }
+    if (facts.body != "-" and method not in ("GET", "DELETE")) or facts.body == "EvalDeleteRequest":
+        found["requestBody"] = _body(facts.body, known)
+    return found
+
+
+def _responses(method: str, facts: RouteFacts, known: dict[str, type[msgspec.Struct]]) -> Schema:
+    found: Schema = {}
+    if facts.reply == "websocket":
+        found["101"] = {"description": "A websocket"}
+    elif facts.reply == "204":
+        found["204"] = {"description": "Done"}
+    elif facts.reply not in ("refused", "missing"):
+        found["200"] = _answer(facts.reply, known)
+        if "Q" in facts.query and method == "GET":
+            found["200"]["headers"] = {
+                name: {"$ref": f"#/components/headers/{name}"}
+                for name in _HEADERS
+                if name != "X-Nomad-Nexttoken" or "P" in facts.query
+            }
+    for status, (reply, text) in _MORE.get((method, facts.path), {}).items():
+        found[status] = {**_answer(reply, known), "description": text}
+    found["default"] = {"$ref": "#/components/responses/Error"}
+    return found
+
+
+def _answer(reply: str, known: dict[str, type[msgspec.Struct]]) -> Schema:
+    if reply == "-":
+        return {"description": "Done"}
+    if reply in _CONTENT:
+        return {"description": "The data", "content": {_CONTENT[reply]: {}}}
+    return {"description": "The answer", "content": {JSON: {"schema": schema_of(reply, known)}}}
+
+
+def _body(body: str, known: dict[str, type[msgspec.Struct]]) -> Schema:
+    if body == "bytes":
+        return {"required": True, "content": {"application/octet-stream": {}}}
+    content = {JSON: {"schema": schema_of(body.rstrip("?"), known)}}
+    return {"required": not body.endswith("?"), "content": content}
+
+
+def _parameter(name: str, kind: str, text: str, *, required: bool = False) -> Schema:
+    found: Schema = {"name": name, "in": "query", "schema": dict(_TYPES[kind])}
+    if text:
+        found["description"] = text
+    if required:
+        found["required"] = True
+    return found
+
+
+def _identifier(method: str, path: str) -> str:
+    words = re.findall(r"[a-z]+", path.removeprefix("/v1").replace("{", "by {"))
+    return "_".join([method.lower(), *words])
+
+
+def strict(document: dict[str, Any]) -> dict[str, Any]:
+    """The document with objects that have no fields but the named ones: for tests of what is answered."""
+    if isinstance(document, list):
+        return [strict(one) for one in document]
+    if not isinstance(document, dict):
+        return document
+    found = {key: strict(value) for key, value in document.items()}
+    if found.get("type") == "object" and isinstance(found.get("properties"), dict):
+        found.setdefault("additionalProperties", False)
+    return found
+
+
+def operation_for(method: str, path: str) -> tuple[str, str]:
+    """The path in the document that this one is an example of, and the method that stands there for it."""
+    for wanted, facts in documented():
+        same = method == wanted or (method == "POST" and wanted == "PUT")
+        same = same and same_shape(facts.path, path)
+        if same and served_by(method, path) is served_by(method, facts.path):
+            return facts.path, wanted
+    raise LookupError(f"{method} {path} is in no line of routes.tsv")
