@@ -50,7 +50,8 @@ def locked_dependencies(version, machine):
         "python_full_version": "{}.{}.0".format(*version),
         "platform_machine": machine,
     }
-    found, pending = {}, list(packages["nomadpy"]["dependencies"])
+    project = packages["nomadpy"]
+    found, pending = {}, [*project["dependencies"], *project["optional-dependencies"]["tracing"]]
     while pending:
         dependency = pending.pop()
         if "marker" in dependency and not Marker(dependency["marker"]).evaluate(environment):
